@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
-    let here = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
-    let charts = here.join("../charts").canonicalize()?;
+    let crate_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
+    let charts = crate_dir.join("../charts").canonicalize()?;
     // Cargo looks at everything below: a new file is not forgotten.
     println!("cargo::rerun-if-changed={}", charts.display());
     let mut files = Vec::new();
@@ -20,8 +20,8 @@ fn main() -> io::Result<()> {
     fs::write(target.join("charts.rs"), format!("&[\n{entries}]\n"))
 }
 
-fn walk(folder: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
             walk(&path, files)?;

@@ -9,7 +9,7 @@ use std::env;
 use std::process::Command;
 
 /// The first glibc that can, linked into the program, apply packed ones.
-const GLIBC: (u32, u32) = (2, 36);
+const MIN_GLIBC: (u32, u32) = (2, 36);
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -20,15 +20,15 @@ fn main() {
     println!("cargo::rerun-if-changed={order}");
     println!("cargo::rustc-link-arg-bins=-T{order}");
     // Another system's libc cannot be asked.
-    let own = env::var("HOST").ok() == env::var("TARGET").ok();
-    if own && glibc().is_some_and(|version| version >= GLIBC) {
+    let is_native = env::var("HOST").ok() == env::var("TARGET").ok();
+    if is_native && glibc_version().is_some_and(|version| version >= MIN_GLIBC) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
 }
 
-fn glibc() -> Option<(u32, u32)> {
-    let said = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
-    let said = String::from_utf8(said.ok()?.stdout).ok()?;
-    let (major, minor) = said.trim().strip_prefix("glibc ")?.split_once('.')?;
+fn glibc_version() -> Option<(u32, u32)> {
+    let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
+    let output = String::from_utf8(output.ok()?.stdout).ok()?;
+    let (major, minor) = output.trim().strip_prefix("glibc ")?.split_once('.')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }

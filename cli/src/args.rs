@@ -23,7 +23,7 @@ use crate::failure::EXIT_CODES;
 use crate::printer::{Format, FormatParser};
 
 /// The position in the help of the flags that all commands share.
-const AFTER_OWN_FLAGS: usize = 100;
+const GLOBAL_FLAGS_ORDER: usize = 100;
 
 /// A service mesh: mutual TLS, load balancing, policy and metrics, without changes to your
 /// applications.
@@ -31,14 +31,14 @@ const AFTER_OWN_FLAGS: usize = 100;
 #[command(name = "maille", version, max_term_width = 120, after_help = EXIT_CODES, propagate_version = true)]
 pub struct Arguments {
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArgs,
     #[command(subcommand)]
     pub command: Command,
 }
 
 /// What every command understands.
 #[derive(Args, Clone, Debug)]
-pub struct Global {
+pub struct GlobalArgs {
     /// Output format. Results go to standard output; messages go to standard error.
     #[arg(
         short,
@@ -47,25 +47,25 @@ pub struct Global {
         default_value = "table",
         global = true,
         value_name = "FORMAT",
-        display_order = AFTER_OWN_FLAGS
+        display_order = GLOBAL_FLAGS_ORDER
     )]
     pub output: Format,
     /// Print tables without the line of column titles.
-    #[arg(long, global = true, display_order = AFTER_OWN_FLAGS)]
+    #[arg(long, global = true, display_order = GLOBAL_FLAGS_ORDER)]
     pub no_headers: bool,
     /// The namespace, for commands that work in one.
-    #[arg(short, long, global = true, value_name = "NAME", display_order = AFTER_OWN_FLAGS)]
+    #[arg(short, long, global = true, value_name = "NAME", display_order = GLOBAL_FLAGS_ORDER)]
     pub namespace: Option<String>,
     #[command(flatten)]
-    pub reach: Reach,
+    pub reach: ControllerArgs,
     #[command(flatten)]
-    pub cluster: ClusterReach,
+    pub cluster: KubernetesArgs,
 }
 
 /// How to reach the control plane.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Controller connection")]
-pub struct Reach {
+pub struct ControllerArgs {
     /// Admin directory with client.crt, client.key, ca.crt and endpoints, as written by
     /// `maille-controller init` [env: MAILLE_ADMIN] [default: ~/.config/maille]
     #[arg(long, global = true, value_name = "DIR")]
@@ -84,12 +84,12 @@ pub struct Reach {
     pub timeout: Option<Duration>,
 }
 
-impl Reach {
+impl ControllerArgs {
     /// Fills in what the flags leave open from the environment. It is read here and nowhere else.
     #[must_use]
-    pub fn with_environment(mut self) -> Reach {
-        let flags = self.admin.is_some() || !self.socket.is_empty();
-        if flags {
+    pub fn with_environment(mut self) -> ControllerArgs {
+        let has_flags = self.admin.is_some() || !self.socket.is_empty();
+        if has_flags {
             return self;
         }
         self.admin = std::env::var_os("MAILLE_ADMIN").map(PathBuf::from);
@@ -108,7 +108,7 @@ impl Reach {
 /// How to reach a Kubernetes cluster, and the control plane in it. The kubeconfig is used where there is no other way to the controllers, or where one of these names it.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Kubernetes connection")]
-pub struct ClusterReach {
+pub struct KubernetesArgs {
     /// The kubeconfig context to use instead of the current one. Connects to the controllers
     /// through that cluster.
     #[arg(long, global = true, value_name = "NAME")]
@@ -130,10 +130,10 @@ pub struct ClusterReach {
     pub is_meant: bool,
 }
 
-impl ClusterReach {
+impl KubernetesArgs {
     /// Whether the user has named a cluster.
     #[must_use]
-    pub fn is_named(&self) -> bool {
+    pub fn is_explicit(&self) -> bool {
         self.is_meant || self.context.is_some() || self.kubeconfig.is_some()
     }
 }
@@ -241,7 +241,7 @@ pub enum Command {
 
 impl Command {
     /// Whether it asks about the pods of a Kubernetes cluster, whatever other mesh the user administers.
-    pub fn is_about_pods(&self) -> bool {
+    pub fn needs_kubernetes(&self) -> bool {
         matches!(self, Command::Check(args) if args.proxy)
     }
 
@@ -277,17 +277,17 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_about_pods_means_a_kubernetes_cluster() {
+    fn checking_proxies_requires_kubernetes() {
         for (line, expected) in [("maille check --proxy", true), ("maille check", false)] {
-            let read = Arguments::try_parse_from(line.split(' '));
-            let is_about_pods = read.is_ok_and(|read| read.command.is_about_pods());
-            assert_eq!(is_about_pods, expected, "{line}");
+            let parsed = Arguments::try_parse_from(line.split(' '));
+            let needs_kubernetes = parsed.is_ok_and(|parsed| parsed.command.needs_kubernetes());
+            assert_eq!(needs_kubernetes, expected, "{line}");
         }
     }
 
     #[test]
-    fn a_time_that_no_clock_can_add_is_refused() {
-        for (line, is_taken) in [
+    fn durations_that_would_overflow_a_clock_are_rejected() {
+        for (line, is_valid) in [
             ("maille status --timeout 4294967295", true),
             ("maille status --timeout 18446744073709551615", false),
             ("maille check --wait 2562047h", true),
@@ -296,13 +296,13 @@ mod tests {
             ("maille dev --seconds 18446744073709551615", false),
             ("maille dev --outage 18446744073709551615", false),
         ] {
-            let read = Arguments::try_parse_from(line.split(' '));
-            assert_eq!(read.is_ok(), is_taken, "{line}");
+            let parsed = Arguments::try_parse_from(line.split(' '));
+            assert_eq!(parsed.is_ok(), is_valid, "{line}");
         }
     }
 
     #[test]
-    fn every_flag_and_command_explains_itself() {
+    fn every_flag_and_command_has_help() {
         fn walk(command: &clap::Command, path: &str) {
             let path = format!("{path} {}", command.get_name());
             assert!(
@@ -310,8 +310,8 @@ mod tests {
                 "{path} has no help"
             );
             for argument in command.get_arguments() {
-                let explained = argument.get_help().is_some() || command.is_hide_set();
-                assert!(explained, "{path}: --{} has no help", argument.get_id());
+                let has_help = argument.get_help().is_some() || command.is_hide_set();
+                assert!(has_help, "{path}: --{} has no help", argument.get_id());
             }
             for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
                 walk(sub, &path);

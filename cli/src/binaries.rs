@@ -8,17 +8,17 @@ use crate::failure::{Exit, Failure, Outcome};
 ///
 /// # Errors
 /// It is not there: the installation is incomplete.
-pub fn binary(name: &str) -> Outcome<PathBuf> {
-    let own = std::env::current_exe()
+pub fn locate(name: &str) -> Outcome<PathBuf> {
+    let exe = std::env::current_exe()
         .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;
-    let path = own.with_file_name(name);
+    let path = exe.with_file_name(name);
     if path.is_file() {
         return Ok(path);
     }
     let message = format!(
         "cannot find {name} in the same directory as {}",
-        own.display()
+        exe.display()
     );
-    let next = "install all four binaries (maille, maille-controller, maille-proxy, maille-init) in one directory; the Debian packages `maille-controller` and `maille-proxy` provide theirs, and `make dev` builds them";
-    Err(Failure::new(Exit::NotFound, message).next(next))
+    let hint = "install all four binaries (maille, maille-controller, maille-proxy, maille-init) in one directory; the Debian packages `maille-controller` and `maille-proxy` provide theirs, and `make dev` builds them";
+    Err(Failure::new(Exit::NotFound, message).hint(hint))
 }

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use xds_api::log_filter;
 
-use crate::failure::{Exit, Failure, Outcome, Place};
+use crate::failure::{Diagnostic, Exit, Failure, Outcome};
 use crate::template::Templates;
 
 pub use manifest::{Manifest, plural};
-pub use values::{Settings, overlay};
+pub use values::{ValueOverrides, overlay};
 
 /// Every file below `charts/`, by its path.
 static FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/charts.rs"));
@@ -28,7 +28,7 @@ pub struct Chart {
 
 impl Chart {
     /// The kinds that Maille adds to a cluster.
-    pub fn kinds() -> Chart {
+    pub fn crds() -> Chart {
         Chart::named("maille-crds")
     }
 
@@ -43,11 +43,11 @@ impl Chart {
     }
 
     fn named(name: &'static str) -> Chart {
-        let inside = |(path, text): &(&'static str, &'static str)| {
+        let in_chart = |(path, text): &(&'static str, &'static str)| {
             let path = path.strip_prefix(name)?.strip_prefix('/')?;
             Some((path, *text))
         };
-        let files = FILES.iter().filter_map(inside).collect();
+        let files = FILES.iter().filter_map(in_chart).collect();
         Chart { name, files }
     }
 
@@ -62,7 +62,7 @@ impl Chart {
     }
 
     /// `apiVersion` and `kind` of everything that it installs with any values, as its templates have them.
-    pub fn installable(&self) -> BTreeSet<(&'static str, &'static str)> {
+    pub fn installable_kinds(&self) -> BTreeSet<(&'static str, &'static str)> {
         let templates = self
             .files
             .iter()
@@ -83,22 +83,22 @@ impl Chart {
     ///
     /// # Errors
     /// The values are not what the chart's schema asks for, or the chart itself is wrong.
-    pub fn render(&self, given: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
-        let data = self.data(&self.checked(given)?, namespace)?;
+    pub fn render(&self, overrides: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
+        let data = self.data(&self.merge_values(overrides)?, namespace)?;
         let is_template = |path: &str| path.starts_with("templates/") && !path.ends_with(".txt");
         let templates = self.files.iter().filter(|(path, _)| is_template(path));
-        let mut known = Templates::default();
+        let mut engine = Templates::default();
         let mut names = Vec::new();
         for (path, text) in templates {
             let name = format!("{}/{path}", self.name);
-            known.add(&name, text).map_err(broken)?;
+            engine.add(&name, text).map_err(render_error)?;
             if path.ends_with(".yaml") {
                 names.push(name);
             }
         }
         let mut manifests = Vec::new();
         for name in &names {
-            let text = known.render(name, &data).map_err(broken)?;
+            let text = engine.render(name, &data).map_err(render_error)?;
             manifests.extend(manifest::split(&text, name)?);
         }
         manifests.retain(|manifest| !manifest.is_hook());
@@ -117,13 +117,13 @@ impl Chart {
     }
 
     /// The given values over the chart's own, as far as the schema allows them.
-    fn checked(&self, given: &Value) -> Outcome<Value> {
-        let values = values::settled(overlay(self.values("values.yaml")?, given.clone()));
+    fn merge_values(&self, overrides: &Value) -> Outcome<Value> {
+        let values = values::strip_nulls(overlay(self.values("values.yaml")?, overrides.clone()));
         let schema = self.values("values.schema.json")?;
-        let mut problems = schema::check(&schema, &values);
+        let mut problems = schema::validate(&schema, &values);
         // JSON Schema cannot describe a log filter.
         if let Some(Err(error)) = values["log"]["level"].as_str().map(log_filter::normalize) {
-            problems.push(schema::Problem {
+            problems.push(schema::SchemaError {
                 path: "log.level".to_owned(),
                 message: error.to_string(),
             });
@@ -131,14 +131,15 @@ impl Chart {
         if problems.is_empty() {
             return Ok(values);
         }
-        let place = |problem: schema::Problem| Place {
+        let locate = |problem: schema::SchemaError| Diagnostic {
             position: "values".to_owned(),
             line: None,
             path: problem.path,
             message: problem.message,
         };
         let message = format!("invalid values for chart {}", self.name);
-        Err(Failure::new(Exit::Refused, message).at(problems.into_iter().map(place).collect()))
+        Err(Failure::new(Exit::Refused, message)
+            .with_diagnostics(problems.into_iter().map(locate).collect()))
     }
 }
 
@@ -157,16 +158,16 @@ pub fn render_template(bytes: &[u8]) -> Outcome<String> {
         .iter()
         .filter(|(path, _)| path.ends_with(".tpl"))
     {
-        templates.add(path, helpers).map_err(broken)?;
+        templates.add(path, helpers).map_err(render_error)?;
     }
-    templates.add(NAME, &text).map_err(broken)?;
+    templates.add(NAME, &text).map_err(render_error)?;
     let data = chart.data(&chart.values("values.yaml")?, "maille-system")?;
-    templates.render(NAME, &data).map_err(broken)
+    templates.render(NAME, &data).map_err(render_error)
 }
 
 /// What no value can cause: a test renders the charts.
-fn broken(mistake: crate::template::Mistake) -> Failure {
-    Failure::failed("cannot render the chart").caused_by(mistake)
+fn render_error(error: crate::template::TemplateError) -> Failure {
+    Failure::failed("cannot render the chart").caused_by(error)
 }
 
 #[cfg(test)]

@@ -21,10 +21,10 @@ use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusRespo
 use xds_api::generated::maille::v1 as api;
 use xds_api::generated::maille::v1::admin_client::AdminClient;
 
-use crate::args::{ClusterReach, Reach};
+use crate::args::{ControllerArgs, KubernetesArgs};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::{Kubernetes, PodPort};
-use crate::printer::{QUIET, aloud, say};
+use crate::printer::{PROGRESS_DELAY, eprint, with_progress};
 
 pub use credentials::{Credentials, RENEWAL};
 pub use failover::is_connection_lost;
@@ -40,13 +40,13 @@ const ONE_ATTEMPT: Duration = Duration::from_secs(1);
 /// The longest wait of one `AwaitChange` request; controllers allow 30 s.
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// Longer than an election; after that a follower's view is better than none.
-const LEADER_PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first pause after every controller has been tried in vain; it doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// An election takes under a second: more patience between rounds would only be felt.
-const PAUSE_MAX: Duration = Duration::from_millis(800);
+const BACKOFF_MAX: Duration = Duration::from_millis(800);
 /// The largest answer: a whole mesh as JSON. Bounds what a wrong endpoint can make us hold.
-const ANSWER_LIMIT: usize = 256 << 20;
+const MAX_RESPONSE_SIZE: usize = 256 << 20;
 
 /// Where a controller's admin API is.
 #[derive(Clone, Debug)]
@@ -65,10 +65,10 @@ pub struct Cluster {
     endpoints: Vec<Endpoint>,
     /// The index of the endpoint that responded last.
     preferred: Arc<AtomicUsize>,
-    patience: Duration,
-    writer: String,
+    timeout: Duration,
+    client_id: String,
     /// Whether the user knows that there is no answer yet, or nobody is to be told.
-    is_told: Arc<AtomicBool>,
+    wait_reported: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -76,39 +76,39 @@ impl Cluster {
     ///
     /// # Errors
     /// The admin directory is missing or damaged, or the Kubernetes cluster does not let the user in.
-    pub async fn open(reach: &Reach, kubernetes: &ClusterReach) -> Outcome<Cluster> {
-        let patience = match reach.timeout {
+    pub async fn open(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> Outcome<Cluster> {
+        let timeout = match options.timeout {
             None => DEFAULT_TIMEOUT,
             Some(Duration::ZERO) => ONE_ATTEMPT,
             Some(timeout) => timeout,
         };
-        if !reach.socket.is_empty() {
-            let sockets = reach.socket.iter().cloned().map(Endpoint::Socket);
-            return Ok(Cluster::of_user(sockets.collect(), patience));
+        if !options.socket.is_empty() {
+            let sockets = options.socket.iter().cloned().map(Endpoint::Socket);
+            return Ok(Cluster::interactive(sockets.collect(), timeout));
         }
-        if is_in_kubernetes(reach, kubernetes) {
-            let endpoints = pods::endpoints(kubernetes, &reach.endpoint);
-            let endpoints = aloud("the Kubernetes cluster", endpoints).await?;
-            return Ok(Cluster::of_user(endpoints, patience));
+        if is_in_kubernetes(options, kubernetes) {
+            let endpoints = pods::endpoints(kubernetes, &options.endpoint);
+            let endpoints = with_progress("the Kubernetes cluster", endpoints).await?;
+            return Ok(Cluster::interactive(endpoints, timeout));
         }
-        let directory = match &reach.admin {
+        let directory = match &options.admin {
             Some(directory) => directory.clone(),
             None => {
-                let usual = default_directory()?;
+                let default = default_directory()?;
                 if let Some(context) = Kubernetes::current_context() {
-                    say(&choice(&usual, &context));
+                    eprint(&mesh_notice(&default, &context));
                 }
-                usual
+                default
             }
         };
         let (credentials, listed) = Credentials::load(&directory)?;
-        if let Some(warning) = credentials.warning(Timestamp::now())? {
-            say(&warning);
+        if let Some(warning) = credentials.expiry_warning(Timestamp::now())? {
+            eprint(&warning);
         }
-        let addresses = if reach.endpoint.is_empty() {
+        let addresses = if options.endpoint.is_empty() {
             listed
         } else {
-            reach.endpoint.clone()
+            options.endpoint.clone()
         };
         let endpoints = addresses
             .into_iter()
@@ -120,34 +120,34 @@ impl Cluster {
                 directory.join("endpoints").display()
             );
             return Err(Failure::new(Exit::NotFound, message)
-                .next("add one host:port per line to the file, or pass --endpoint host:port"));
+                .hint("add one host:port per line to the file, or pass --endpoint host:port"));
         }
-        Ok(Cluster::of_user(endpoints, patience))
+        Ok(Cluster::interactive(endpoints, timeout))
     }
 
     /// One whose user is told what a call waits for.
-    fn of_user(endpoints: Vec<Endpoint>, patience: Duration) -> Cluster {
+    fn interactive(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         Cluster {
-            is_told: Arc::default(),
-            ..Cluster::at(endpoints, patience)
+            wait_reported: Arc::default(),
+            ..Cluster::new(endpoints, timeout)
         }
     }
 
     /// A cluster at known endpoints. `patience` bounds every call.
-    pub fn at(endpoints: Vec<Endpoint>, patience: Duration) -> Cluster {
+    pub fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         let mut id = [0u8; 16];
         rand::rng().fill_bytes(&mut id);
         Cluster {
             endpoints,
             preferred: Arc::default(),
-            patience,
-            writer: format!("maille-{}", hex::encode(id)),
-            is_told: Arc::new(AtomicBool::new(true)),
+            timeout,
+            client_id: format!("maille-{}", hex::encode(id)),
+            wait_reported: Arc::new(AtomicBool::new(true)),
         }
     }
 
     /// The same cluster, seen through one of its controllers only.
-    pub fn each(&self) -> Vec<Cluster> {
+    pub fn per_endpoint(&self) -> Vec<Cluster> {
         self.endpoints
             .iter()
             .map(|endpoint| Cluster {
@@ -168,12 +168,12 @@ impl Cluster {
 
     /// How long a call is retried.
     pub fn timeout(&self) -> Duration {
-        self.patience
+        self.timeout
     }
 
     /// The name under which this process numbers its writes: a write that is sent twice is applied once.
-    pub fn writer(&self) -> &str {
-        &self.writer
+    pub fn client_id(&self) -> &str {
+        &self.client_id
     }
 
     /// Sends a request that may be repeated: a read, or a write that carries `(client, sequence)`
@@ -184,42 +184,42 @@ impl Cluster {
     /// The status of the last attempt.
     pub async fn call<T>(
         &self,
-        ask: impl AsyncFn(Client) -> Result<T, Status>,
+        send: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T, Status> {
-        let begin = Instant::now();
-        let deadline = begin + self.patience;
-        let mut pause = PAUSE_MIN;
+        let started = Instant::now();
+        let deadline = started + self.timeout;
+        let mut backoff = BACKOFF_MIN;
         let mut head_start = HEAD_START;
-        let mut at = self.preferred.load(Ordering::Relaxed);
-        let mut last = Status::unavailable("no controller was contacted");
+        let mut index = self.preferred.load(Ordering::Relaxed);
+        let mut last_error = Status::unavailable("no controller was contacted");
         loop {
             for _ in &self.endpoints {
-                match self.attempt(at, head_start, deadline, &ask).await {
+                match self.attempt(index, head_start, deadline, &send).await {
                     Attempt::Finished(Err(status)) if is_retriable(&status) => {
-                        last = status;
-                        at = (at + 1) % self.endpoints.len();
+                        last_error = status;
+                        index = (index + 1) % self.endpoints.len();
                     }
                     Attempt::Finished(response) => {
-                        self.preferred.store(at, Ordering::Relaxed);
+                        self.preferred.store(index, Ordering::Relaxed);
                         return response;
                     }
                     Attempt::Abandoned(healthy) => {
-                        let stalled = &self.endpoints[at];
-                        last = Status::unavailable(format!("{stalled} does not respond"));
-                        at = healthy;
+                        let stalled = &self.endpoints[index];
+                        last_error = Status::unavailable(format!("{stalled} does not respond"));
+                        index = healthy;
                         // If the request itself overloads a controller, it must finish somewhere.
                         head_start *= 2;
                     }
                 }
-                if let Some(remark) = self.remark(begin.elapsed(), &last) {
-                    say(&remark);
+                if let Some(notice) = self.wait_notice(started.elapsed(), &last_error) {
+                    eprint(&notice);
                 }
             }
-            if Instant::now() + pause >= deadline {
-                return Err(last);
+            if Instant::now() + backoff >= deadline {
+                return Err(last_error);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -230,14 +230,14 @@ impl Cluster {
     /// The status of the last attempt.
     pub async fn await_change(&self, index: u64) -> Result<u64, Status> {
         // The other half of the timeout is left for failing over.
-        let limit = LONG_POLL.min(self.patience / 2);
+        let limit = LONG_POLL.min(self.timeout / 2);
         let request = api::AwaitChangeRequest {
             index,
             limit_millis: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX),
         };
         // Waiting is expected here, so it is not reported.
         let quiet = Cluster {
-            is_told: Arc::new(AtomicBool::new(true)),
+            wait_reported: Arc::new(AtomicBool::new(true)),
             ..self.clone()
         };
         let response = quiet.call(async |mut client| client.await_change(request).await);
@@ -245,9 +245,10 @@ impl Cluster {
     }
 
     /// What the user is told, once, of a command that goes on trying.
-    fn remark(&self, waited: Duration, last: &Status) -> Option<String> {
-        let is_news = waited >= QUIET && !self.is_told.swap(true, Ordering::Relaxed);
-        is_news.then(|| format!("still trying: {}", last.message()))
+    fn wait_notice(&self, waited: Duration, last_error: &Status) -> Option<String> {
+        let should_report =
+            waited >= PROGRESS_DELAY && !self.wait_reported.swap(true, Ordering::Relaxed);
+        should_report.then(|| format!("still trying: {}", last_error.message()))
     }
 
     /// The members, as the leader sees them where it answers soon: only it knows who is reachable and how far behind.
@@ -255,21 +256,21 @@ impl Cluster {
     /// # Errors
     /// What the last controller said, as a status.
     pub async fn members(&self) -> Result<api::MembersResponse, Status> {
-        let soon = Cluster {
-            patience: LEADER_PATIENCE.min(self.patience),
-            is_told: Arc::new(AtomicBool::new(true)),
+        let quick = Cluster {
+            timeout: LEADER_TIMEOUT.min(self.timeout),
+            wait_reported: Arc::new(AtomicBool::new(true)),
             ..self.clone()
         };
-        let by_leader = soon.call(async |mut client| {
-            let answer = client.members(api::MembersRequest {}).await?.into_inner();
-            let own = answer.state.as_ref().map(|state| &state.controller);
-            match answer.members.iter().find(|member| member.leader) {
-                Some(leader) if Some(&leader.name) == own => Ok(answer),
+        let by_leader = quick.call(async |mut client| {
+            let response = client.members(api::MembersRequest {}).await?.into_inner();
+            let responder = response.state.as_ref().map(|state| &state.controller);
+            match response.members.iter().find(|member| member.leader) {
+                Some(leader) if Some(&leader.name) == responder => Ok(response),
                 _ => Err(Status::unavailable("this controller is not the leader")),
             }
         });
-        if let Ok(answer) = by_leader.await {
-            return Ok(answer);
+        if let Ok(response) = by_leader.await {
+            return Ok(response);
         }
         self.call(async |mut client| Ok(client.members(api::MembersRequest {}).await?.into_inner()))
             .await
@@ -281,8 +282,8 @@ impl Cluster {
     /// What the last controller said, as a status.
     pub async fn authority(&self) -> Result<api::AuthorityResponse, Status> {
         self.call(async |mut client| {
-            let answer = client.authority(api::AuthorityRequest {}).await?;
-            Ok(answer.into_inner())
+            let response = client.authority(api::AuthorityRequest {}).await?;
+            Ok(response.into_inner())
         })
         .await
     }
@@ -294,27 +295,27 @@ impl Cluster {
     /// The controller's status. See [`is_connection_lost`] for the case that there is none.
     pub async fn call_once<T>(
         &self,
-        ask: impl AsyncFn(Client) -> Result<T, Status>,
+        send: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T, Status> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         let mut order: Vec<usize> = (0..self.endpoints.len()).collect();
         if order.len() > 1 {
             order.rotate_left(self.preferred.load(Ordering::Relaxed));
-            let limit = LEADER_PATIENCE.min(self.patience / 2);
+            let limit = LEADER_TIMEOUT.min(self.timeout / 2);
             let healthy = self.first_healthy(order.clone(), deadline);
             if let Ok(healthy) = tokio::time::timeout(limit, healthy).await {
-                order.sort_by_key(|at| *at != healthy);
+                order.sort_by_key(|index| *index != healthy);
             }
         }
-        let mut last = Status::unavailable("no controller was contacted");
-        for at in order {
-            let endpoint = &self.endpoints[at];
+        let mut last_error = Status::unavailable("no controller was contacted");
+        for index in order {
+            let endpoint = &self.endpoints[index];
             match endpoint.connect(deadline).await {
-                Ok(client) => return within(deadline, endpoint, ask(client)).await,
-                Err(status) => last = status,
+                Ok(client) => return with_deadline(deadline, endpoint, send(client)).await,
+                Err(status) => last_error = status,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// What every controller tells of its clients, asked at the same time.
@@ -322,22 +323,22 @@ impl Cluster {
         &self,
         request: &ClientStatusRequest,
     ) -> Vec<Result<Response<ClientStatusResponse>, Status>> {
-        let deadline = Instant::now() + self.patience;
-        let one = async |endpoint: &Endpoint| {
-            let channel = within(deadline, endpoint, connect::channel(endpoint)).await?;
+        let deadline = Instant::now() + self.timeout;
+        let fetch = async |endpoint: &Endpoint| {
+            let channel = with_deadline(deadline, endpoint, connect::channel(endpoint)).await?;
             let client = ClientStatusDiscoveryServiceClient::new(channel);
-            let mut client = client.max_decoding_message_size(ANSWER_LIMIT);
-            let asking = client.fetch_client_status(request.clone());
-            within(deadline, endpoint, asking).await
+            let mut client = client.max_decoding_message_size(MAX_RESPONSE_SIZE);
+            let call = client.fetch_client_status(request.clone());
+            with_deadline(deadline, endpoint, call).await
         };
-        futures_util::future::join_all(self.endpoints.iter().map(one)).await
+        futures_util::future::join_all(self.endpoints.iter().map(fetch)).await
     }
 }
 
 impl Endpoint {
     async fn connect(&self, deadline: Instant) -> Result<Client, Status> {
-        let channel = within(deadline, self, connect::channel(self)).await?;
-        Ok(AdminClient::new(channel).max_decoding_message_size(ANSWER_LIMIT))
+        let channel = with_deadline(deadline, self, connect::channel(self)).await?;
+        Ok(AdminClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE))
     }
 }
 
@@ -351,13 +352,13 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-async fn within<T>(
+async fn with_deadline<T>(
     deadline: Instant,
     endpoint: &Endpoint,
-    work: impl Future<Output = Result<T, Status>>,
+    future: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout_at(deadline, work).await {
-        Ok(answer) => answer.map_err(|status| failover::classify(endpoint, status)),
+    match tokio::time::timeout_at(deadline, future).await {
+        Ok(response) => response.map_err(|status| failover::classify(endpoint, status)),
         Err(_) => Err(Status::deadline_exceeded(format!(
             "timed out waiting for {endpoint}"
         ))),
@@ -365,14 +366,14 @@ async fn within<T>(
 }
 
 /// Whether the controllers are reached through a Kubernetes cluster: the user names one, or there is no other way.
-pub fn is_in_kubernetes(reach: &Reach, kubernetes: &ClusterReach) -> bool {
-    let other = reach.admin.is_some() || !reach.socket.is_empty();
-    let usual = default_directory().is_ok_and(|directory| directory.exists());
-    !other && (kubernetes.is_named() || (!usual && Kubernetes::is_configured()))
+pub fn is_in_kubernetes(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> bool {
+    let is_direct = options.admin.is_some() || !options.socket.is_empty();
+    let has_default = default_directory().is_ok_and(|directory| directory.exists());
+    !is_direct && (kubernetes.is_explicit() || (!has_default && Kubernetes::is_configured()))
 }
 
 /// Which mesh is asked, for a user who has one of hosts and a Kubernetes cluster.
-fn choice(directory: &Path, context: &str) -> String {
+fn mesh_notice(directory: &Path, context: &str) -> String {
     format!(
         "using the mesh configured in {}; pass `--context {context}` to use the mesh in the Kubernetes cluster",
         directory.display()
@@ -392,7 +393,7 @@ fn default_directory() -> Outcome<PathBuf> {
             Exit::NotFound,
             "cannot find the default admin directory: this user has no home directory",
         )
-        .next("pass --admin DIR or --socket PATH"));
+        .hint("pass --admin DIR or --socket PATH"));
     };
     Ok(home.join(".config/maille"))
 }
@@ -403,11 +404,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_ends_when_the_time_is_up_and_names_the_controller() {
-        let nobody = Endpoint::Socket(PathBuf::from("/nonexistent/admin.sock"));
-        let cluster = Cluster::at(vec![nobody], Duration::from_millis(200));
-        let answer = cluster.call(async |_client| Ok(())).await;
-        let status = answer.unwrap_err();
+    async fn a_timed_out_call_names_the_controller() {
+        let missing = Endpoint::Socket(PathBuf::from("/nonexistent/admin.sock"));
+        let cluster = Cluster::new(vec![missing], Duration::from_millis(200));
+        let response = cluster.call(async |_client| Ok(())).await;
+        let status = response.unwrap_err();
         assert_eq!(status.code(), Code::Unavailable);
         assert!(
             status.message().contains("/nonexistent/admin.sock"),
@@ -417,36 +418,39 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_told_once_why() {
-        let last = Status::unavailable("nobody leads");
-        let cluster = Cluster::of_user(Vec::new(), Duration::from_secs(15));
-        assert_eq!(cluster.remark(QUIET / 2, &last), None);
-        let remark = cluster.remark(QUIET, &last);
-        assert_eq!(remark.as_deref(), Some("still trying: nobody leads"));
-        assert_eq!(cluster.clone().remark(QUIET * 2, &last), None);
-        let unattended = Cluster::at(Vec::new(), Duration::from_secs(15));
-        assert_eq!(unattended.remark(QUIET, &last), None);
+    fn a_slow_call_is_reported_once() {
+        let last_error = Status::unavailable("nobody leads");
+        let cluster = Cluster::interactive(Vec::new(), Duration::from_secs(15));
+        assert_eq!(cluster.wait_notice(PROGRESS_DELAY / 2, &last_error), None);
+        let notice = cluster.wait_notice(PROGRESS_DELAY, &last_error);
+        assert_eq!(notice.as_deref(), Some("still trying: nobody leads"));
+        assert_eq!(
+            cluster.clone().wait_notice(PROGRESS_DELAY * 2, &last_error),
+            None
+        );
+        let unattended = Cluster::new(Vec::new(), Duration::from_secs(15));
+        assert_eq!(unattended.wait_notice(PROGRESS_DELAY, &last_error), None);
     }
 
     #[test]
-    fn a_cluster_that_is_meant_is_asked_whatever_else_there_is() {
-        let kubernetes = ClusterReach {
+    fn an_implied_kubernetes_cluster_is_used_unless_admin_is_set() {
+        let kubernetes = KubernetesArgs {
             context: None,
             kubeconfig: None,
             control_plane_namespace: String::new(),
             is_meant: true,
         };
-        assert!(is_in_kubernetes(&Reach::default(), &kubernetes));
-        let chosen = Reach {
+        assert!(is_in_kubernetes(&ControllerArgs::default(), &kubernetes));
+        let with_admin = ControllerArgs {
             admin: Some("a".into()),
-            ..Reach::default()
+            ..ControllerArgs::default()
         };
-        assert!(!is_in_kubernetes(&chosen, &kubernetes));
+        assert!(!is_in_kubernetes(&with_admin, &kubernetes));
     }
 
     #[test]
-    fn two_processes_number_their_writes_apart() {
-        let cluster = || Cluster::at(Vec::new(), Duration::from_secs(1));
-        assert_ne!(cluster().writer(), cluster().writer());
+    fn each_client_has_a_unique_id() {
+        let cluster = || Cluster::new(Vec::new(), Duration::from_secs(1));
+        assert_ne!(cluster().client_id(), cluster().client_id());
     }
 }

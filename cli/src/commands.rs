@@ -48,23 +48,23 @@ use crate::printer::Printer;
 pub async fn run(mut arguments: Arguments) -> Outcome {
     let printer = Printer::new(arguments.global.output).with_headers(!arguments.global.no_headers);
     let kubernetes = &arguments.global.cluster;
-    let mut reach = arguments.global.reach.clone();
-    if !kubernetes.is_named() {
-        reach = reach.with_environment();
+    let mut options = arguments.global.reach.clone();
+    if !kubernetes.is_explicit() {
+        options = options.with_environment();
     }
-    let is_within = match &arguments.command {
+    let in_kubernetes = match &arguments.command {
         Command::Proxy(args) => args.pod.is_some(),
-        _ => is_in_kubernetes(&reach, kubernetes),
+        _ => is_in_kubernetes(&options, kubernetes),
     };
     if let Some(namespace) = arguments.command.namespace()
         && namespace.is_empty()
     {
-        *namespace = match is_within {
+        *namespace = match in_kubernetes {
             true => Kubernetes::namespace(kubernetes).await?,
             false => "default".to_owned(),
         };
     }
-    let open = async || Cluster::open(&reach, kubernetes).await;
+    let open = async || Cluster::open(&options, kubernetes).await;
     match &arguments.command {
         Command::Dev(args) => dev::run(args, printer).await,
         Command::DevJanitor(args) => dev::janitor::wait_and_clean(args).await,
@@ -80,16 +80,18 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Uninject(args) => inject::uninject(args).await,
 
         Command::Check(args) if args.list => check::list(printer),
-        Command::Check(args) if args.pre => check::before(args, kubernetes, printer).await,
+        Command::Check(args) if args.pre => check::preflight(args, kubernetes, printer).await,
         Command::Check(args) => {
-            let within = is_within.then_some(kubernetes);
-            check::run(args, within, open, printer).await
+            let cluster_args = in_kubernetes.then_some(kubernetes);
+            check::run(args, cluster_args, open, printer).await
         }
         Command::Status(args) => status::run(args, &open().await?, printer).await,
         Command::Members(args) => members::run(args, &open().await?, printer).await,
         Command::Apply(args) => apply::run(args, &open().await?, printer).await,
         Command::Diff(args) => diff::run(args, &open().await?, printer).await,
-        Command::Rollout(args) => rollout::run(args, reach.timeout, &open().await?, printer).await,
+        Command::Rollout(args) => {
+            rollout::run(args, options.timeout, &open().await?, printer).await
+        }
         Command::Get(args) => get::run(args, &open().await?, printer).await,
         Command::Describe(args) => describe::run(args, &open().await?, printer).await,
         Command::Explain(args) => explain::run(args, &open().await?, printer).await,

@@ -23,14 +23,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::dev::Dev;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, say};
+use crate::printer::{Printer, eprint};
 
 use layout::Layout;
-use mesh::Mesh;
+use mesh::DemoMesh;
 use namespaces::Namespaces;
 use process::Launcher;
 use run_directory::RunDirectory;
-use sidecars::Ground;
+use sidecars::DemoContext;
 
 /// Runs the demo until Ctrl-C, or the checks to their end. Whatever happens, everything it made is taken away.
 ///
@@ -39,10 +39,10 @@ use sidecars::Ground;
 pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let namespaces = !args.no_netns && geteuid().is_root();
     if !args.no_netns && !namespaces {
-        say("not running as root: using loopback with explicit listeners (same as --no-netns)");
+        eprint("not running as root: using loopback with explicit listeners (same as --no-netns)");
     }
     let missing = if namespaces {
-        namespaces::missing_programs()
+        namespaces::missing_packages()
     } else {
         Vec::new()
     };
@@ -55,19 +55,19 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
             Exit::NotFound,
             "the programs needed to create network namespaces are not installed",
         )
-        .next(next));
+        .hint(next));
     }
     let root = run_directory::root(args.directory.as_deref())?;
     janitor::clean_abandoned(&root).await?;
     let sets = demo::sets(args.envoy.is_some());
     let envoy = args.envoy.as_ref();
     let envoy = envoy
-        .map(|given| sidecars::envoy::program(given.as_deref()))
+        .map(|path| sidecars::envoy::find_binary(path.as_deref()))
         .transpose()?;
     // Whoever has Envoys has gRPC programs too, so that every pair of kinds is there.
     let python = envoy
         .as_ref()
-        .map(|_| sidecars::proxyless::python(args.grpc.as_deref()))
+        .map(|_| sidecars::proxyless::find_python(args.grpc.as_deref()))
         .transpose()?;
     let layout = if namespaces {
         Layout::Namespaces
@@ -78,23 +78,23 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let mut janitor = janitor::start(&run)?;
     let result = tokio::select! {
         result = drive(args, printer, (&run, &layout), (envoy.as_deref(), python.as_deref())) => result,
-        result = interrupted(args.check) => result,
+        result = wait_for_signal(args.check) => result,
     };
-    say("cleaning up");
+    eprint("cleaning up");
     let cleaned = janitor::clean(&run, args.keep).await;
     if args.keep {
-        say(&format!(
+        eprint(&format!(
             "logs and configuration are in {}",
             run.path().display()
         ));
     }
     // Its input ends, it finds nothing left, and ends too.
     drop(janitor.stdin.take());
-    let ended = janitor
+    let exited = janitor
         .wait()
         .await
         .map_err(|error| Failure::failed("cannot wait for the cleanup process").caused_by(error));
-    result.and(cleaned).and(ended.map(drop))
+    result.and(cleaned).and(exited.map(drop))
 }
 
 async fn drive(
@@ -103,10 +103,10 @@ async fn drive(
     (run, layout): (&RunDirectory, &Layout),
     programs: (Option<&Path>, Option<&Path>),
 ) -> Outcome {
-    let namespaces = layout.namespaces().then(|| Namespaces::of(run.id()));
+    let namespaces = layout.has_namespaces().then(|| Namespaces::new(run.id()));
     let launcher = Launcher::new(run, namespaces)?;
-    let ground = Ground::new(run, layout, &launcher, programs)?;
-    let mut mesh = Mesh::start(ground, demo::sets(args.envoy.is_some()), args.check).await?;
+    let context = DemoContext::new(run, layout, &launcher, programs)?;
+    let mut mesh = DemoMesh::start(context, demo::sets(args.envoy.is_some()), args.check).await?;
     if args.check {
         return check::run(args, &mut mesh, printer).await;
     }
@@ -115,7 +115,7 @@ async fn drive(
 }
 
 /// Waits for Ctrl-C or SIGTERM. They end the demo, which is what it is ended by; they interrupt the checks.
-async fn interrupted(checking: bool) -> Outcome {
+async fn wait_for_signal(checking: bool) -> Outcome {
     let listen = |kind| {
         signal(kind)
             .map_err(|error| Failure::failed("cannot install signal handlers").caused_by(error))

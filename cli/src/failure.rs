@@ -31,22 +31,22 @@ pub const EXIT_CODES: &str = "Exit codes: 0 success; 1 the command or a check fa
                               5 no controller reachable, or no quorum; 6 permission denied; 130 interrupted. `maille envoy run` exits with Envoy's exit code.";
 
 /// Bytes. A longer line, as of JSON without line breaks, shows nobody where in it something is.
-const QUOTED: usize = 1_000;
+const MAX_QUOTED_BYTES: usize = 1_000;
 
 /// A failed command: what was attempted, why it failed, what to do next.
 #[derive(Debug)]
 pub struct Failure {
     exit: Exit,
     message: String,
-    places: Vec<Place>,
-    next: Option<String>,
+    diagnostics: Vec<Diagnostic>,
+    hint: Option<String>,
     source: Option<anyhow::Error>,
     code: Option<u8>,
 }
 
 /// One mistake in an input file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Diagnostic {
     /// `file:line:column`, as far as known.
     pub position: String,
     /// The line it stands on, where the input is at hand, and the column from 1.
@@ -66,8 +66,8 @@ impl Failure {
         Failure {
             exit,
             message: message.into(),
-            places: Vec::new(),
-            next: None,
+            diagnostics: Vec::new(),
+            hint: None,
             source: None,
             code: None,
         }
@@ -80,16 +80,16 @@ impl Failure {
 
     /// Adds what the user can do about it; printed last.
     #[must_use]
-    pub fn next(mut self, next: impl Into<String>) -> Failure {
-        self.next = Some(next.into());
+    pub fn hint(mut self, hint: impl Into<String>) -> Failure {
+        self.hint = Some(hint.into());
         self
     }
 
     /// The same for a failure of one kind only.
     #[must_use]
-    pub fn next_if(self, exit: Exit, next: impl Into<String>) -> Failure {
+    pub fn hint_if(self, exit: Exit, hint: impl Into<String>) -> Failure {
         match self.exit == exit {
-            true => self.next(next),
+            true => self.hint(hint),
             false => self,
         }
     }
@@ -103,8 +103,8 @@ impl Failure {
 
     /// Adds mistakes found in input files.
     #[must_use]
-    pub fn at(mut self, places: Vec<Place>) -> Failure {
-        self.places = places;
+    pub fn with_diagnostics(mut self, diagnostics: Vec<Diagnostic>) -> Failure {
+        self.diagnostics = diagnostics;
         self
     }
 
@@ -126,23 +126,23 @@ impl Failure {
     }
 
     /// Turns a controller's refusal into words. `doing` says what was attempted; `documents` are the inputs, for quoting lines.
-    pub fn from_status(doing: &str, status: &Status, documents: &[api::Document]) -> Failure {
-        let (exit, next) = meaning(status.code());
-        let places = problems(status)
+    pub fn from_status(context: &str, status: &Status, documents: &[api::Document]) -> Failure {
+        let (exit, hint) = classify(status.code());
+        let diagnostics = problems(status)
             .into_iter()
-            .map(|problem| Place::of(problem, documents))
+            .map(|problem| Diagnostic::from_problem(problem, documents))
             .collect::<Vec<_>>();
-        let failure = Failure::new(exit, format!("{doing}: {}", status.message()));
-        let failure = match next {
-            Some(next) if places.is_empty() => failure.next(next),
+        let failure = Failure::new(exit, format!("{context}: {}", status.message()));
+        let failure = match hint {
+            Some(hint) if diagnostics.is_empty() => failure.hint(hint),
             _ => failure,
         };
-        failure.at(places)
+        failure.with_diagnostics(diagnostics)
     }
 }
 
 /// The one place that maps a controller's status to an exit code and a remedy.
-fn meaning(code: Code) -> (Exit, Option<&'static str>) {
+fn classify(code: Code) -> (Exit, Option<&'static str>) {
     match code {
         // These say themselves what to do: where to look for what there is, which limit was reached.
         Code::NotFound => (Exit::NotFound, None),
@@ -186,21 +186,21 @@ fn problems(status: &Status) -> Vec<api::Problem> {
         .collect()
 }
 
-impl Place {
-    fn of(problem: api::Problem, documents: &[api::Document]) -> Place {
+impl Diagnostic {
+    fn from_problem(problem: api::Problem, documents: &[api::Document]) -> Diagnostic {
         let line = documents
             .iter()
             .find(|document| document.file == problem.file)
             .filter(|_| problem.line > 0)
             .and_then(|document| document.text.lines().nth(problem.line as usize - 1))
             // A sidecar's configuration may have been applied by mistake.
-            .filter(|text| text.len() <= QUOTED && !text.contains("joinToken"))
+            .filter(|text| text.len() <= MAX_QUOTED_BYTES && !text.contains("joinToken"))
             .map(|text| {
                 // Behind the end at most: a formatter panics at a width above 65,535.
                 let column = (problem.column as usize).min(text.len() + 1);
                 (text.to_string(), column)
             });
-        Place {
+        Diagnostic {
             position: position(&problem),
             line,
             path: problem.path,
@@ -217,7 +217,7 @@ fn position(problem: &api::Problem) -> String {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.position)?;
         if !self.path.is_empty() {
@@ -240,11 +240,11 @@ impl fmt::Display for Failure {
         for cause in self.source.iter().flat_map(|source| source.chain()) {
             write!(f, ": {cause}")?;
         }
-        for place in &self.places {
+        for place in &self.diagnostics {
             write!(f, "\n{place}")?;
         }
-        if let Some(next) = &self.next {
-            write!(f, "\n{next}")?;
+        if let Some(hint) = &self.hint {
+            write!(f, "\n{hint}")?;
         }
         Ok(())
     }
@@ -259,7 +259,7 @@ mod tests {
 
     use super::*;
 
-    fn refused(problems: Vec<api::Problem>) -> Status {
+    fn invalid_argument(problems: Vec<api::Problem>) -> Status {
         let value = api::Problems { problems }.encode_to_vec();
         let details = vec![protobuf::Any {
             type_url: "type.googleapis.com/maille.v1.Problems".into(),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_quotes_the_line_and_points_at_the_column() {
+    fn diagnostic_quotes_the_line_and_marks_the_column() {
         let text = "kind: Service\nspec:\n  portz: []\n";
         let documents = [api::Document {
             file: "a.yaml".into(),
@@ -288,7 +288,7 @@ mod tests {
             path: "spec.portz".into(),
             message: "unknown field; did you mean `ports`?".into(),
         };
-        let failure = Failure::from_status("apply", &refused(vec![problem]), &documents);
+        let failure = Failure::from_status("apply", &invalid_argument(vec![problem]), &documents);
         assert_eq!(failure.exit(), Exit::Refused);
         assert_eq!(
             failure.to_string(),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_outside_the_file_is_told_without_a_quotation() {
+    fn position_outside_the_file_is_not_quoted() {
         let documents = [api::Document {
             file: "a.yaml".into(),
             text: "kind: x\n".into(),
@@ -309,7 +309,7 @@ mod tests {
             path: String::new(),
             message: "ended early".into(),
         };
-        let failure = Failure::from_status("apply", &refused(vec![problem]), &documents);
+        let failure = Failure::from_status("apply", &invalid_argument(vec![problem]), &documents);
         assert_eq!(
             failure.to_string(),
             "apply: 1 problem\na.yaml:99:1: ended early"
@@ -317,8 +317,8 @@ mod tests {
     }
 
     #[test]
-    fn a_place_far_to_the_right_is_told_without_a_quotation_or_at_the_lines_end() {
-        let check = |text: String, quotation: &str| {
+    fn large_column_is_clamped_and_long_line_is_not_quoted() {
+        let check = |text: String, excerpt: &str| {
             let documents = [api::Document {
                 file: "a.json".into(),
                 text,
@@ -330,10 +330,11 @@ mod tests {
                 path: String::new(),
                 message: "ended early".into(),
             };
-            let failure = Failure::from_status("apply", &refused(vec![problem]), &documents);
+            let failure =
+                Failure::from_status("apply", &invalid_argument(vec![problem]), &documents);
             assert_eq!(
                 failure.to_string(),
-                format!("apply: 1 problem\na.json:1:69999: ended early{quotation}")
+                format!("apply: 1 problem\na.json:1:69999: ended early{excerpt}")
             );
         };
         check("x".repeat(70_000), "");
@@ -341,13 +342,13 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_controllers_do_not_know_leads_to_the_versions() {
+    fn unimplemented_rpc_suggests_comparing_versions() {
         let failure = Failure::from_status("x", &Status::unimplemented("y"), &[]);
         assert!(failure.to_string().contains("`maille version`"));
     }
 
     #[test]
-    fn what_a_controller_says_of_the_way_out_stands_alone() {
+    fn self_explanatory_statuses_get_no_hint() {
         let check = |status: Status| {
             let failure = Failure::from_status("x", &status, &[]);
             assert_eq!(failure.to_string(), format!("x: {}", status.message()));
@@ -361,8 +362,8 @@ mod tests {
     }
 
     #[test]
-    fn advice_for_one_kind_of_failure_is_not_given_for_others() {
-        let failure = |exit| Failure::new(exit, "x").next_if(Exit::NotFound, "look there");
+    fn conditional_hint_applies_only_to_its_exit_code() {
+        let failure = |exit| Failure::new(exit, "x").hint_if(Exit::NotFound, "look there");
         assert_eq!(failure(Exit::NotFound).to_string(), "x\nlook there");
         assert_eq!(failure(Exit::Denied).to_string(), "x");
     }

@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// A sidecar's configuration is its own workload's, and its metric series are bounded: more than this is not a sidecar.
-const ANSWER_LIMIT: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// To connect, and then for the whole answer. It takes milliseconds, and some more through an API server; whoever is silent for longer hangs.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why there was no answer.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub async fn exchange(
     path: &str,
     body: String,
 ) -> Result<(StatusCode, String), FetchError> {
-    let connecting = timeout(PATIENCE, TcpStream::connect(address)).await;
+    let connecting = timeout(TIMEOUT, TcpStream::connect(address)).await;
     let connected = connecting.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
     let stream = connected.map_err(|source| FetchError::Connect {
         address: address.to_string(),
@@ -69,7 +69,7 @@ pub async fn exchange_over(
     path: &str,
     body: String,
 ) -> Result<(StatusCode, String), FetchError> {
-    exchange_within(PATIENCE, stream, address, method, path, body).await
+    exchange_within(TIMEOUT, stream, address, method, path, body).await
 }
 
 async fn exchange_within(
@@ -80,45 +80,47 @@ async fn exchange_within(
     path: &str,
     body: String,
 ) -> Result<(StatusCode, String), FetchError> {
-    let broken = |reason: String| FetchError::Exchange {
+    let failed = |reason: String| FetchError::Exchange {
         address: address.to_string(),
         path: path.to_string(),
         reason,
     };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| broken(error.to_string()))?;
+        .map_err(|error| failed(error.to_string()))?;
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header("host", address)
         .body(Full::new(Bytes::from(body)));
-    let request = request.map_err(|error| broken(error.to_string()))?;
-    let asking = async {
+    let request = request.map_err(|error| failed(error.to_string()))?;
+    let request_future = async {
         let response = sender
             .send_request(request)
             .await
-            .map_err(|error| broken(error.to_string()))?;
+            .map_err(|error| failed(error.to_string()))?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_LIMIT)
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
             .collect()
             .await
-            .map_err(|error| broken(error.to_string()))?;
+            .map_err(|error| failed(error.to_string()))?;
         Ok::<_, FetchError>((
             status,
             String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         ))
     };
-    let mut asking = std::pin::pin!(asking);
-    let answered = async {
+    let mut request_future = std::pin::pin!(request_future);
+    let response_future = async {
         tokio::select! {
-            answer = &mut asking => answer,
+            result = &mut request_future => result,
             // The connection may end before the answer's last part is taken over.
-            _ended = connection => asking.await,
+            _closed = connection => request_future.await,
         }
     };
-    let late = |_| Err(broken(format!("no response within {limit:?}")));
-    timeout(limit, answered).await.unwrap_or_else(late)
+    let timed_out = |_| Err(failed(format!("no response within {limit:?}")));
+    timeout(limit, response_future)
+        .await
+        .unwrap_or_else(timed_out)
 }
 
 #[cfg(test)]
@@ -126,11 +128,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_waits_for_ever_for_one_that_hangs() {
-        let (near, _far) = tokio::io::duplex(1024);
+    async fn request_times_out_if_the_server_hangs() {
+        let (client, _server) = tokio::io::duplex(1024);
         let limit = Duration::from_millis(10);
-        let asked = exchange_within(limit, near, "a:1", Method::GET, "/status", String::new());
-        let error = asked.await.expect_err("nobody has answered");
+        let request = exchange_within(limit, client, "a:1", Method::GET, "/status", String::new());
+        let error = request.await.expect_err("nobody has answered");
         let expected = "request to a:1 for /status failed: no response within 10ms";
         assert_eq!(error.to_string(), expected);
     }

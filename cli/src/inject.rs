@@ -11,10 +11,10 @@ mod verify;
 use serde_json::Value;
 use xds_api::yaml::{self, Budget, Document};
 
-use edit::Edits;
+use edit::TextEdits;
 
 /// The annotation, or label, that the injector asks for.
-pub(crate) const MARK: &str = "maille.dev/inject";
+pub(crate) const INJECT_KEY: &str = "maille.dev/inject";
 /// Its value where a sidecar is wanted.
 const ENABLED: &str = "enabled";
 /// Each pass expands one level of aliases around a pod template. Real files have one or two.
@@ -22,7 +22,7 @@ const MAX_PASSES: usize = 16;
 
 /// What is done with every workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum InjectAction {
     /// It shall have a sidecar.
     Inject,
     /// It shall be as it was.
@@ -31,7 +31,7 @@ pub enum Wish {
 
 /// What became of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct EditResult {
     /// `deployment/web`.
     pub object: String,
     /// Why it stays as it is; nothing where it was changed.
@@ -55,18 +55,18 @@ pub enum InjectError {
 ///
 /// # Errors
 /// The text is neither, or cannot be edited safely.
-pub fn change(text: &str, wish: Wish) -> Result<(String, Vec<Done>), InjectError> {
+pub fn rewrite(text: &str, action: InjectAction) -> Result<(String, Vec<EditResult>), InjectError> {
     let mut current = text.to_owned();
     for _ in 0..MAX_PASSES {
-        let mut pass = Pass::new(&current);
+        let mut pass = EditPass::new(&current);
         let mut budget = Budget::for_filter(current.len());
         for (index, document) in yaml::parse(&current, &mut budget).enumerate() {
-            pass.edit(index, &document?, wish);
+            pass.edit(index, &document?, action);
         }
         if pass.expansions.is_empty() {
             let edited = pass.edits.apply();
-            verify::only_annotations_differ(text, &edited, &pass.changed, wish)?;
-            return Ok((edited, pass.done));
+            verify::only_annotations_differ(text, &edited, &pass.changed, action)?;
+            return Ok((edited, pass.results));
         }
         current = pass.expansions.apply();
     }
@@ -74,27 +74,27 @@ pub fn change(text: &str, wish: Wish) -> Result<(String, Vec<Done>), InjectError
 }
 
 /// One attempt to edit a text.
-struct Pass<'a> {
-    edits: Edits<'a>,
+struct EditPass<'a> {
+    edits: TextEdits<'a>,
     /// Replaces the aliases through which an edit would reach a second place. If there are any,
     /// they are applied instead of `edits`, and another pass follows.
-    expansions: Edits<'a>,
+    expansions: TextEdits<'a>,
     /// The JSON pointer of each edited template, in the list of all documents.
     changed: Vec<String>,
-    done: Vec<Done>,
+    results: Vec<EditResult>,
 }
 
-impl<'a> Pass<'a> {
+impl<'a> EditPass<'a> {
     const fn new(text: &'a str) -> Self {
         Self {
-            edits: Edits::new(text),
-            expansions: Edits::new(text),
+            edits: TextEdits::new(text),
+            expansions: TextEdits::new(text),
             changed: Vec::new(),
-            done: Vec::new(),
+            results: Vec::new(),
         }
     }
 
-    fn edit(&mut self, index: usize, document: &Document, wish: Wish) {
+    fn edit(&mut self, index: usize, document: &Document, action: InjectAction) {
         let json = document.root.clone().merged().to_json();
         let mut touched = Vec::new();
         for target in targets::find(&json) {
@@ -103,14 +103,14 @@ impl<'a> Pass<'a> {
                 let template = json.pointer(&pointer).unwrap_or(&Value::Null);
                 let node = annotation::descend(&document.root, &path);
                 let node = node.ok_or(targets::NO_TEMPLATE)?;
-                touched.push(match wish {
-                    Wish::Inject => annotation::add(node, template, &mut self.edits)?,
-                    Wish::Uninject => annotation::remove(node, template, &mut self.edits)?,
+                touched.push(match action {
+                    InjectAction::Inject => annotation::add(node, template, &mut self.edits)?,
+                    InjectAction::Uninject => annotation::remove(node, template, &mut self.edits)?,
                 });
                 self.changed.push(format!("/{index}{pointer}"));
                 Ok(())
             });
-            self.done.push(Done {
+            self.results.push(EditResult {
                 object: target.object,
                 skipped: edited.err(),
             });

@@ -18,26 +18,26 @@ use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use serde_json::Value;
 
-use crate::args::ClusterReach;
+use crate::args::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
 
 pub use forward::{Duplex, PodPort};
 
 /// Beyond it a server that took the connection and says nothing is given up.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A whole answer: a page of the largest objects comes within seconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Objects a page: a big cluster's pods do not have to fit one answer.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 /// What the API server says where the user may not make such a thing. Whoever refuses the thing itself, such as Pod Security, answers with the same status.
-const NO_RIGHT: &str = "cannot create resource";
+const RBAC_DENIAL: &str = "cannot create resource";
 
 /// A cluster, and who asks.
 #[derive(Clone)]
 pub struct Kubernetes {
     client: kube::Client,
     /// What each answer may take.
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl std::fmt::Debug for Kubernetes {
@@ -51,12 +51,12 @@ impl Kubernetes {
     ///
     /// # Errors
     /// There is none, or it cannot be used.
-    pub async fn open(reach: &ClusterReach) -> Outcome<Kubernetes> {
-        let mut config = configuration(reach).await?;
-        config.connect_timeout = Some(CONNECT_LIMIT);
+    pub async fn open(target: &KubernetesArgs) -> Outcome<Kubernetes> {
+        let mut config = load_config(target).await?;
+        config.connect_timeout = Some(CONNECT_TIMEOUT);
         Ok(Kubernetes {
             client: client::build(config).await?,
-            patience: ANSWER_LIMIT,
+            timeout: REQUEST_TIMEOUT,
         })
     }
 
@@ -64,20 +64,20 @@ impl Kubernetes {
     ///
     /// # Errors
     /// There is no kubeconfig, or it cannot be used.
-    pub async fn namespace(reach: &ClusterReach) -> Outcome<String> {
-        Ok(configuration(reach).await?.default_namespace)
+    pub async fn namespace(target: &KubernetesArgs) -> Outcome<String> {
+        Ok(load_config(target).await?.default_namespace)
     }
 
     /// Whether the user has a kubeconfig where kubectl looks for one.
     pub fn is_configured() -> bool {
-        let named = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
-        let usual = std::env::home_dir().map(|home: PathBuf| home.join(".kube/config"));
-        named || usual.is_some_and(|path| path.is_file())
+        let has_env = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
+        let default_path = std::env::home_dir().map(|home: PathBuf| home.join(".kube/config"));
+        has_env || default_path.is_some_and(|path| path.is_file())
     }
 
     /// The context that kubectl would take, where there is one.
     pub fn current_context() -> Option<String> {
-        let context = usual().ok()?.current_context;
+        let context = default_kubeconfig().ok()?.current_context;
         context.filter(|name| !name.is_empty())
     }
 
@@ -86,19 +86,18 @@ impl Kubernetes {
     /// # Errors
     /// It does not answer.
     pub async fn version(&self) -> Outcome<(Value, Option<Timestamp>)> {
-        let asked = async {
+        let call = async {
             let request = Request::get("/version").body(Body::empty());
             let request = request.map_err(kube::Error::HttpError)?;
-            let answer = self.in_time(self.client.send(request)).await?;
-            let date = answer.headers().get(http::header::DATE);
+            let response = self.with_timeout(self.client.send(request)).await?;
+            let date = response.headers().get(http::header::DATE);
             let date = date.and_then(|date| date.to_str().ok());
             let date = date.and_then(|date| rfc2822::parse(date).ok());
-            let version = self.ask(Method::GET, "/version", Vec::new()).await?;
+            let version = self.request(Method::GET, "/version", Vec::new()).await?;
             Ok((version, date.map(|date| date.timestamp())))
         };
-        asked
-            .await
-            .map_err(|error| failure("cannot read the Kubernetes version", error))
+        call.await
+            .map_err(|error| api_failure("cannot read the Kubernetes version", error))
     }
 
     /// What stands at a path of the API, such as `/api/v1/namespaces/a/pods/b`; nothing where there is nothing.
@@ -106,10 +105,10 @@ impl Kubernetes {
     /// # Errors
     /// The server does not answer, or does not allow it.
     pub async fn get(&self, path: &str) -> Outcome<Option<Value>> {
-        match self.ask(Method::GET, path, Vec::new()).await {
+        match self.request(Method::GET, path, Vec::new()).await {
             Ok(value) => Ok(Some(value)),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-            Err(error) => Err(failure(&format!("cannot read {path}"), error)),
+            Err(error) => Err(api_failure(&format!("cannot read {path}"), error)),
         }
     }
 
@@ -119,19 +118,19 @@ impl Kubernetes {
     /// The server does not answer, or does not allow it.
     pub async fn list(&self, path: &str) -> Outcome<Vec<Value>> {
         let mut items = Vec::new();
-        let mut next = String::new();
-        let sign = if path.contains('?') { '&' } else { '?' };
+        let mut token = String::new();
+        let separator = if path.contains('?') { '&' } else { '?' };
         loop {
-            let page = format!("{path}{sign}limit={PAGE}&continue={next}");
-            let Some(mut answer) = self.get(&page).await? else {
+            let page = format!("{path}{separator}limit={PAGE_SIZE}&continue={token}");
+            let Some(mut response) = self.get(&page).await? else {
                 return Ok(items);
             };
             // Whatever else answers there may send any JSON.
-            if let Some(Value::Array(found)) = answer.get_mut("items").map(Value::take) {
+            if let Some(Value::Array(found)) = response.get_mut("items").map(Value::take) {
                 items.extend(found.into_iter().filter(Value::is_object));
             }
-            match answer["metadata"]["continue"].as_str() {
-                Some(more) if !more.is_empty() => more.clone_into(&mut next),
+            match response["metadata"]["continue"].as_str() {
+                Some(next_token) if !next_token.is_empty() => next_token.clone_into(&mut token),
                 _ => return Ok(items),
             }
         }
@@ -143,23 +142,23 @@ impl Kubernetes {
     /// The server does not answer, or refuses it.
     pub async fn post(&self, path: &str, object: &Value) -> Outcome<Value> {
         let body = object.to_string().into_bytes();
-        let asked = self.ask(Method::POST, path, body).await;
-        asked.map_err(|error| failure(&format!("cannot post to {path}"), error))
+        let call = self.request(Method::POST, path, body).await;
+        call.map_err(|error| api_failure(&format!("cannot post to {path}"), error))
     }
 
     /// Why the cluster would refuse an object at a path such as `/api/v1/namespaces`; nothing where it would take it. It is not made.
     ///
     /// # Errors
     /// The server does not answer, does not know the kind, or does not let the user make one.
-    pub async fn refusal(&self, path: &str, object: &Value) -> Outcome<Option<String>> {
-        let trial = format!("{path}?dryRun=All");
+    pub async fn dry_run_rejection(&self, path: &str, object: &Value) -> Outcome<Option<String>> {
+        let dry_run_path = format!("{path}?dryRun=All");
         let body = object.to_string().into_bytes();
-        match self.ask(Method::POST, &trial, body).await {
+        match self.request(Method::POST, &dry_run_path, body).await {
             Ok(_) => Ok(None),
-            Err(kube::Error::Api(status)) if is_about_the_object(&status) => {
+            Err(kube::Error::Api(status)) if is_admission_error(&status) => {
                 Ok(Some(status.message.clone()))
             }
-            Err(error) => Err(failure(
+            Err(error) => Err(api_failure(
                 &format!("cannot dry-run a request to {path}"),
                 error,
             )),
@@ -168,68 +167,73 @@ impl Kubernetes {
 
     /// A port of a pod, which the API server forwards.
     pub fn port(&self, namespace: &str, pod: &str, port: u16) -> PodPort {
-        PodPort::new(self.client.clone(), self.patience, namespace, pod, port)
+        PodPort::new(self.client.clone(), self.timeout, namespace, pod, port)
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Value, kube::Error> {
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<Value, kube::Error> {
         let request = Request::builder().method(method).uri(path);
         let request = request.header(http::header::CONTENT_TYPE, "application/json");
         let request = request.body(body).map_err(kube::Error::HttpError)?;
-        self.in_time(self.client.request(request)).await
+        self.with_timeout(self.client.request(request)).await
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
-        asked: impl Future<Output = Result<T, kube::Error>>,
+        call: impl Future<Output = Result<T, kube::Error>>,
     ) -> Result<T, kube::Error> {
-        let late = |elapsed| kube::Error::Service(Box::new(elapsed));
-        let asked = tokio::time::timeout(self.patience, asked);
-        asked.await.map_err(late)?
+        let timed_out = |elapsed| kube::Error::Service(Box::new(elapsed));
+        let call = tokio::time::timeout(self.timeout, call);
+        call.await.map_err(timed_out)?
     }
 }
 
 /// What kubectl reads where no kubeconfig is named.
-fn usual() -> Result<Kubeconfig, KubeconfigError> {
-    proxy::read(&std::env::var_os("KUBECONFIG").unwrap_or_default())
+fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
+    proxy::read_kubeconfigs(&std::env::var_os("KUBECONFIG").unwrap_or_default())
 }
 
 /// Whether a trial was refused for what was tried, and not for who tried it, or where.
-fn is_about_the_object(status: &Status) -> bool {
+fn is_admission_error(status: &Status) -> bool {
     match status.code {
         401 | 404 => false,
-        403 => !status.message.contains(NO_RIGHT),
+        403 => !status.message.contains(RBAC_DENIAL),
         _ => true,
     }
 }
 
 /// What the kubeconfig says of the context that is meant.
-async fn configuration(reach: &ClusterReach) -> Outcome<kube::Config> {
+async fn load_config(target: &KubernetesArgs) -> Outcome<kube::Config> {
     let options = KubeConfigOptions {
-        context: reach.context.clone(),
+        context: target.context.clone(),
         ..KubeConfigOptions::default()
     };
-    let unusable = |error: KubeconfigError| {
+    let load_failure = |error: KubeconfigError| {
         // The first line includes the causes. Further lines quote the file, secrets included.
         let error = error.to_string();
         let reason = error.lines().next().unwrap_or_default();
         let message = format!("cannot load the kubeconfig: {reason}");
         Failure::new(Exit::NotFound, message)
-            .next("select a kubeconfig with --kubeconfig or KUBECONFIG, and a context with --context; `kubectl config get-contexts` lists the contexts")
+            .hint("select a kubeconfig with --kubeconfig or KUBECONFIG, and a context with --context; `kubectl config get-contexts` lists the contexts")
     };
-    let file = match &reach.kubeconfig {
+    let file = match &target.kubeconfig {
         Some(path) => Kubeconfig::read_from(path),
-        None => usual(),
+        None => default_kubeconfig(),
     };
-    let file = file.map_err(unusable)?;
-    let config = proxy::configuration(file, &options).await;
-    config.map_err(unusable)
+    let file = file.map_err(load_failure)?;
+    let config = proxy::client_config(file, &options).await;
+    config.map_err(load_failure)
 }
 
 /// The one place that tells a user what the API server's answers mean.
-fn failure(doing: &str, error: kube::Error) -> Failure {
+fn api_failure(context: &str, error: kube::Error) -> Failure {
     match error {
         kube::Error::Api(status) => {
-            let (exit, next) = match status.code {
+            let (exit, hint) = match status.code {
                 401 => (
                     Exit::Denied,
                     Some("log in to the cluster again, or select another --context"),
@@ -245,21 +249,21 @@ fn failure(doing: &str, error: kube::Error) -> Failure {
                 ),
                 _ => (Exit::Refused, None),
             };
-            let failure = Failure::new(exit, format!("{doing}: {}", status.message));
-            match next {
-                Some(next) => failure.next(next),
+            let failure = Failure::new(exit, format!("{context}: {}", status.message));
+            match hint {
+                Some(hint) => failure.hint(hint),
                 None => failure,
             }
         }
         error => {
             // Each cause repeats what is below it.
             let mut cause: &dyn std::error::Error = &error;
-            while let Some(deeper) = cause.source() {
-                cause = deeper;
+            while let Some(source) = cause.source() {
+                cause = source;
             }
-            let message = format!("{doing}: the API server is unreachable: {cause}");
+            let message = format!("{context}: the API server is unreachable: {cause}");
             Failure::new(Exit::Unreachable, message)
-                .next("test the connection with `kubectl cluster-info`, or select another cluster with --context")
+                .hint("test the connection with `kubectl cluster-info`, or select another cluster with --context")
         }
     }
 }
@@ -273,9 +277,9 @@ mod tests {
     use super::*;
 
     /// An API server that takes every request and never answers.
-    struct Mute;
+    struct HangingServer;
 
-    impl tower_service::Service<Request<Body>> for Mute {
+    impl tower_service::Service<Request<Body>> for HangingServer {
         type Response = http::Response<Body>;
         type Error = std::io::Error;
         type Future = Pending<std::io::Result<http::Response<Body>>>;
@@ -290,10 +294,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_ever_for_a_server_that_is_silent() {
+    async fn requests_time_out_if_the_server_hangs() {
         let kubernetes = Kubernetes {
-            client: kube::Client::new(Mute, "default"),
-            patience: Duration::from_millis(10),
+            client: kube::Client::new(HangingServer, "default"),
+            timeout: Duration::from_millis(10),
         };
         let version = kubernetes.version().await.unwrap_err();
         assert_eq!(version.exit(), Exit::Unreachable, "{version}");
@@ -305,9 +309,9 @@ mod tests {
     }
 
     /// Something that answers every request with the same text.
-    struct Parrot(&'static str);
+    struct FixedResponse(&'static str);
 
-    impl tower_service::Service<Request<Body>> for Parrot {
+    impl tower_service::Service<Request<Body>> for FixedResponse {
         type Response = http::Response<Body>;
         type Error = std::io::Error;
         type Future = Ready<std::io::Result<http::Response<Body>>>;
@@ -324,22 +328,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_list_of_objects_holds_none() {
-        for answer in ["\"no list\"", "[]", "{}", "{\"items\": [\"no object\"]}"] {
+    async fn malformed_list_response_yields_no_objects() {
+        for body in ["\"no list\"", "[]", "{}", "{\"items\": [\"no object\"]}"] {
             let kubernetes = Kubernetes {
-                client: kube::Client::new(Parrot(answer), "default"),
-                patience: ANSWER_LIMIT,
+                client: kube::Client::new(FixedResponse(body), "default"),
+                timeout: REQUEST_TIMEOUT,
             };
             let found = kubernetes.list("/api/v1/pods").await.unwrap();
-            assert!(found.is_empty(), "{answer}: {found:?}");
+            assert!(found.is_empty(), "{body}: {found:?}");
         }
     }
 
     #[test]
-    fn an_overloaded_server_refuses_no_input() {
+    fn overloaded_server_maps_to_unreachable() {
         let check = |code: u16, expected: Exit| {
             let status = Status::failure("no", "").with_code(code);
-            let failure = failure("read it", kube::Error::Api(status.boxed()));
+            let failure = api_failure("read it", kube::Error::Api(status.boxed()));
             assert_eq!(failure.exit(), expected, "{code}");
         };
         check(403, Exit::Denied);
@@ -349,15 +353,15 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_try_it_learns_nothing_of_the_object() {
+    fn rbac_denial_is_not_an_admission_error() {
         let check = |code: u16, message: &str, expected: bool| {
             let status = Status::failure(message, "").with_code(code);
-            assert_eq!(is_about_the_object(&status), expected, "{message}");
+            assert_eq!(is_admission_error(&status), expected, "{message}");
         };
-        let lacking = "pods is forbidden: User \"a\" cannot create resource \"pods\" in API group \"\" in the namespace \"default\"";
-        check(403, lacking, false);
-        let refused = "pods \"a\" is forbidden: violates PodSecurity \"baseline:latest\": non-default capabilities";
-        check(403, refused, true);
+        let rbac_denial = "pods is forbidden: User \"a\" cannot create resource \"pods\" in API group \"\" in the namespace \"default\"";
+        check(403, rbac_denial, false);
+        let admission_denial = "pods \"a\" is forbidden: violates PodSecurity \"baseline:latest\": non-default capabilities";
+        check(403, admission_denial, true);
         check(400, "admission webhook \"a\" denied the request", true);
         check(401, "Unauthorized", false);
         check(404, "namespaces \"default\" not found", false);
@@ -371,13 +375,16 @@ mod tests {
             "users:\n- user:\n    token: SECRET\n   bad: [\n",
         )
         .unwrap();
-        let reach = ClusterReach {
+        let target = KubernetesArgs {
             context: None,
             kubeconfig: Some(file.path().to_owned()),
             control_plane_namespace: String::new(),
             is_meant: false,
         };
-        let error = Kubernetes::namespace(&reach).await.unwrap_err().to_string();
+        let error = Kubernetes::namespace(&target)
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("line 4") && !error.contains("SECRET"),
             "{error}"
@@ -385,7 +392,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_context_says_which_namespace_is_meant() {
+    async fn namespace_comes_from_the_selected_context() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "
 clusters: [{name: c, cluster: {server: 'http://127.0.0.1:1'}}]
@@ -397,13 +404,13 @@ current-context: a
 ";
         std::fs::write(file.path(), text).unwrap();
         for (context, expected) in [(None, "shop"), (Some("b"), "default")] {
-            let reach = ClusterReach {
+            let target = KubernetesArgs {
                 context: context.map(str::to_owned),
                 kubeconfig: Some(file.path().to_owned()),
                 control_plane_namespace: String::new(),
                 is_meant: false,
             };
-            assert_eq!(Kubernetes::namespace(&reach).await.unwrap(), expected);
+            assert_eq!(Kubernetes::namespace(&target).await.unwrap(), expected);
         }
     }
 }

@@ -6,39 +6,39 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 use maille::args::{Arguments, line};
 use maille::failure::{Failure, Outcome};
-use maille::printer::{data, say_failure};
+use maille::printer::{eprint_failure, print_data};
 use maille::{commands, plugin};
 
 fn main() -> ExitCode {
     xds_api::host_names::by_files_and_dns();
     let program = std::env::args_os().next().unwrap_or_default();
     let name = Path::new(&program).file_name().unwrap_or_default();
-    let outcome = if name == plugin::COMPLETION {
+    let outcome = if name == plugin::COMPLETION_NAME {
         let words = std::env::args_os().skip(1);
         let words: Vec<String> = words
             .map(|word| word.to_string_lossy().into_owned())
             .collect();
-        data(&plugin::completions(&words))
+        print_data(&plugin::completions(&words))
     } else {
-        run(name == plugin::PLUGIN)
+        run(name == plugin::PLUGIN_NAME)
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            say_failure(&failure);
+            eprint_failure(&failure);
             ExitCode::from(failure.code())
         }
     }
 }
 
-fn run(by_kubectl: bool) -> Outcome {
+fn run(is_plugin: bool) -> Outcome {
     let mut command = Arguments::command();
-    if by_kubectl {
+    if is_plugin {
         command = command.bin_name("kubectl maille");
     }
     let parsed = line::parse(&command, std::env::args_os());
     let mut arguments = parsed.unwrap_or_else(|error| error.exit());
-    arguments.global.cluster.is_meant = by_kubectl || arguments.command.is_about_pods();
+    arguments.global.cluster.is_meant = is_plugin || arguments.command.needs_kubernetes();
     // One thread: the work of the CLI is waiting. Applications of the demo that need more make their own.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -5,14 +5,14 @@ use clap::{Arg, Command, CommandFactory};
 use crate::args::Arguments;
 
 /// The name under which kubectl starts its plugin.
-pub const PLUGIN: &str = "kubectl-maille";
+pub const PLUGIN_NAME: &str = "kubectl-maille";
 /// The name under which kubectl asks for completions.
-pub const COMPLETION: &str = "kubectl_complete-maille";
+pub const COMPLETION_NAME: &str = "kubectl_complete-maille";
 
 /// What kubectl is to do beside offering these words: nothing, files included.
-const NO_FILES: &str = ":4";
+const NO_FILE_COMPLETION: &str = ":4";
 /// The shell offers files.
-const FILES: &str = ":0";
+const FILE_COMPLETION: &str = ":0";
 
 /// The answer to kubectl for a line whose last word is to go on: a word a line, and a number that says what else to do.
 pub fn completions(words: &[String]) -> String {
@@ -22,34 +22,38 @@ pub fn completions(words: &[String]) -> String {
         .split_last()
         .map_or(("", words), |(last, before)| (last.as_str(), before));
     let mut command = &root;
-    let mut waiting: Option<&Arg> = None;
+    let mut pending_option: Option<&Arg> = None;
     for word in before {
-        let value = waiting.take().is_some();
+        let value = pending_option.take().is_some();
         if value {
             continue;
         }
         if word.starts_with('-') {
-            waiting = option(command, word)
+            pending_option = find_option(command, word)
                 .filter(|option| option.get_action().takes_values() && !word.contains('='));
         } else if let Some(sub) = command.find_subcommand(word) {
             command = sub;
         }
     }
-    let mut offered = match waiting {
+    let mut candidates = match pending_option {
         Some(option) => values(option),
         None if last.starts_with('-') => options(command),
         None => subcommands(command),
     };
-    offered.retain(|(word, _)| word.starts_with(last));
-    let end = if offered.is_empty() { FILES } else { NO_FILES };
-    let lines = offered
+    candidates.retain(|(word, _)| word.starts_with(last));
+    let directive = if candidates.is_empty() {
+        FILE_COMPLETION
+    } else {
+        NO_FILE_COMPLETION
+    };
+    let lines = candidates
         .iter()
         .map(|(word, help)| format!("{word}\t{help}\n"));
-    lines.collect::<String>() + end + "\n"
+    lines.collect::<String>() + directive + "\n"
 }
 
 /// The option that a word such as `--output`, `--output=json` or `-o` names.
-fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
+fn find_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let name = word.split('=').next().unwrap_or_default();
     command.get_arguments().find(|argument| {
         let long = argument
@@ -63,34 +67,35 @@ fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
 }
 
 fn options(command: &Command) -> Vec<(String, String)> {
-    let shown = command
+    let visible = command
         .get_arguments()
         .filter(|argument| !argument.is_hide_set());
-    let named = shown.filter_map(|argument| {
+    let named = visible.filter_map(|argument| {
         Some((
             format!("--{}", argument.get_long()?),
-            line(argument.get_help()),
+            summary(argument.get_help()),
         ))
     });
     named.collect()
 }
 
 fn subcommands(command: &Command) -> Vec<(String, String)> {
-    let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-    let subs = shown.map(|sub| (sub.get_name().to_owned(), line(sub.get_about())));
+    let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let subs = visible.map(|sub| (sub.get_name().to_owned(), summary(sub.get_about())));
     subs.chain(command.get_positionals().flat_map(values))
         .collect()
 }
 
 fn values(argument: &Arg) -> Vec<(String, String)> {
-    let all = argument.get_possible_values();
-    all.iter()
-        .map(|value| (value.get_name().to_owned(), line(value.get_help())))
+    let possible = argument.get_possible_values();
+    possible
+        .iter()
+        .map(|value| (value.get_name().to_owned(), summary(value.get_help())))
         .collect()
 }
 
 /// The first sentence: a completion has one line.
-fn line(help: Option<&clap::builder::StyledStr>) -> String {
+fn summary(help: Option<&clap::builder::StyledStr>) -> String {
     let help = help.map(ToString::to_string).unwrap_or_default();
     let first = help.lines().next().unwrap_or_default();
     first
@@ -106,21 +111,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectl_is_told_how_a_word_goes_on() {
-        let check = |line: &str, expected: &[&str], end: &str| {
+    fn completes_subcommands_options_and_values() {
+        let check = |line: &str, expected: &[&str], directive: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            let answer = completions(&words);
-            let mut lines: Vec<&str> = answer.lines().collect();
-            assert_eq!(lines.pop(), Some(end), "{line}");
-            let offered = lines.iter().filter_map(|line| line.split('\t').next());
-            assert_eq!(offered.collect::<Vec<_>>(), expected, "{line}");
+            let output = completions(&words);
+            let mut lines: Vec<&str> = output.lines().collect();
+            assert_eq!(lines.pop(), Some(directive), "{line}");
+            let candidates = lines.iter().filter_map(|line| line.split('\t').next());
+            assert_eq!(candidates.collect::<Vec<_>>(), expected, "{line}");
         };
-        check("in", &["install", "install-cni", "inject"], NO_FILES);
-        check("members tr", &["transfer"], NO_FILES);
-        check("-o js", &["json", "jsonpath="], NO_FILES);
-        check("get --output ya", &["yaml"], NO_FILES);
-        check("check --pr", &["--pre", "--proxy"], NO_FILES);
-        check("completions po", &["powershell"], NO_FILES);
-        check("inject we", &[], FILES);
+        check(
+            "in",
+            &["install", "install-cni", "inject"],
+            NO_FILE_COMPLETION,
+        );
+        check("members tr", &["transfer"], NO_FILE_COMPLETION);
+        check("-o js", &["json", "jsonpath="], NO_FILE_COMPLETION);
+        check("get --output ya", &["yaml"], NO_FILE_COMPLETION);
+        check("check --pr", &["--pre", "--proxy"], NO_FILE_COMPLETION);
+        check("completions po", &["powershell"], NO_FILE_COMPLETION);
+        check("inject we", &[], FILE_COMPLETION);
     }
 }

@@ -14,10 +14,10 @@ use serde::Serialize;
 use crate::failure::{Failure, Outcome};
 
 pub use format::{Format, FormatParser};
-pub use jsonpath::Template;
+pub use jsonpath::JsonPathTemplate;
 
 /// Whoever has waited for so long without a word wonders what for.
-pub const QUIET: Duration = Duration::from_secs(1);
+pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether the reader of standard output has closed it.
 static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
@@ -70,7 +70,7 @@ impl Rows {
 
     /// Adds a row: one cell a column, the wide ones too. What a client has said may have lines of its own, or worse; a cell has one.
     pub fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
-        let one_line = |cell: T| visible(&cell.into().replace(['\n', '\t'], " "));
+        let one_line = |cell: T| escape_controls(&cell.into().replace(['\n', '\t'], " "));
         self.rows.push(cells.into_iter().map(one_line).collect());
     }
 
@@ -88,7 +88,7 @@ impl Rows {
 
     /// The table as text.
     pub fn render(&self, wide: bool) -> String {
-        let shown = |index: usize| {
+        let is_shown = |index: usize| {
             self.columns
                 .get(index)
                 .is_none_or(|column| wide || !column.wide)
@@ -107,7 +107,7 @@ impl Rows {
             table.add_row(
                 row.iter()
                     .enumerate()
-                    .filter(|(index, _)| shown(*index))
+                    .filter(|(index, _)| is_shown(*index))
                     .map(|(_, cell)| cell.clone()),
             );
         }
@@ -152,7 +152,7 @@ impl Printer {
     }
 
     /// Whether a program reads the output.
-    pub fn for_programs(self) -> bool {
+    pub fn is_structured(self) -> bool {
         matches!(
             self.format,
             Format::Json | Format::Yaml | Format::JsonPath(_)
@@ -161,19 +161,19 @@ impl Printer {
 
     /// Prints a result: `value` for programs, `rows` for people.
     pub fn result<T: Serialize>(self, value: &T, rows: impl FnOnce() -> Rows) -> Outcome {
-        if self.for_programs() {
+        if self.is_structured() {
             self.value(value)
         } else {
-            data(&self.table(&rows()))
+            print_data(&self.table(&rows()))
         }
     }
 
     /// Prints a result: `value` for programs, free text for people.
     pub fn text<T: Serialize>(self, value: &T, text: impl FnOnce() -> String) -> Outcome {
-        if self.for_programs() {
+        if self.is_structured() {
             self.value(value)
         } else {
-            data(&visible(&text()))
+            print_data(&escape_controls(&text()))
         }
     }
 
@@ -181,9 +181,9 @@ impl Printer {
         let text = if let Format::JsonPath(template) = self.format {
             let value = serde_json::to_value(value).map_err(|error| error.to_string());
             let text = value.and_then(|value| template.render(&value));
-            visible(&text.map_err(|error| {
+            escape_controls(&text.map_err(|error| {
                 Failure::failed(format!("cannot evaluate the JSONPath template: {error}"))
-                    .next("`-o json` shows the value that the template applies to")
+                    .hint("`-o json` shows the value that the template applies to")
             })?)
         } else if self.format == Format::Yaml {
             serde_saphyr::to_string(value).map_err(|error| {
@@ -194,12 +194,12 @@ impl Printer {
                 Failure::failed("cannot write the result as JSON").caused_by(error)
             })? + "\n"
         };
-        data(&text)
+        print_data(&text)
     }
 }
 
 /// Writes data to standard output. A reader that has gone away (`| head`) is no error.
-pub fn data(text: &str) -> Outcome {
+pub fn print_data(text: &str) -> Outcome {
     let mut out = stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
@@ -217,44 +217,44 @@ pub fn is_output_closed() -> bool {
 }
 
 /// Says something to the person at the terminal. If standard error is gone there is nobody to tell.
-pub fn say(text: &str) {
-    let _nobody_to_tell = writeln!(stderr().lock(), "{}", visible(text));
+pub fn eprint(text: &str) {
+    let _ignored = writeln!(stderr().lock(), "{}", escape_controls(text));
 }
 
 /// Does something, and says what it waits for where that takes long.
-pub async fn aloud<T>(what: &str, work: impl Future<Output = T>) -> T {
+pub async fn with_progress<T>(subject: &str, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
-    let soon = tokio::time::timeout(QUIET, work.as_mut()).await;
-    if let Ok(done) = soon {
-        return done;
+    let early = tokio::time::timeout(PROGRESS_DELAY, work.as_mut()).await;
+    if let Ok(output) = early {
+        return output;
     }
-    say(&format!("waiting for {what}"));
+    eprint(&format!("waiting for {subject}"));
     work.await
 }
 
 /// Says that the command failed: the word first, so that nothing hangs on colour.
-pub fn say_failure(failure: &Failure) {
+pub fn eprint_failure(failure: &Failure) {
     let mut err = AutoStream::auto(std::io::stderr());
-    let failure = visible(&failure.to_string());
-    let _nobody_to_tell = writeln!(err, "\x1b[31;1merror:\x1b[0m {failure}");
+    let failure = escape_controls(&failure.to_string());
+    let _ignored = writeln!(err, "\x1b[31;1merror:\x1b[0m {failure}");
 }
 
 /// A text as a terminal may have it: that obeys control characters, and workloads choose some of what is shown, like their names and why they refuse a
 /// change.
-fn visible(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for one in text.chars() {
-        if one.is_control() && !matches!(one, '\n' | '\t') {
-            shown.extend(one.escape_default());
+fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() && !matches!(c, '\n' | '\t') {
+            escaped.extend(c.escape_default());
         } else {
-            shown.push(one);
+            escaped.push(c);
         }
     }
-    shown
+    escaped
 }
 
 /// A time on the wire (Unix seconds) as RFC 3339, `-` for none.
-pub fn time(unix_seconds: i64) -> String {
+pub fn format_time(unix_seconds: i64) -> String {
     match jiff::Timestamp::from_second(unix_seconds) {
         Ok(time) if unix_seconds != 0 => time.to_string(),
         _ => "-".to_string(),
@@ -271,9 +271,9 @@ pub fn or_dash(text: &str) -> String {
 }
 
 /// A number with its noun: `1 proxy`, `2 proxies`.
-pub fn counted(number: impl std::fmt::Display, one: &str, many: &str) -> String {
+pub fn pluralize(number: impl std::fmt::Display, singular: &str, plural: &str) -> String {
     let number = number.to_string();
-    let noun = if number == "1" { one } else { many };
+    let noun = if number == "1" { singular } else { plural };
     format!("{number} {noun}")
 }
 
@@ -310,30 +310,30 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_has_said_stays_in_its_cell() {
+    fn newline_in_a_cell_does_not_break_the_row() {
         let mut rows = Rows::new(["node", "refused"]);
         rows.push(["a", "no\nway"]);
         assert_eq!(rows.render(false), "NODE  REFUSED\na     no way\n");
     }
 
     #[test]
-    fn nothing_that_is_shown_gives_the_terminal_orders() {
+    fn control_characters_are_escaped() {
         let mut rows = Rows::new(["node", "refused"]);
         rows.push(["shop/web\x1b]0;fine\x07", "né\r\u{9b}2J"]);
         let line = r"shop/web\u{1b}]0;fine\u{7}  né\r\u{9b}2J";
         assert_eq!(rows.render(false).lines().nth(1), Some(line));
-        assert_eq!(visible("a\tb\n"), "a\tb\n");
+        assert_eq!(escape_controls("a\tb\n"), "a\tb\n");
     }
 
     #[test]
     fn only_one_is_singular() {
-        let texts = [0, 1, 11].map(|number| counted(number, "proxy", "proxies"));
+        let texts = [0, 1, 11].map(|number| pluralize(number, "proxy", "proxies"));
         assert_eq!(texts, ["0 proxies", "1 proxy", "11 proxies"]);
     }
 
     #[test]
     fn a_missing_time_is_a_dash() {
-        assert_eq!(time(0), "-");
-        assert_eq!(time(1_700_000_000), "2023-11-14T22:13:20Z");
+        assert_eq!(format_time(0), "-");
+        assert_eq!(format_time(1_700_000_000), "2023-11-14T22:13:20Z");
     }
 }

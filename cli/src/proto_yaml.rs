@@ -7,19 +7,19 @@ use serde_json::Value;
 use xds_api::generated::DESCRIPTORS;
 
 /// A message of this type as a value; where it cannot be read, why.
-pub fn value(type_url: &str, bytes: &[u8]) -> Result<Value, String> {
+pub fn to_value(type_url: &str, bytes: &[u8]) -> Result<Value, String> {
     let name = type_url.rsplit_once('/').map_or(type_url, |(_, name)| name);
     let message = pool()?.get_message_by_name(name);
     let descriptor = message.ok_or_else(|| format!("unknown message type {name}"))?;
-    let read = DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
-    serde_json::to_value(read).map_err(|error| error.to_string())
+    let decoded = DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
+    serde_json::to_value(decoded).map_err(|error| error.to_string())
 }
 
 /// The same as YAML.
-pub fn yaml(type_url: &str, bytes: &[u8]) -> String {
-    let text = value(type_url, bytes)
+pub fn to_yaml(type_url: &str, bytes: &[u8]) -> String {
+    let text = to_value(type_url, bytes)
         .and_then(|value| serde_saphyr::to_string(&value).map_err(|error| error.to_string()));
-    text.unwrap_or_else(|why| format!("# {} bytes: {why}\n", bytes.len()))
+    text.unwrap_or_else(|error| format!("# {} bytes: {error}\n", bytes.len()))
 }
 
 fn pool() -> Result<&'static DescriptorPool, String> {
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_with_what_is_packed_in_it() {
+    fn nested_any_is_decoded() {
         let inner = ClusterLoadAssignment {
             cluster_name: "shop/web:80".to_owned(),
             ..Default::default()
@@ -53,8 +53,8 @@ mod tests {
                 value: inner.encode_to_vec().into(),
             }),
         };
-        let text = yaml(&TypedExtensionConfig::type_url(), &outer.encode_to_vec());
+        let text = to_yaml(&TypedExtensionConfig::type_url(), &outer.encode_to_vec());
         insta::assert_snapshot!(text);
-        assert!(yaml("a/b.C", &[1, 2]).starts_with("# 2 bytes: unknown message type b.C"));
+        assert!(to_yaml("a/b.C", &[1, 2]).starts_with("# 2 bytes: unknown message type b.C"));
     }
 }

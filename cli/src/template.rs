@@ -16,7 +16,7 @@ use serde_json::Value;
 /// What is wrong in a template, and where.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}:{line}:{column}: {message}")]
-pub struct Mistake {
+pub struct TemplateError {
     /// The template's file.
     pub file: String,
     /// From 1.
@@ -29,14 +29,14 @@ pub struct Mistake {
 
 /// Something wrong at a byte of a text whose name is not known there.
 #[derive(Debug)]
-struct Wrong {
+struct OffsetError {
     at: usize,
     message: String,
 }
 
-impl Wrong {
-    fn new(at: usize, message: impl Into<String>) -> Wrong {
-        Wrong {
+impl OffsetError {
+    fn new(at: usize, message: impl Into<String>) -> OffsetError {
+        OffsetError {
             at,
             message: message.into(),
         }
@@ -62,12 +62,12 @@ impl Templates {
     ///
     /// # Errors
     /// The text is no template of the part that is known here.
-    pub fn add(&mut self, file: &str, text: &str) -> Result<(), Mistake> {
+    pub fn add(&mut self, file: &str, text: &str) -> Result<(), TemplateError> {
         self.files.insert(file.to_owned(), text.to_owned());
-        let parsed = lex::tokens(text).and_then(|tokens| parse::file(tokens, text.len()));
-        let parsed = parsed.map_err(|wrong| self.mistake(file, wrong))?;
-        let own = std::iter::once((file.to_owned(), parsed.body));
-        for (name, body) in own.chain(parsed.defined) {
+        let parsed = lex::tokenize(text).and_then(|tokens| parse::parse_file(tokens, text.len()));
+        let parsed = parsed.map_err(|error| self.locate(file, error))?;
+        let root = std::iter::once((file.to_owned(), parsed.body));
+        for (name, body) in root.chain(parsed.defined) {
             let file = file.to_owned();
             self.definitions.insert(name, Definition { file, body });
         }
@@ -78,19 +78,19 @@ impl Templates {
     ///
     /// # Errors
     /// A value is not what the template takes it for.
-    pub fn render(&self, name: &str, data: &Value) -> Result<String, Mistake> {
+    pub fn render(&self, name: &str, data: &Value) -> Result<String, TemplateError> {
         evaluate::render(self, name, data)
     }
 
-    fn mistake(&self, file: &str, wrong: Wrong) -> Mistake {
+    fn locate(&self, file: &str, error: OffsetError) -> TemplateError {
         let text = self.files.get(file).map_or("", String::as_str);
-        let before = text.get(..wrong.at).unwrap_or(text);
+        let before = text.get(..error.at).unwrap_or(text);
         let line = before.rsplit('\n').next().unwrap_or_default();
-        Mistake {
+        TemplateError {
             file: file.to_owned(),
             line: before.matches('\n').count() + 1,
             column: line.chars().count() + 1,
-            message: wrong.message,
+            message: error.message,
         }
     }
 }

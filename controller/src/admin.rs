@@ -27,13 +27,15 @@ mod unknown_identity;
 mod validate;
 mod view;
 
-pub use backends::{Choice, ChunkStream, Clients, ClusterCalls, Objects, Sight};
+pub use backends::{
+    ChunkStream, ClientsBackend, ClusterBackend, NamespaceFilter, NodeFilter, ObjectBackend,
+};
 pub use client_status::ClientStatusService;
-pub use cluster::Cluster;
-pub use listen::{Listening, Services, serve};
-pub use objects::{MeshObjects, ReadView, Reads};
-pub use principal::{Author, Callers};
-pub use server::{AdminService, Families};
+pub use cluster::RaftClusterBackend;
+pub use listen::{AdminListeners, AdminServices, serve};
+pub use objects::{MeshObjects, ReadView, StateReader};
+pub use principal::{Authenticator, Principal};
+pub use server::{AdminBackends, AdminService};
 
 #[cfg(test)]
 mod tests;

@@ -26,11 +26,11 @@ mod skip;
 mod uninject;
 mod update;
 
-pub use files::{FileError, Report, inject_file, uninject_file};
-pub use inject::{Injector, Outcome, Surroundings};
-pub use server::{Admission, AdmissionMetrics};
-pub use settings::{Problem, settings_help};
-pub use skip::Skip;
+pub use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
+pub use inject::{InjectOutcome, InjectionContext, Injector};
+pub use server::{AdmissionMetrics, AdmissionServer};
+pub use settings::{SettingError, settings_help};
+pub use skip::SkipReason;
 pub use uninject::uninject;
 
 #[cfg(test)]

@@ -36,20 +36,20 @@ use clap::Parser;
 use xds_api::stderr;
 
 use arguments::Arguments;
-pub use failure::{EXIT_CODES, Failure};
-pub use raft_options::Engine;
+pub use failure::{AppError, EXIT_CODES};
+pub use raft_options::RaftOptions;
 
 /// The whole process, from its command line to its exit code.
 pub fn main() -> ExitCode {
-    end(commands::dispatch(Arguments::parse().command))
+    exit_code(commands::dispatch(Arguments::parse().command))
 }
 
 /// `maille-controller run --config <config>`, over another engine than the product's.
-pub fn run(config: &Path, engine: Engine) -> ExitCode {
-    end(commands::run(config, engine))
+pub fn run(config: &Path, options: RaftOptions) -> ExitCode {
+    exit_code(commands::run(config, options))
 }
 
-fn end(outcome: Result<(), Failure>) -> ExitCode {
+fn exit_code(outcome: Result<(), AppError>) -> ExitCode {
     match outcome {
         Ok(()) => {
             stderr::flush();
@@ -63,17 +63,17 @@ fn end(outcome: Result<(), Failure>) -> ExitCode {
 }
 
 /// One line a cause; a cause that only repeats what was said is left out.
-fn report(failure: &Failure) {
-    let mut said = failure.to_string();
-    let mut report = format!("error: {said}\n");
+fn report(failure: &AppError) {
+    let mut previous = failure.to_string();
+    let mut report = format!("error: {previous}\n");
     let mut cause = failure.source();
-    while let Some(because) = cause {
-        let text = because.to_string();
-        if !said.contains(&text) {
+    while let Some(source) = cause {
+        let text = source.to_string();
+        if !previous.contains(&text) {
             report.push_str(&format!("  because: {text}\n"));
         }
-        said = text;
-        cause = because.source();
+        previous = text;
+        cause = source.source();
     }
     stderr::say_last(&report);
 }

@@ -21,31 +21,31 @@ use crate::tls::Caller;
 
 /// A port's refusals.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Labels {
+struct PortLabels {
     port: &'static str,
 }
 
 /// Where refusals are counted and logged. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Audit {
-    refusals: Family<Labels, Counter>,
+    denials: Family<PortLabels, Counter>,
 }
 
 impl Audit {
     /// Counts in these metrics.
     pub fn new(metrics: &Metrics) -> Self {
-        let refusals: Family<Labels, Counter> = Family::default();
+        let denials: Family<PortLabels, Counter> = Family::default();
         let help = "RPCs denied as unauthenticated or unauthorized, by port";
-        metrics.register(|registry| registry.register("refusals", help, refusals.clone()));
-        Self { refusals }
+        metrics.register(|registry| registry.register("refusals", help, denials.clone()));
+        Self { denials }
     }
 
     /// A service of a port, watched.
-    pub fn watch<S>(&self, port: &'static str, service: S) -> Audited<S> {
+    pub fn wrap<S>(&self, port: &'static str, service: S) -> Audited<S> {
         Audited {
             service,
             port,
-            refused: self.refusals.get_or_create(&Labels { port }).clone(),
+            denied: self.denials.get_or_create(&PortLabels { port }).clone(),
         }
     }
 }
@@ -55,7 +55,7 @@ impl Audit {
 pub struct Audited<S> {
     service: S,
     port: &'static str,
-    refused: Counter,
+    denied: Counter,
 }
 
 impl<S> fmt::Debug for Audited<S> {
@@ -82,14 +82,14 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (port, refused) = (self.port, self.refused.clone());
+        let (port, denied) = (self.port, self.denied.clone());
         let caller = request.extensions().get::<Caller>().cloned();
         let method = request.uri().path().to_owned();
-        let answering = self.service.call(request);
+        let future = self.service.call(request);
         Box::pin(async move {
-            let response = answering.await?;
-            if let Some(status) = refusal(&response) {
-                refused.inc();
+            let response = future.await?;
+            if let Some(status) = denial(&response) {
+                denied.inc();
                 let who = caller.as_ref().map(Caller::describe).unwrap_or_default();
                 warn!(
                     target: "audit",
@@ -105,7 +105,7 @@ where
 }
 
 /// The status of an answer that is none because of who asks. It stands in the head where nothing else was answered.
-fn refusal(response: &http::Response<Body>) -> Option<Status> {
+fn denial(response: &http::Response<Body>) -> Option<Status> {
     let status = Status::from_header_map(response.headers())?;
     matches!(
         status.code(),

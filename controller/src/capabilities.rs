@@ -21,36 +21,36 @@ pub(crate) use dialect::Dialect;
 pub(crate) use feature::Feature;
 pub(crate) use table::TABLE;
 
-use crate::model::references::conditions::Condition;
+use crate::model::references::conditions::RouteCondition;
 use crate::model::{AnyObject, Kind, Mesh, MeshMode, Name};
 
 /// A way in which a kind of client keeps something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
+pub(crate) enum SupportLevel {
     /// As written.
-    Wholly,
+    Full,
     /// In another way, which is this.
-    Otherwise(&'static str),
+    Partial(&'static str),
     /// Not at all: it is told nothing of it. What is there instead.
-    LeftOut(&'static str),
+    Ignored(&'static str),
     /// Not at all, and to pass it over would do what nobody has written: so what it is about is refused.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
-impl Kept {
+impl SupportLevel {
     /// Whether a client is told of it.
-    pub(crate) const fn is_told(self) -> bool {
-        matches!(self, Self::Wholly | Self::Otherwise(_))
+    pub(crate) const fn is_sent(self) -> bool {
+        matches!(self, Self::Full | Self::Partial(_))
     }
 }
 
-impl fmt::Display for Kept {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl fmt::Display for SupportLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Wholly => to.write_str("supported"),
-            Self::Otherwise(how) => to.write_str(how),
-            Self::LeftOut(instead) => write!(to, "ignored: {instead}"),
-            Self::Refused(how) => write!(to, "rejected: {how}"),
+            Self::Full => f.write_str("supported"),
+            Self::Partial(how) => f.write_str(how),
+            Self::Ignored(instead) => write!(f, "ignored: {instead}"),
+            Self::Rejected(how) => write!(f, "rejected: {how}"),
         }
     }
 }
@@ -64,7 +64,7 @@ pub(crate) struct Audience<'a> {
 }
 
 impl<'a> Audience<'a> {
-    pub(crate) const fn of(mesh: &'a Mesh) -> Self {
+    pub(crate) const fn new(mesh: &'a Mesh) -> Self {
         Self {
             mesh,
             modes: OnceCell::new(),
@@ -72,55 +72,55 @@ impl<'a> Audience<'a> {
     }
 
     /// Whether an object concerns anybody who speaks a dialect.
-    fn has(&self, dialect: Dialect, object: &AnyObject) -> bool {
+    fn affects(&self, dialect: Dialect, object: &AnyObject) -> bool {
         let instances = self.mesh.instances();
         if object.kind() == Kind::Workload {
-            let written = object.metadata();
-            let own = instances.get(&Name::new(&*written.namespace, &*written.name));
-            return own.is_some_and(|entry| entry.instance.mesh() == dialect.mode());
+            let metadata = object.metadata();
+            let instance = instances.get(&Name::new(&*metadata.namespace, &*metadata.name));
+            return instance.is_some_and(|entry| entry.instance.mesh() == dialect.mode());
         }
         let registered = || {
-            let all = instances.values();
-            all.map(|entry| entry.instance.mesh()).collect()
+            let entries = instances.values();
+            entries.map(|entry| entry.instance.mesh()).collect()
         };
         self.modes.get_or_init(registered).contains(&dialect.mode())
     }
 
     /// What some of them do otherwise than an object says: path and text.
     fn differences(&self, object: &AnyObject) -> Vec<(String, String)> {
-        let mut all = Vec::new();
+        let mut found = Vec::new();
         for row in &TABLE {
-            let Some(path) = (row.said)(object) else {
+            let Some(path) = (row.detect)(object) else {
                 continue;
             };
             for dialect in Dialect::ALL {
-                let kept = row.kept_by(dialect);
-                if kept != Kept::Wholly && self.has(dialect, object) {
+                let support = row.support(dialect);
+                if support != SupportLevel::Full && self.affects(dialect, object) {
                     let clients = dialect.clients();
-                    let text = format!("{}: {kept} (this mesh has {clients})", row.what);
-                    all.push((path.clone(), text));
+                    let text = format!("{}: {support} (this mesh has {clients})", row.label);
+                    found.push((path.clone(), text));
                 }
             }
         }
-        all
+        found
     }
 
     /// What is worth saying of an object that is written: path and text.
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
-        let mut all = foreign_identities::named(self.mesh, object);
-        all.extend(untargeted::target(self.mesh, object));
-        all.extend(self.differences(object));
-        all
+        let mut found = foreign_identities::find(self.mesh, object);
+        found.extend(untargeted::empty_target(self.mesh, object));
+        found.extend(self.differences(object));
+        found
     }
 
     /// The object's condition where some of them do otherwise than it says.
-    pub(crate) fn condition(&self, object: &AnyObject) -> Option<Condition> {
+    pub(crate) fn condition(&self, object: &AnyObject) -> Option<RouteCondition> {
         let differences = self.differences(object).into_iter();
-        let told = differences.map(|(path, text)| format!("{path}: {text}"));
-        let message = told.collect::<Vec<_>>().join("; ");
-        (!message.is_empty()).then_some(Condition {
+        let texts = differences.map(|(path, text)| format!("{path}: {text}"));
+        let message = texts.collect::<Vec<_>>().join("; ");
+        (!message.is_empty()).then_some(RouteCondition {
             kind: "PartiallyKept",
-            holds: true,
+            is_true: true,
             reason: "ClientsDiffer",
             message,
         })
@@ -129,7 +129,7 @@ impl<'a> Audience<'a> {
 
 /// `Audience::warnings` of one object.
 pub(crate) fn warnings(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
-    Audience::of(mesh).warnings(object)
+    Audience::new(mesh).warnings(object)
 }
 
 #[cfg(test)]

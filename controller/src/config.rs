@@ -11,8 +11,8 @@ mod naming;
 mod reader;
 mod resolve;
 
-pub use admission::{Injection, PullPolicy, Webhook};
-pub use naming::numbered;
+pub use admission::{InjectionConfig, PullPolicy, WebhookConfig};
+pub use naming::split_ordinal;
 pub use resolve::resolve;
 
 /// Ports as DESIGN's table has them.
@@ -42,9 +42,9 @@ pub struct Config {
     /// The mesh's SPIFFE trust domain.
     pub trust_domain: String,
     /// Where to listen, `ip:port`.
-    pub listen: Listen,
+    pub listen: ListenAddresses,
     /// Where others reach this controller, `host:port`.
-    pub advertise: Advertise,
+    pub advertise: AdvertiseAddresses,
     /// The root-only socket for recovery.
     pub admin_socket: PathBuf,
     /// `host:port` of the controllers' peer ports, this one's may be among them.
@@ -76,26 +76,26 @@ pub struct Config {
     /// A root brought along instead of one made at bootstrap.
     pub root: Option<RootFiles>,
     /// The Kubernetes that this cluster of controllers watches; none: there is none.
-    pub kubernetes: Option<Kubernetes>,
+    pub kubernetes: Option<KubernetesConfig>,
     /// Where that API server asks what is to become of a pod; none: it does not.
-    pub webhook: Option<Webhook>,
+    pub webhook: Option<WebhookConfig>,
     /// What pods get; there wherever `webhook` is.
-    pub injection: Option<Injection>,
+    pub injection: Option<InjectionConfig>,
     /// The log.
-    pub log: Log,
+    pub log: LogConfig,
 }
 
 /// How the API server is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Kubernetes {
+pub struct KubernetesConfig {
     /// By whom; none: by the service account of the pod in which this controller runs.
     pub kubeconfig: Option<PathBuf>,
 }
 
 /// Where to listen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Listen {
+pub struct ListenAddresses {
     /// xDS, identity and registration.
     pub xds: std::net::SocketAddr,
     /// Other controllers.
@@ -108,7 +108,7 @@ pub struct Listen {
 
 /// Where others reach this controller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Advertise {
+pub struct AdvertiseAddresses {
     /// xDS, identity and registration.
     pub xds: String,
     /// Other controllers.
@@ -128,7 +128,7 @@ pub struct RootFiles {
 
 /// The log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Log {
+pub struct LogConfig {
     /// A level, or directives such as `info,maille_controller::raft=debug`.
     pub level: String,
     /// Text or JSON.
@@ -136,8 +136,8 @@ pub struct Log {
     pub format: LogFormat,
 }
 
-fn format_name<S: serde::Serializer>(format: &LogFormat, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(match format {
+fn format_name<S: serde::Serializer>(format: &LogFormat, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(match format {
         LogFormat::Text => "text",
         LogFormat::Json => "json",
     })
@@ -145,24 +145,24 @@ fn format_name<S: serde::Serializer>(format: &LogFormat, to: S) -> Result<S::Ok,
 
 /// One thing that is wrong with a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mistake {
+pub struct FieldError {
     /// The field, for example `listen.xds`; empty for the file as a whole.
     pub field: String,
     /// From 1; 0 where it has no position.
     pub line: u64,
     /// What is wrong and what to do.
-    pub text: String,
+    pub message: String,
 }
 
-impl std::fmt::Display for Mistake {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl std::fmt::Display for FieldError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.line > 0 {
-            write!(out, "line {}: ", self.line)?;
+            write!(f, "line {}: ", self.line)?;
         }
         if !self.field.is_empty() {
-            write!(out, "{}: ", self.field)?;
+            write!(f, "{}: ", self.field)?;
         }
-        out.write_str(&self.text)
+        f.write_str(&self.message)
     }
 }
 
@@ -180,28 +180,28 @@ pub enum ConfigError {
     /// What the file says is wrong.
     #[error(
         "the configuration {path} has {}:\n{}",
-        error_count(mistakes),
-        lines(mistakes)
+        error_count(errors),
+        lines(errors)
     )]
-    Mistakes {
+    Invalid {
         /// The file.
         path: PathBuf,
         /// All of them.
-        mistakes: Vec<Mistake>,
+        errors: Vec<FieldError>,
     },
 }
 
-fn error_count(mistakes: &[Mistake]) -> String {
-    match mistakes.len() {
+fn error_count(errors: &[FieldError]) -> String {
+    match errors.len() {
         1 => "1 error".to_owned(),
         count => format!("{count} errors"),
     }
 }
 
-fn lines(mistakes: &[Mistake]) -> String {
-    mistakes
+fn lines(errors: &[FieldError]) -> String {
+    errors
         .iter()
-        .map(|mistake| format!("  {mistake}"))
+        .map(|error| format!("  {error}"))
         .collect::<Vec<_>>()
         .join("\n")
 }
@@ -213,9 +213,9 @@ impl Config {
             path: path.to_owned(),
             source,
         })?;
-        resolve(&text).map_err(|mistakes| ConfigError::Mistakes {
+        resolve(&text).map_err(|errors| ConfigError::Invalid {
             path: path.to_owned(),
-            mistakes,
+            errors,
         })
     }
 

@@ -7,33 +7,33 @@ use tokio_util::sync::CancellationToken;
 
 /// One port's connections.
 #[derive(Debug)]
-pub(crate) struct Guests {
-    most: usize,
+pub(crate) struct ConnectionLimiter {
+    max: usize,
     /// The oldest first, some that have gone among them.
-    here: VecDeque<CancellationToken>,
+    connections: VecDeque<CancellationToken>,
 }
 
-impl Guests {
-    pub(crate) fn new(most: usize) -> Self {
+impl ConnectionLimiter {
+    pub(crate) fn new(max: usize) -> Self {
         Self {
-            most,
-            here: VecDeque::new(),
+            max,
+            connections: VecDeque::new(),
         }
     }
 
     /// Lets one more in. Its connection is to end once the answer is cancelled, and cancels it when it has ended by itself.
-    pub(crate) fn enter(&mut self, stopping: &CancellationToken) -> CancellationToken {
-        if self.here.len() >= self.most {
-            self.here.retain(|one| !one.is_cancelled());
+    pub(crate) fn admit(&mut self, stopping: &CancellationToken) -> CancellationToken {
+        if self.connections.len() >= self.max {
+            self.connections.retain(|token| !token.is_cancelled());
         }
-        if self.here.len() >= self.most
-            && let Some(oldest) = self.here.pop_front()
+        if self.connections.len() >= self.max
+            && let Some(oldest) = self.connections.pop_front()
         {
             oldest.cancel();
         }
-        let leaving = stopping.child_token();
-        self.here.push_back(leaving.clone());
-        leaving
+        let token = stopping.child_token();
+        self.connections.push_back(token.clone());
+        token
     }
 }
 
@@ -42,12 +42,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_goes_where_nobody_else_has() {
-        let (mut guests, stopping) = (Guests::new(2), CancellationToken::new());
-        let [first, second, third] = [(); 3].map(|()| guests.enter(&stopping));
+    fn oldest_is_evicted_unless_another_has_closed() {
+        let (mut limiter, stopping) = (ConnectionLimiter::new(2), CancellationToken::new());
+        let [first, second, third] = [(); 3].map(|()| limiter.admit(&stopping));
         assert!(first.is_cancelled() && !second.is_cancelled());
         third.cancel();
-        let fourth = guests.enter(&stopping);
+        let fourth = limiter.admit(&stopping);
         assert!(!second.is_cancelled());
         stopping.cancel();
         assert!(second.is_cancelled() && fourth.is_cancelled());

@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tracing::{debug, warn};
 
-use crate::connection_limit::Guests;
+use crate::connection_limit::ConnectionLimiter;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
@@ -25,40 +25,40 @@ use crate::telemetry::Metrics;
 /// controller that does not answer.
 const MAX_CONNECTIONS: usize = 64;
 /// How long a client may take over its request's head.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the process still waits for before it is ready. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Readiness {
-    waiting: Arc<Mutex<BTreeMap<u64, String>>>,
-    next: Arc<AtomicU64>,
+    pending: Arc<Mutex<BTreeMap<u64, String>>>,
+    next_id: Arc<AtomicU64>,
     /// Whether it was ready once.
-    serves: Arc<AtomicBool>,
+    was_ready: Arc<AtomicBool>,
 }
 
 impl Readiness {
     /// Makes the process unready until the returned value is dropped. The reason is shown by `/ready`.
-    pub fn wait_for(&self, reason: impl Into<String>) -> NotReady {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+    pub fn wait_for(&self, reason: impl Into<String>) -> NotReadyGuard {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.reasons().insert(id, reason.into());
-        NotReady {
+        NotReadyGuard {
             readiness: self.clone(),
             id,
         }
     }
 
     /// Why the process is not ready; empty where it is.
-    pub fn missing(&self) -> Vec<String> {
+    pub fn pending_reasons(&self) -> Vec<String> {
         self.reasons().values().cloned().collect()
     }
 
     /// Whether the process has been ready: since then it serves what it knows, whatever it has lost.
-    pub fn serves(&self) -> bool {
-        self.serves.load(Ordering::Relaxed)
+    pub fn is_serving(&self) -> bool {
+        self.was_ready.load(Ordering::Relaxed)
     }
 
     fn reasons(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, String>> {
-        self.waiting
+        self.pending
             .lock()
             .expect("no code panics while it holds the reasons")
     }
@@ -67,118 +67,120 @@ impl Readiness {
 /// One reason for not being ready. Drop it when the reason is gone.
 #[derive(Debug)]
 #[must_use = "dropping it at once says that the process is ready"]
-pub struct NotReady {
+pub struct NotReadyGuard {
     readiness: Readiness,
     id: u64,
 }
 
-impl Drop for NotReady {
+impl Drop for NotReadyGuard {
     fn drop(&mut self) {
         let mut reasons = self.readiness.reasons();
         reasons.remove(&self.id);
         if reasons.is_empty() {
-            self.readiness.serves.store(true, Ordering::Relaxed);
+            self.readiness.was_ready.store(true, Ordering::Relaxed);
         }
     }
 }
 
 /// Serves until the stage stops.
 pub fn serve(stage: &Stage, listener: TcpListener, readiness: Readiness, metrics: Metrics) {
-    let accept = accept(stage.clone(), listener, Endpoint { readiness, metrics });
-    stage.vital("health", accept);
+    let accept = accept(stage.clone(), listener, ProbeHandler { readiness, metrics });
+    stage.spawn_critical("health", accept);
 }
 
 #[derive(Debug, Clone)]
-struct Endpoint {
+struct ProbeHandler {
     readiness: Readiness,
     metrics: Metrics,
 }
 
-async fn accept(stage: Stage, listener: TcpListener, endpoint: Endpoint) {
-    let mut guests = Guests::new(MAX_CONNECTIONS);
+async fn accept(stage: Stage, listener: TcpListener, handler: ProbeHandler) {
+    let mut limiter = ConnectionLimiter::new(MAX_CONNECTIONS);
     let stopping = stage.stopping();
     loop {
         let (socket, from) = tokio::select! {
             () = stopping.cancelled() => return,
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
-                Err(failure) => {
+                Err(error) => {
                     // Out of file descriptors, most likely: without a pause this would spin.
-                    warn!(%failure, "cannot accept a connection on the health port");
+                    warn!(failure = %error, "cannot accept a connection on the health port");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
             },
         };
-        let (endpoint, leaving) = (endpoint.clone(), guests.enter(&stopping));
-        stage.task("health connection", async move {
+        let (handler, cancel) = (handler.clone(), limiter.admit(&stopping));
+        stage.spawn("health connection", async move {
             tokio::select! {
-                () = leaving.cancelled() => {}
-                () = connection(socket, from, endpoint) => leaving.cancel(),
+                () = cancel.cancelled() => {}
+                () = serve_connection(socket, from, handler) => cancel.cancel(),
             }
         });
     }
 }
 
-async fn connection(socket: tokio::net::TcpStream, from: SocketAddr, endpoint: Endpoint) {
+async fn serve_connection(socket: tokio::net::TcpStream, from: SocketAddr, handler: ProbeHandler) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let answer = endpoint.answer(request.method(), request.uri().path());
-        async move { Ok::<_, Infallible>(answer) }
+        let response = handler.respond(request.method(), request.uri().path());
+        async move { Ok::<_, Infallible>(response) }
     });
-    let served = http1::Builder::new()
+    let result = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(HEADER_TIMEOUT)
         .keep_alive(true)
         .serve_connection(TokioIo::new(socket), service)
         .await;
-    if let Err(failure) = served {
-        debug!(%from, %failure, "a connection to the health port failed");
+    if let Err(error) = result {
+        debug!(%from, failure = %error, "a connection to the health port failed");
     }
 }
 
-impl Endpoint {
-    fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
+impl ProbeHandler {
+    fn respond(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
         if method != Method::GET && method != Method::HEAD {
-            return text(
+            return text_response(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "method not allowed; use GET or HEAD\n".to_owned(),
             );
         }
         match path {
-            "/live" => text(StatusCode::OK, "live\n".to_owned()),
+            "/live" => text_response(StatusCode::OK, "live\n".to_owned()),
             "/ready" => {
-                let missing = self.readiness.missing();
-                if missing.is_empty() {
-                    text(StatusCode::OK, "ready\n".to_owned())
+                let reasons = self.readiness.pending_reasons();
+                if reasons.is_empty() {
+                    text_response(StatusCode::OK, "ready\n".to_owned())
                 } else {
-                    text(
+                    text_response(
                         StatusCode::SERVICE_UNAVAILABLE,
-                        format!("not ready: {}\n", missing.join("; ")),
+                        format!("not ready: {}\n", reasons.join("; ")),
                     )
                 }
             }
-            "/serving" if self.readiness.serves() => text(StatusCode::OK, "serving\n".to_owned()),
-            "/serving" => text(
+            "/serving" if self.readiness.is_serving() => {
+                text_response(StatusCode::OK, "serving\n".to_owned())
+            }
+            "/serving" => text_response(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "not serving: the controller has not been ready yet; see /ready\n".to_owned(),
             ),
             "/metrics" => match self.metrics.encode() {
                 Ok(body) => {
-                    let mut answer = text(StatusCode::OK, body);
-                    answer.headers_mut().insert(
+                    let mut response = text_response(StatusCode::OK, body);
+                    response.headers_mut().insert(
                         header::CONTENT_TYPE,
                         header::HeaderValue::from_static(
                             "application/openmetrics-text; version=1.0.0; charset=utf-8",
                         ),
                     );
-                    answer
+                    response
                 }
-                Err(failure) => text(
+                Err(error) => text_response(
                     StatusCode::INTERNAL_SERVER_ERROR,
-                    format!("cannot encode the metrics: {failure}\n"),
+                    format!("cannot encode the metrics: {error}\n"),
                 ),
             },
-            _ => text(
+            _ => text_response(
                 StatusCode::NOT_FOUND,
                 "not found; use /live, /ready, /serving or /metrics\n".to_owned(),
             ),
@@ -186,14 +188,14 @@ impl Endpoint {
     }
 }
 
-fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::new(Bytes::from(body)));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(
+fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("text/plain; charset=utf-8"),
     );
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -207,13 +209,13 @@ mod tests {
         let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         socket.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
-    async fn ready_names_what_is_missing_until_it_is_there() {
+    async fn ready_endpoint_lists_pending_conditions() {
         let mut supervisor = Supervisor::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -227,10 +229,10 @@ mod tests {
         );
 
         assert!(get(address, "/live").await.starts_with("HTTP/1.1 200"));
-        let waiting = get(address, "/ready").await;
+        let response = get(address, "/ready").await;
         assert!(
-            waiting.starts_with("HTTP/1.1 503") && waiting.contains("no leader yet"),
-            "{waiting}"
+            response.starts_with("HTTP/1.1 503") && response.contains("no leader yet"),
+            "{response}"
         );
         assert!(get(address, "/serving").await.starts_with("HTTP/1.1 503"));
         drop(leader);
@@ -244,19 +246,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_say_nothing_keep_nobody_out() {
+    async fn idle_connections_do_not_block_probes() {
         let mut supervisor = Supervisor::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stage = supervisor.stage("health");
         serve(&stage, listener, Readiness::default(), Metrics::new());
-        let mut silent = Vec::new();
+        let mut idle = Vec::new();
         for _ in 0..MAX_CONNECTIONS {
-            silent.push(tokio::net::TcpStream::connect(address).await.unwrap());
+            idle.push(tokio::net::TcpStream::connect(address).await.unwrap());
         }
-        let asked = tokio::time::timeout(HEAD_TIMEOUT / 2, get(address, "/live")).await;
-        let answer = asked.expect("the silent ones keep it out");
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let result = tokio::time::timeout(HEADER_TIMEOUT / 2, get(address, "/live")).await;
+        let response = result.expect("the silent ones keep it out");
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         supervisor.stop().await;
     }
 }

@@ -19,18 +19,20 @@ mod server_tls;
 mod tokens;
 mod trial;
 
-pub use authority::{Asking, Authority, AuthoritySettings, Certified, Standing, Witness};
-pub use bootstrap_client::{FirstTrustError, fetch_secrets};
-pub(crate) use csr::RequestedKey;
-pub use expired::LapsedError;
+pub use authority::{
+    Authority, AuthoritySettings, CaState, CertifyInput, IssuedCertificate, TrustProgress,
+};
+pub use bootstrap_client::{TrustBootstrapError, fetch_secrets};
+pub(crate) use csr::VerifiedCsr;
+pub use expired::ExpiredRenewalError;
 pub use issue::IssueError;
-pub use root::{RootError, check_key};
-pub use rotation::{Remaining, RotationError, other_root};
+pub use root::{RootError, check_kek};
+pub use rotation::{RootUsage, RotationError, inactive_root};
 pub use seal::{Keyring, SealError};
 pub use server_tls::ServerTls;
 pub use service::IdentityService;
-pub use token_review::{AUDIENCE, Account, AccountError, Accounts};
-pub use tokens::{NewToken, TokenError, new_token};
+pub use token_review::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
+pub use tokens::{TokenError, TokenSpec, new_token};
 
 pub(crate) use crate::pki::now;
 

@@ -24,28 +24,28 @@ pub mod value;
 use crate::model::{
     AnyObject, Kind, Name, ObjectKey,
     kinds::{
-        http_route::mirror::placed_mut,
+        http_route::mirror::all_backends_mut,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
-    limits::OBJECT_BYTES,
+    limits::MAX_OBJECT_BYTES,
 };
-use format::Format;
+use format::StringFormat;
 pub use input::{read, read_bytes};
 use node::{Node, NodeExt, Value};
 use normalize::Skip;
 use problem::Findings;
-pub use problem::Problem;
+pub use problem::ManifestProblem;
 use schema::{Shape, walk};
 
 /// What a set of documents says.
 #[derive(Debug, Default)]
-pub struct Reading {
+pub struct ParsedManifests {
     /// The objects, in the order of the text; complete only where there are no problems.
-    pub objects: Vec<Written>,
+    pub objects: Vec<ParsedObject>,
     /// Everything that is wrong.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ManifestProblem>,
     /// What is legal and probably not meant.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<ManifestProblem>,
     /// The number of objects that do not concern the mesh. Each has a warning.
     pub skipped: usize,
     /// The skipped objects of the mesh's own kinds. An earlier version of one may be stored.
@@ -57,7 +57,7 @@ pub struct Reading {
 
 /// An object and where it was written.
 #[derive(Debug)]
-pub struct Written {
+pub struct ParsedObject {
     /// What it is called.
     pub key: ObjectKey,
     /// The object.
@@ -66,19 +66,19 @@ pub struct Written {
     node: Node,
 }
 
-impl Written {
+impl ParsedObject {
     /// A problem with a field of this object, at the field's place in the text.
-    pub fn problem(&self, path: &str, message: impl Into<String>) -> Problem {
-        Problem {
+    pub fn problem(&self, path: &str, message: impl Into<String>) -> ManifestProblem {
+        ManifestProblem {
             file: self.file.clone(),
-            position: self.node.nearest(path),
+            position: self.node.position_of(path),
             path: path.to_owned(),
             message: message.into(),
         }
     }
 }
 
-fn key(object: &AnyObject) -> ObjectKey {
+fn object_key(object: &AnyObject) -> ObjectKey {
     let metadata = object.metadata();
     ObjectKey::new(
         object.kind(),
@@ -88,10 +88,10 @@ fn key(object: &AnyObject) -> ObjectKey {
 
 /// An object with more values than this exceeds `OBJECT_BYTES` as JSON. Counting them first avoids
 /// copies of a huge tree.
-const OBJECT_VALUES: usize = OBJECT_BYTES / 2;
+const MAX_OBJECT_VALUES: usize = MAX_OBJECT_BYTES / 2;
 
 /// Validates one object. Returns `None` if `findings` has errors.
-fn document(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyObject>, Skip> {
+fn parse_object(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyObject>, Skip> {
     if !matches!(node.value, Value::Map(_)) {
         let message = format!(
             "expected an object with apiVersion, kind, metadata and spec, found {}",
@@ -100,26 +100,27 @@ fn document(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyObject
         findings.error(node.position, "", message);
         return Ok(None);
     }
-    let Some(kind) = kind::of(node, findings)? else {
+    let Some(kind) = kind::detect(node, findings)? else {
         return Ok(None);
     };
     normalize::object(node, kind, findings)?;
     let too_large = |findings: &mut Findings| {
-        let message = format!("this {kind} is above the limit of {OBJECT_BYTES} bytes; split it");
-        findings.error(node.nearest("metadata.name"), "", message);
+        let message =
+            format!("this {kind} is above the limit of {MAX_OBJECT_BYTES} bytes; split it");
+        findings.error(node.position_of("metadata.name"), "", message);
         Ok(None)
     };
-    if node.count() > OBJECT_VALUES {
+    if node.count() > MAX_OBJECT_VALUES {
         return too_large(findings);
     }
     check_fields(node, kind, findings);
     if !findings.errors.is_empty() {
         return Ok(None);
     }
-    let Some(object) = typed(node, kind, findings) else {
+    let Some(object) = deserialize(node, kind, findings) else {
         return Ok(None);
     };
-    if object.to_json().len() > OBJECT_BYTES {
+    if object.to_json().len() > MAX_OBJECT_BYTES {
         return too_large(findings);
     }
     validate::object(&object, node, findings);
@@ -163,29 +164,29 @@ fn check_fields(node: &Node, kind: Kind, findings: &mut Findings) {
 /// Applies the rules that some kinds add to those of every name.
 fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
     let name = metadata.get("name").and_then(Node::text);
-    let Some(name) = name.filter(|name| Format::Subdomain.check(name).is_ok()) else {
+    let Some(name) = name.filter(|name| StringFormat::Subdomain.check(name).is_ok()) else {
         return;
     };
     let checked = match kind {
-        Kind::Service => Format::Label.check(name),
+        Kind::Service => StringFormat::Label.check(name),
         Kind::MeshSettings if name != SETTINGS_NAME => Err(format!(
             "a mesh has only one MeshSettings; its name must be `{SETTINGS_NAME}`"
         )),
         _ => Ok(()),
     };
     if let Err(message) = checked {
-        findings.error(metadata.nearest("name"), "metadata.name", message);
+        findings.error(metadata.position_of("name"), "metadata.name", message);
     }
 }
 
-fn typed(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> {
+fn deserialize(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> {
     let mut json = node.to_strict_json();
     json["apiVersion"] = kind.api_version().into();
     if kind == Kind::MeshSettings {
         json["metadata"]["namespace"] = SETTINGS_NAMESPACE.into();
     }
     match AnyObject::from_json(kind, &json.to_string()) {
-        Ok(object) => Some(canonical(object)),
+        Ok(object) => Some(canonicalize(object)),
         Err(error) => {
             let cause = std::error::Error::source(&error)
                 .map(ToString::to_string)
@@ -197,7 +198,7 @@ fn typed(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> 
 }
 
 /// One meaning, one text: the long name of the core group is its short one.
-fn canonical(mut object: AnyObject) -> AnyObject {
+fn canonicalize(mut object: AnyObject) -> AnyObject {
     let Some(route) = object.route_mut() else {
         return object;
     };
@@ -205,7 +206,7 @@ fn canonical(mut object: AnyObject) -> AnyObject {
     let parents = parents.iter_mut().map(|parent| &mut parent.group);
     let backends = rules
         .into_iter()
-        .flat_map(|rule| placed_mut(rule.backend_refs, rule.filters));
+        .flat_map(|rule| all_backends_mut(rule.backend_refs, rule.filters));
     let groups = parents.chain(backends.map(|(_, backend)| &mut backend.group));
     for group in groups.filter(|group| *group == "core") {
         group.clear();

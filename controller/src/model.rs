@@ -35,19 +35,21 @@ use xds_api::node::LEVEL;
 
 pub use codec::DecodeError;
 pub use command::{Command, Proposal};
-pub use endpoint::Endpoint;
+pub use endpoint::ServiceEndpoint;
 pub use instance::{EnvoyListeners, Health, Instance, InstancePort, MeshMode, Protocol};
 pub use issuance::IssuanceRecord;
-pub use k8s_sync::{Observe, ObservedObject, Source, Writer};
+pub use k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject};
 pub use kinds::{AnyObject, Kind};
-pub use mesh::{Change, Entry, InstanceEntry, Mesh, Table};
+pub use mesh::{InstanceEntry, Mesh, MeshChange, ObjectEntry, ObjectTable};
 pub use name::{Name, ObjectKey};
-pub use response::{Applied, ObjectOutcome, ObjectProblem, Outcome, Refusal, RefusalCode};
+pub use response::{
+    ApplyResult, ObjectOutcome, ObjectProblem, Rejection, RejectionCode, WriteOutcome,
+};
 pub use revocation::{Revocation, Revocations};
 pub use rollout::Rollout;
 pub use state::{Member, State};
-pub use token::{Token, TokenPurpose, UnfitToken};
-pub use trust::{Issuer, Root, RootPhase, Sealed};
+pub use token::{InvalidToken, TokenPurpose, TokenRecord};
+pub use trust::{Issuer, Root, RootPhase, SealedSecret};
 
 /// The feature level of an empty state, and of clients that report none.
 pub const FIRST_LEVEL: u32 = 1;

@@ -11,15 +11,17 @@ mod k8s_user;
 mod secrets;
 mod verify;
 
-pub use bundle::{copy_from, copy_of, files_of, new_secrets, replace_copy, write_copy};
+pub use bundle::{
+    bundle_files, bundle_from_files, new_secrets, read_bundle, replace_bundle, write_bundle,
+};
 pub use credentials::{PeerTls, SERVER_NAME, admin_server_config};
-pub use grant::{Grant, Role};
+pub use grant::{AdminGrant, Role};
 pub use init::{
-    AdminCertificate, AdminFiles, InitError, Initialized, admin_files, init, new_kek,
+    AdminCertificateSpec, AdminFiles, InitError, InitOutput, admin_files, init, new_kek,
     write_admin_certificate,
 };
-pub use k8s_user::{Person, Question, Rules, person_certificate};
-pub use secrets::{Kek, Secrets, SecretsError};
+pub use k8s_user::{AccessRequest, K8sRbac, K8sUser, user_certificate};
+pub use secrets::{ClusterSecrets, Kek, SecretsError};
 pub use verify::PeerIdentity;
 
 /// The names in the secrets directory.

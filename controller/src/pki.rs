@@ -8,7 +8,7 @@ mod key;
 /// SHA-256.
 pub use crate::model::codec::sha256 as fingerprint;
 pub use certificate::{
-    BACKDATE, CertificateError, Facts, Names, Purpose, Term, bundle, cross_signed, issue, now,
-    parse, parse_pem, random_serial, self_signed, to_pem,
+    BACKDATE_SECS, CertificateError, CertificateInfo, CertificatePurpose, SubjectNames, Validity,
+    cross_signed, issue, now, parse, parse_pem, random_serial, self_signed, to_pem, trust_bundle,
 };
 pub use key::{KeyError, P256Key};

@@ -10,117 +10,121 @@ use crate::telemetry::Metrics;
 
 /// A caller would have too much.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{who} may have at most {most} {what} at a time")]
-pub struct TooMuch {
-    who: String,
-    most: usize,
-    what: &'static str,
+#[error("{caller} may have at most {limit} {resource} at a time")]
+pub struct QuotaExceeded {
+    caller: String,
+    limit: usize,
+    resource: &'static str,
 }
 
 /// What all callers have.
 #[derive(Debug)]
 pub struct Quota {
-    what: &'static str,
-    most: usize,
-    callers: Mutex<HashMap<String, Had>>,
-    refused: Counter,
+    resource: &'static str,
+    limit: usize,
+    callers: Mutex<HashMap<String, CallerUsage>>,
+    rejected: Counter,
 }
 
 /// By one caller.
 #[derive(Debug, Default)]
-struct Had {
+struct CallerUsage {
     amount: usize,
     /// The log says once that it wants too much, until it has nothing any more.
-    is_told: bool,
+    is_logged: bool,
 }
 
 /// One of the things that make up what a caller has. Given back when dropped.
 #[derive(Debug)]
-pub struct Part {
+pub struct QuotaPermit {
     quota: Arc<Quota>,
-    who: String,
+    caller: String,
     amount: usize,
 }
 
 impl Quota {
     /// `most` for each caller. `what` is their name, in the plural.
-    pub fn new(what: &'static str, most: usize) -> Arc<Self> {
+    pub fn new(resource: &'static str, limit: usize) -> Arc<Self> {
         Arc::new(Self {
-            what,
-            most,
+            resource,
+            limit,
             callers: Mutex::default(),
-            refused: Counter::default(),
+            rejected: Counter::default(),
         })
     }
 
     /// Shows in these metrics, under this name, how often somebody was refused.
-    pub fn count_in(&self, metrics: &Metrics, name: &'static str) {
+    pub fn register_metrics(&self, metrics: &Metrics, name: &'static str) {
         let help = format!(
             "Rejections because one caller exceeded its quota of {}",
-            self.what
+            self.resource
         );
-        metrics.register(|registry| registry.register(name, help, self.refused.clone()));
+        metrics.register(|registry| registry.register(name, help, self.rejected.clone()));
     }
 
     /// Lets `who` have so much more.
     ///
     /// # Errors
     /// That is too much, with what it has.
-    pub fn take(self: &Arc<Self>, who: String, amount: usize) -> Result<Part, TooMuch> {
-        self.change(&who, 0, amount)?;
-        Ok(Part {
+    pub fn acquire(
+        self: &Arc<Self>,
+        caller: String,
+        amount: usize,
+    ) -> Result<QuotaPermit, QuotaExceeded> {
+        self.update(&caller, 0, amount)?;
+        Ok(QuotaPermit {
             quota: self.clone(),
-            who,
+            caller,
             amount,
         })
     }
 
-    fn change(&self, who: &str, before: usize, now: usize) -> Result<(), TooMuch> {
+    fn update(&self, caller: &str, old: usize, new: usize) -> Result<(), QuotaExceeded> {
         let mut callers = self.callers();
-        let had = callers.entry(who.to_owned()).or_default();
-        let amount = had.amount - before + now;
-        if now > before && amount > self.most {
-            self.refused.inc();
-            let refusal = TooMuch {
-                who: who.to_owned(),
-                most: self.most,
-                what: self.what,
+        let usage = callers.entry(caller.to_owned()).or_default();
+        let amount = usage.amount - old + new;
+        if new > old && amount > self.limit {
+            self.rejected.inc();
+            let error = QuotaExceeded {
+                caller: caller.to_owned(),
+                limit: self.limit,
+                resource: self.resource,
             };
-            if !had.is_told {
-                had.is_told = true;
-                warn!(target: "audit", %refusal, "a caller exceeded its quota");
+            if !usage.is_logged {
+                usage.is_logged = true;
+                warn!(target: "audit", refusal = %error, "a caller exceeded its quota");
             }
-            return Err(refusal);
+            return Err(error);
         }
-        had.amount = amount;
+        usage.amount = amount;
         if amount == 0 {
-            callers.remove(who);
+            callers.remove(caller);
         }
         Ok(())
     }
 
-    fn callers(&self) -> MutexGuard<'_, HashMap<String, Had>> {
+    fn callers(&self) -> MutexGuard<'_, HashMap<String, CallerUsage>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Part {
+impl QuotaPermit {
     /// Makes it larger by `more`, then smaller by `less`.
     ///
     /// # Errors
     /// That is too much, with what the caller has beside it. Then it is as it was.
-    pub fn change(&mut self, less: usize, more: usize) -> Result<(), TooMuch> {
+    pub fn resize(&mut self, less: usize, more: usize) -> Result<(), QuotaExceeded> {
         let amount = self.amount - less + more;
-        self.quota.change(&self.who, self.amount, amount)?;
+        self.quota.update(&self.caller, self.amount, amount)?;
         self.amount = amount;
         Ok(())
     }
 }
 
-impl Drop for Part {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
         // Less is never refused.
-        self.quota.change(&self.who, self.amount, 0).ok();
+        self.quota.update(&self.caller, self.amount, 0).ok();
     }
 }
 
@@ -130,24 +134,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_has_so_much_at_a_time_and_leaves_others_theirs() {
+    fn quota_limits_each_caller_independently() {
         let quota = Quota::new("things", 10);
-        let take = |who: &str, amount| quota.take(who.to_owned(), amount);
-        let mut first = take("one", 6).unwrap();
-        let second = take("one", 4).unwrap();
-        let refused = take("one", 1).unwrap_err();
+        let acquire = |caller: &str, amount| quota.acquire(caller.to_owned(), amount);
+        let mut first = acquire("one", 6).unwrap();
+        let second = acquire("one", 4).unwrap();
+        let rejected = acquire("one", 1).unwrap_err();
         assert_eq!(
-            refused.to_string(),
+            rejected.to_string(),
             "one may have at most 10 things at a time"
         );
-        let other = take("other", 10).unwrap();
+        let other = acquire("other", 10).unwrap();
 
-        first.change(6, 7).unwrap_err();
+        first.resize(6, 7).unwrap_err();
         drop(second);
-        first.change(6, 7).unwrap();
-        take("one", 4).unwrap_err();
-        take("one", 3).unwrap();
-        assert_eq!(quota.refused.get(), 3);
+        first.resize(6, 7).unwrap();
+        acquire("one", 4).unwrap_err();
+        acquire("one", 3).unwrap();
+        assert_eq!(quota.rejected.get(), 3);
 
         drop((first, other));
         assert!(quota.callers().is_empty());

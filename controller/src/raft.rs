@@ -46,38 +46,38 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::consensus::{AgreementError, LeaseSink, RosterSource};
+use crate::consensus::{ConsensusError, LeaseSink, LocalClients};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::store::StoreError;
-use crate::store::directory::{Directory, DirectoryId};
-use crate::store::disk_space::Space;
+use crate::store::directory::{DataDirectory, DirectoryId};
+use crate::store::disk_space::DiskMonitor;
 use crate::supervise::Stage;
 use crate::tls::{AcceptLimits, accept};
 
-use self::core::{Core, Stores};
-use match_index::Held;
-use network::{Connections, Network, Sender};
-use propose::{WAITING, Waiting};
+use self::core::{RaftNode, Stores};
+use match_index::MatchIndexes;
+use network::{LocalIdentity, Network, PeerConnections};
+use propose::{QUEUE_CAPACITY, QueuedProposal};
 
 pub use self::core::Leadership;
 pub use clock::system_clock;
-pub use members::MembersError;
-pub use read::{Consistency, Read};
-pub use recover::Survivor;
-pub use restore::{Restored, SavedSnapshot, restore};
-pub use settings::{Addresses, OpenLog, OpenLogFn, Settings, Timing};
-pub use status::{MemberStatus, Status};
+pub use members::MembershipError;
+pub use read::{Consistency, StateRead};
+pub use recover::RecoverySource;
+pub use restore::{RestoreSummary, SavedSnapshot, restore};
+pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
+pub use status::{MemberStatus, RaftStatus};
 pub use types::NodeId;
 
 /// Threads for Raft, its calls and its TLS.
 const THREADS: usize = 2;
 /// How long a call waits for a leader to be found: two elections that fail and one that does not.
-const LEADER_LIMIT: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A pause before asking again after an answer that will change soon.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long stopping waits for the engine, and for the runtime's blocking work (a snapshot being written).
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Peers connect seldom and stay; a handful of handshakes at once is plenty.
 const PEER_LIMITS: AcceptLimits = AcceptLimits {
     handshakes: 16,
@@ -104,7 +104,7 @@ pub enum RaftError {
     Engine(String),
     /// The cluster refused this controller.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// This controller's part in the cluster. Cheap to clone.
@@ -113,29 +113,29 @@ pub struct Raft(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    settings: Settings,
-    directory: Arc<Directory>,
-    connections: Connections,
+    settings: RaftSettings,
+    directory: Arc<DataDirectory>,
+    connections: PeerConnections,
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
     stage: Stage,
-    core: watch::Sender<Option<Arc<Core>>>,
+    core: watch::Sender<Option<Arc<RaftNode>>>,
     state: watch::Sender<Arc<State>>,
     leadership: watch::Sender<Leadership>,
-    leads: watch::Sender<bool>,
+    is_leader: watch::Sender<bool>,
     /// The term in which this controller leads, while it does.
     term: watch::Sender<Option<u64>>,
-    proposals: mpsc::Sender<Waiting>,
-    queue: Mutex<Option<mpsc::Receiver<Waiting>>>,
+    proposals: mpsc::Sender<QueuedProposal>,
+    queue: Mutex<Option<mpsc::Receiver<QueuedProposal>>>,
     leases: OnceLock<Arc<dyn LeaseSink>>,
-    clients: OnceLock<Arc<dyn RosterSource>>,
+    clients: OnceLock<Arc<dyn LocalClients>>,
     /// What the formation waits for, in words.
     waiting_for: watch::Sender<String>,
     /// Whether this controller is to vote and does not yet, as far as it knows.
-    learns: watch::Sender<bool>,
-    held: Held,
+    is_catching_up: watch::Sender<bool>,
+    match_indexes: MatchIndexes,
     /// Held while a member is removed: each removal counts who is left.
-    removing: tokio::sync::Mutex<()>,
+    removal_lock: tokio::sync::Mutex<()>,
 }
 
 impl Raft {
@@ -143,8 +143,8 @@ impl Raft {
     ///
     /// `directory` is this controller's data directory, `listener` its peer port; `stage` ends it.
     pub async fn start(
-        settings: Settings,
-        directory: Arc<Directory>,
+        settings: RaftSettings,
+        directory: Arc<DataDirectory>,
         listener: std::net::TcpListener,
         tls: &PeerTls,
         stage: Stage,
@@ -154,9 +154,8 @@ impl Raft {
             .map_err(|e| RaftError::Settings(e.to_string()))?;
         let stores = {
             let (settings, directory) = (settings.clone(), directory.clone());
-            let opening = tokio::task::spawn_blocking(move || Stores::open(&settings, &directory));
-            opening
-                .await
+            let task = tokio::task::spawn_blocking(move || Stores::open(&settings, &directory));
+            task.await
                 .map_err(|e| RaftError::Io("open the store", std::io::Error::other(e)))??
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -165,42 +164,42 @@ impl Raft {
             .enable_all()
             .build()
             .map_err(|e| RaftError::Io("start the Raft threads", e))?;
-        let (proposals, queue) = mpsc::channel(WAITING);
+        let (proposals, queue) = mpsc::channel(QUEUE_CAPACITY);
         let raft = Self(Arc::new(Inner {
             settings,
             directory,
-            connections: Connections::new(tls.client.clone()),
+            connections: PeerConnections::new(tls.client.clone()),
             handle: runtime.handle().clone(),
             runtime: Mutex::new(Some(runtime)),
             stage: stage.clone(),
             core: watch::Sender::new(None),
             state: watch::Sender::new(Arc::default()),
             leadership: watch::Sender::default(),
-            leads: watch::Sender::default(),
+            is_leader: watch::Sender::default(),
             term: watch::Sender::default(),
             proposals,
             queue: Mutex::new(Some(queue)),
             leases: OnceLock::new(),
             clients: OnceLock::new(),
             waiting_for: watch::Sender::new("the store to open".into()),
-            learns: watch::Sender::new(true),
-            held: Held::default(),
-            removing: tokio::sync::Mutex::default(),
+            is_catching_up: watch::Sender::new(true),
+            match_indexes: MatchIndexes::default(),
+            removal_lock: tokio::sync::Mutex::default(),
         }));
         raft.serve(listener, tls)?;
-        let forming = raft.clone();
-        stage.vital_on(&raft.0.handle, "formation", async move {
-            forming.form(stores).await
+        let this = raft.clone();
+        stage.spawn_critical_on(&raft.0.handle, "formation", async move {
+            this.bootstrap(stores).await
         });
         Ok(raft)
     }
 
     /// Serves the peer port, from before there is a cluster.
     fn serve(&self, listener: std::net::TcpListener, tls: &PeerTls) -> Result<(), RaftError> {
-        let _within = self.0.handle.enter();
-        let failed = |e| RaftError::Io("listen for peers", e);
-        listener.set_nonblocking(true).map_err(failed)?;
-        let listener = TcpListener::from_std(listener).map_err(failed)?;
+        let _guard = self.0.handle.enter();
+        let io_error = |e| RaftError::Io("listen for peers", e);
+        listener.set_nonblocking(true).map_err(io_error)?;
+        let listener = TcpListener::from_std(listener).map_err(io_error)?;
         let connections = accept(
             &self.0.stage,
             "peers",
@@ -214,8 +213,8 @@ impl Raft {
             // Not gracefully: a leader's stream of entries has no end of its own.
             tokio::select! {
                 () = stopping.cancelled() => {}
-                served = service.serve_with_incoming(connections) => {
-                    if let Err(error) = served {
+                result = service.serve_with_incoming(connections) => {
+                    if let Err(error) = result {
                         tracing::error!(%error, "the peer server failed");
                     }
                 }
@@ -223,7 +222,7 @@ impl Raft {
         };
         self.0
             .stage
-            .vital_on(&self.0.handle, "peer server", serving);
+            .spawn_critical_on(&self.0.handle, "peer server", serving);
         Ok(())
     }
 
@@ -238,14 +237,14 @@ impl Raft {
     }
 
     /// Who takes renewals of leases while this controller leads. Only the first call counts.
-    pub fn take_leases(&self, sink: Arc<dyn LeaseSink>) {
+    pub fn set_lease_sink(&self, sink: Arc<dyn LeaseSink>) {
         if self.0.leases.set(sink).is_err() {
             tracing::warn!("a lease handler is already registered");
         }
     }
 
     /// Who names this controller's xDS clients to others. Only the first call counts.
-    pub fn name_clients(&self, source: Arc<dyn RosterSource>) {
+    pub fn set_client_source(&self, source: Arc<dyn LocalClients>) {
         if self.0.clients.set(source).is_err() {
             tracing::warn!("a source of xDS clients is already registered");
         }
@@ -267,8 +266,8 @@ impl Raft {
     }
 
     /// Whether this controller is a member that is to vote and does not yet, for its log lacks too much.
-    pub fn learns(&self) -> watch::Receiver<bool> {
-        self.0.learns.subscribe()
+    pub fn catching_up(&self) -> watch::Receiver<bool> {
+        self.0.is_catching_up.subscribe()
     }
 
     /// Returns once this controller is a member, has heard of a leader and has applied all that it had applied before it was last stopped.
@@ -284,14 +283,14 @@ impl Raft {
         }
     }
 
-    fn core(&self) -> Option<Arc<Core>> {
+    fn core(&self) -> Option<Arc<RaftNode>> {
         self.0.core.borrow().clone()
     }
 
-    fn require_core(&self) -> Result<Arc<Core>, AgreementError> {
+    fn require_core(&self) -> Result<Arc<RaftNode>, ConsensusError> {
         self.core().ok_or_else(|| {
             let waiting = self.0.waiting_for.borrow().clone();
-            AgreementError::Unavailable(format!(
+            ConsensusError::Unavailable(format!(
                 "this controller is not a cluster member yet; it is waiting for {waiting}"
             ))
         })
@@ -301,18 +300,21 @@ impl Raft {
     ///
     /// # Errors
     /// It is in none yet; the text says what it waits for.
-    pub fn joined(&self) -> Result<(), AgreementError> {
+    pub fn ensure_joined(&self) -> Result<(), ConsensusError> {
         self.require_core().map(drop)
     }
 
     /// Waits for a leader to be known.
-    async fn find_leader(&self, deadline: Instant) -> Result<NodeId, AgreementError> {
-        let until = deadline.min(Instant::now() + LEADER_LIMIT);
+    async fn wait_for_leader(&self, deadline: Instant) -> Result<NodeId, ConsensusError> {
+        let until = deadline.min(Instant::now() + LEADER_TIMEOUT);
         let mut leadership = self.leadership();
-        let found =
-            tokio::time::timeout_at(until, leadership.wait_for(|now| now.leader.is_some())).await;
-        let leader = match found {
-            Ok(Ok(now)) => now.leader,
+        let result = tokio::time::timeout_at(
+            until,
+            leadership.wait_for(|current| current.leader.is_some()),
+        )
+        .await;
+        let leader = match result {
+            Ok(Ok(current)) => current.leader,
             Ok(Err(_)) | Err(_) => None,
         };
         leader.ok_or_else(|| {
@@ -320,27 +322,27 @@ impl Raft {
                 "there is no leader: too few controllers can reach each other; check `maille \
                  members`. If a majority have lost their disks, see \
                  docs/guides/backup-and-restore.md";
-            AgreementError::Unavailable(text.into())
+            ConsensusError::Unavailable(text.into())
         })
     }
 
     /// Runs what makes connections within raft's own runtime, so that it drives them.
-    fn within<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _within = self.0.handle.enter();
+    fn in_runtime<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _guard = self.0.handle.enter();
         work()
     }
 
     /// Ends this controller's part: hands leadership over where it leads (unless `abrupt`), closes the store.
     pub async fn stop(&self, abrupt: bool) {
         if !abrupt {
-            self.hand_over_before_stopping().await;
+            self.transfer_before_shutdown().await;
         }
         let core = self.0.core.send_replace(None);
         // Both at once: peers' streams end with the engine, and the engine must not be reported as failed.
         let engine = async {
             let Some(core) = &core else { return };
             // Where the disk is full it may wait for an answer of the log's, which comes once that is closed.
-            match tokio::time::timeout(STOP_LIMIT, core.engine.shutdown()).await {
+            match tokio::time::timeout(STOP_TIMEOUT, core.engine.shutdown()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "Raft did not stop cleanly"),
                 Err(_) => tracing::warn!("Raft did not stop in time"),
@@ -361,27 +363,27 @@ impl Raft {
             .expect("held to take the runtime only")
             .take();
         let directory = self.0.directory.clone();
-        let closing = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             if let Some(runtime) = runtime {
-                runtime.shutdown_timeout(STOP_LIMIT);
+                runtime.shutdown_timeout(STOP_TIMEOUT);
             }
             // Waits for the writers; only then is the directory anybody else's.
             drop(core);
             directory.release();
         });
-        if let Err(error) = closing.await {
+        if let Err(error) = task.await {
             tracing::warn!(%error, "the store did not close cleanly");
         }
     }
 
-    fn space(&self) -> Space {
-        Space::new(self.0.directory.path(), self.0.settings.reserve)
+    fn disk_monitor(&self) -> DiskMonitor {
+        DiskMonitor::new(self.0.directory.path(), self.0.settings.reserve)
     }
 
     fn network(&self, node: NodeId) -> Network {
         Network {
             connections: self.0.connections.clone(),
-            sender: Sender {
+            local: LocalIdentity {
                 cluster: self.0.settings.cluster.clone(),
                 node,
                 directory: self.0.directory.id().to_string(),

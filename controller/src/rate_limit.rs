@@ -11,105 +11,110 @@ use tracing::warn;
 use crate::telemetry::Metrics;
 
 /// Callers that are remembered, each until it has its whole allowance again: a few megabytes. Where there are more, all begin anew: nobody is refused for others.
-const CALLERS: usize = 16_384;
+const MAX_CALLERS: usize = 16_384;
 
 /// A caller has asked too often.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("rate limit exceeded: too many {what} for one caller; retry in {seconds} s")]
-pub struct TooOften {
-    what: &'static str,
+#[error("rate limit exceeded: too many {resource} for one caller; retry in {seconds} s")]
+pub struct RateLimited {
+    resource: &'static str,
     seconds: u64,
 }
 
-impl From<TooOften> for Status {
-    fn from(refusal: TooOften) -> Self {
-        Self::resource_exhausted(refusal.to_string())
+impl From<RateLimited> for Status {
+    fn from(error: RateLimited) -> Self {
+        Self::resource_exhausted(error.to_string())
     }
 }
 
 /// What each caller may have. Whoever is over it is told when to come again; a connection that is accepted waits instead (`tls`).
 #[derive(Debug)]
-pub struct Allowance {
-    what: &'static str,
+pub struct RateLimiter {
+    resource: &'static str,
     burst: u32,
-    callers: Mutex<HashMap<String, Spent>>,
-    refused: Counter,
+    callers: Mutex<HashMap<String, Bucket>>,
+    rejected: Counter,
 }
 
 #[derive(Debug)]
-struct Spent {
+struct Bucket {
     /// When the caller has its whole allowance again.
-    whole_at: Instant,
+    full_at: Instant,
     /// The log says once that it asks too often, until then.
-    is_told: bool,
+    is_logged: bool,
 }
 
-impl Allowance {
+impl RateLimiter {
     /// `burst` at once for each caller. `what` is their name, in the plural.
-    pub fn new(what: &'static str, burst: u32) -> Self {
+    pub fn new(resource: &'static str, burst: u32) -> Self {
         Self {
-            what,
+            resource,
             burst,
             callers: Mutex::default(),
-            refused: Counter::default(),
+            rejected: Counter::default(),
         }
     }
 
     /// Shows in these metrics how many were refused.
-    pub fn count_in(&self, metrics: &Metrics) {
-        let name = format!("{}_over_limit", self.what);
+    pub fn register_metrics(&self, metrics: &Metrics) {
+        let name = format!("{}_over_limit", self.resource);
         let help = format!(
             "Requests for {} rejected by the per-caller rate limit",
-            self.what
+            self.resource
         );
-        metrics.register(|registry| registry.register(name, help, self.refused.clone()));
+        metrics.register(|registry| registry.register(name, help, self.rejected.clone()));
     }
 
     /// Takes one of what `who` may have at `now`; another comes after `every`.
     ///
     /// # Errors
     /// There is none left. That costs nothing.
-    pub fn take(&self, who: &str, every: Duration, now: Instant) -> Result<(), TooOften> {
+    pub fn try_acquire(
+        &self,
+        who: &str,
+        interval: Duration,
+        now: Instant,
+    ) -> Result<(), RateLimited> {
         let mut callers = self.callers();
-        if callers.len() >= CALLERS {
-            callers.retain(|_, spent| spent.whole_at > now);
-            if callers.len() > CALLERS / 2 {
+        if callers.len() >= MAX_CALLERS {
+            callers.retain(|_, bucket| bucket.full_at > now);
+            if callers.len() > MAX_CALLERS / 2 {
                 callers.clear();
             }
         }
-        let nothing = Spent {
-            whole_at: now,
-            is_told: false,
+        let full = Bucket {
+            full_at: now,
+            is_logged: false,
         };
-        let spent = callers.entry(who.to_owned()).or_insert(nothing);
-        if spent.whole_at <= now {
-            (spent.whole_at, spent.is_told) = (now, false);
+        let bucket = callers.entry(who.to_owned()).or_insert(full);
+        if bucket.full_at <= now {
+            (bucket.full_at, bucket.is_logged) = (now, false);
         }
-        let whole_at = spent.whole_at + every;
-        let wait = whole_at.saturating_duration_since(now + every * self.burst);
+        let full_at = bucket.full_at + interval;
+        let wait = full_at.saturating_duration_since(now + interval * self.burst);
         if wait.is_zero() {
-            spent.whole_at = whole_at;
+            bucket.full_at = full_at;
             return Ok(());
         }
-        self.refused.inc();
-        if !spent.is_told {
-            spent.is_told = true;
-            warn!(target: "audit", who, what = self.what, "a caller exceeded its rate limit");
+        self.rejected.inc();
+        if !bucket.is_logged {
+            bucket.is_logged = true;
+            warn!(target: "audit", who, what = self.resource, "a caller exceeded its rate limit");
         }
-        Err(TooOften {
-            what: self.what,
+        Err(RateLimited {
+            resource: self.resource,
             seconds: wait.as_secs() + 1,
         })
     }
 
     /// Gives back what was taken and came to nothing.
-    pub fn give_back(&self, who: &str, every: Duration) {
-        if let Some(spent) = self.callers().get_mut(who) {
-            spent.whole_at -= every;
+    pub fn refund(&self, caller: &str, interval: Duration) {
+        if let Some(bucket) = self.callers().get_mut(caller) {
+            bucket.full_at -= interval;
         }
     }
 
-    fn callers(&self) -> MutexGuard<'_, HashMap<String, Spent>> {
+    fn callers(&self) -> MutexGuard<'_, HashMap<String, Bucket>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -118,37 +123,41 @@ impl Allowance {
 mod tests {
     use super::*;
 
-    const EVERY: Duration = Duration::from_secs(60);
+    const INTERVAL: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_caller_has_some_at_once_then_one_now_and_then_and_leaves_others_theirs() {
-        let (allowance, start) = (Allowance::new("things", 3), Instant::now());
-        let take = |who, seconds| allowance.take(who, EVERY, start + Duration::from_secs(seconds));
-        let refused = |seconds| {
-            Err::<(), _>(TooOften {
-                what: "things",
+    fn each_caller_gets_a_burst_and_then_a_steady_rate() {
+        let (limiter, start) = (RateLimiter::new("things", 3), Instant::now());
+        let acquire =
+            |who, seconds| limiter.try_acquire(who, INTERVAL, start + Duration::from_secs(seconds));
+        let limited = |seconds| {
+            Err::<(), _>(RateLimited {
+                resource: "things",
                 seconds,
             })
         };
         for _ in 0..3 {
-            assert_eq!(Ok(()), take("one", 0));
+            assert_eq!(Ok(()), acquire("one", 0));
         }
-        assert_eq!(refused(61), take("one", 0));
-        assert_eq!(refused(21), take("one", 40), "asking costs nothing");
-        assert_eq!(Ok(()), take("other", 40));
-        assert_eq!(Ok(()), take("one", 60));
-        assert_eq!(refused(61), take("one", 60));
-        allowance.give_back("one", EVERY);
-        assert_eq!(Ok(()), take("one", 60));
-        assert_eq!(3, allowance.refused.get());
+        assert_eq!(limited(61), acquire("one", 0));
+        assert_eq!(limited(21), acquire("one", 40), "asking costs nothing");
+        assert_eq!(Ok(()), acquire("other", 40));
+        assert_eq!(Ok(()), acquire("one", 60));
+        assert_eq!(limited(61), acquire("one", 60));
+        limiter.refund("one", INTERVAL);
+        assert_eq!(Ok(()), acquire("one", 60));
+        assert_eq!(3, limiter.rejected.get());
     }
 
     #[test]
-    fn however_many_ask_a_bounded_number_is_remembered_and_nobody_new_is_refused() {
-        let (allowance, now) = (Allowance::new("things", 1), Instant::now());
-        for caller in 0..3 * CALLERS {
-            assert_eq!(Ok(()), allowance.take(&caller.to_string(), EVERY, now));
-            assert!(allowance.callers().len() <= CALLERS);
+    fn tracked_callers_are_bounded_and_new_callers_are_not_rejected() {
+        let (limiter, now) = (RateLimiter::new("things", 1), Instant::now());
+        for caller in 0..3 * MAX_CALLERS {
+            assert_eq!(
+                Ok(()),
+                limiter.try_acquire(&caller.to_string(), INTERVAL, now)
+            );
+            assert!(limiter.callers().len() <= MAX_CALLERS);
         }
     }
 }

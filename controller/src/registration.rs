@@ -13,7 +13,7 @@ pub use service::RegistrationService;
 use std::time::Duration;
 
 /// How long a registration lives without a renewal; clients renew at a third of it.
-pub const LEASE: Duration = Duration::from_secs(15);
+pub const LEASE_TTL: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests;

@@ -14,14 +14,14 @@ use tracing::{debug, error, info, warn};
 
 /// How long one stage's tasks may take to end once told to. Longer than any single request that a stage serves; past it
 /// the process goes on stopping, since whoever stops it will lose patience before long and kill.
-const STAGE_STOP_LIMIT: Duration = Duration::from_secs(8);
+const STAGE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A vital task that ended although nobody had asked it to.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the critical task `{stage}/{task}` exited unexpectedly ({reason}); the controller cannot continue without it"
 )]
-pub struct VitalTaskEnded {
+pub struct CriticalTaskExit {
     /// The stage it belonged to.
     pub stage: String,
     /// Its name.
@@ -34,8 +34,8 @@ pub struct VitalTaskEnded {
 #[derive(Debug)]
 pub struct Supervisor {
     stages: Vec<Stage>,
-    ended: mpsc::UnboundedSender<VitalTaskEnded>,
-    endings: mpsc::UnboundedReceiver<VitalTaskEnded>,
+    exit_tx: mpsc::UnboundedSender<CriticalTaskExit>,
+    exit_rx: mpsc::UnboundedReceiver<CriticalTaskExit>,
 }
 
 impl Default for Supervisor {
@@ -48,11 +48,11 @@ impl Supervisor {
     /// A supervisor without stages.
     pub fn new() -> Self {
         // Unbounded is bounded here: a task sends at most once, when it ends.
-        let (ended, endings) = mpsc::unbounded_channel();
+        let (exit_tx, exit_rx) = mpsc::unbounded_channel();
         Self {
             stages: Vec::new(),
-            ended,
-            endings,
+            exit_tx,
+            exit_rx,
         }
     }
 
@@ -62,15 +62,15 @@ impl Supervisor {
             name: name.into(),
             stopping: CancellationToken::new(),
             tasks: TaskTracker::new(),
-            ended: self.ended.clone(),
+            exit_tx: self.exit_tx.clone(),
         };
         self.stages.push(stage.clone());
         stage
     }
 
     /// Waits until a vital task ends on its own.
-    pub async fn vital_task_ended(&mut self) -> VitalTaskEnded {
-        self.endings
+    pub async fn critical_task_exited(&mut self) -> CriticalTaskExit {
+        self.exit_rx
             .recv()
             .await
             .expect("the supervisor itself holds a sender")
@@ -90,7 +90,7 @@ pub struct Stage {
     name: Arc<str>,
     stopping: CancellationToken,
     tasks: TaskTracker,
-    ended: mpsc::UnboundedSender<VitalTaskEnded>,
+    exit_tx: mpsc::UnboundedSender<CriticalTaskExit>,
 }
 
 impl Stage {
@@ -100,31 +100,31 @@ impl Stage {
     }
 
     /// Starts a task that must live as long as the stage.
-    pub fn vital(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
-        self.vital_on(&Handle::current(), name, task);
+    pub fn spawn_critical(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_critical_on(&Handle::current(), name, task);
     }
 
     /// Like `vital`, on another runtime.
-    pub fn vital_on(
+    pub fn spawn_critical_on(
         &self,
         runtime: &Handle,
         name: &str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let running = runtime.spawn(task);
+        let handle = runtime.spawn(task);
         let (stage, task) = (self.name.to_string(), name.to_owned());
-        let (stopping, ended) = (self.stopping.clone(), self.ended.clone());
+        let (stopping, exit_tx) = (self.stopping.clone(), self.exit_tx.clone());
         self.tasks.spawn(async move {
-            let reason = match running.await {
+            let reason = match handle.await {
                 Ok(()) => "returned",
-                Err(failure) if failure.is_panic() => "panicked",
+                Err(error) if error.is_panic() => "panicked",
                 Err(_) => return,
             };
             if !stopping.is_cancelled() {
                 error!(stage, task, reason, "a critical task exited unexpectedly");
                 // Nobody listens once the process is already stopping.
-                ended
-                    .send(VitalTaskEnded {
+                exit_tx
+                    .send(CriticalTaskExit {
                         stage,
                         task,
                         reason,
@@ -135,12 +135,12 @@ impl Stage {
     }
 
     /// Starts a task that may end when its work is done: one connection, one stream.
-    pub fn task(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.task_on(&Handle::current(), name, task);
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_on(&Handle::current(), name, task);
     }
 
     /// Like `task`, on another runtime.
-    fn task_on(
+    fn spawn_on(
         &self,
         runtime: &Handle,
         name: &'static str,
@@ -172,7 +172,7 @@ impl Stage {
         debug!(stage = &*self.name, tasks = self.tasks.len(), "stopping");
         self.stopping.cancel();
         self.tasks.close();
-        if tokio::time::timeout(STAGE_STOP_LIMIT, self.tasks.wait())
+        if tokio::time::timeout(STAGE_STOP_TIMEOUT, self.tasks.wait())
             .await
             .is_err()
         {
@@ -194,43 +194,43 @@ mod tests {
     use std::sync::Mutex;
 
     #[tokio::test]
-    async fn a_vital_task_that_ends_is_reported_by_name_and_an_ordinary_one_is_not() {
+    async fn critical_task_exit_is_reported_but_ordinary_exit_is_not() {
         let mut supervisor = Supervisor::new();
         let stage = supervisor.stage("raft");
-        stage.task("connection", async {});
-        stage.vital("tick", async {});
-        let ended = supervisor.vital_task_ended().await;
+        stage.spawn("connection", async {});
+        stage.spawn_critical("tick", async {});
+        let exit = supervisor.critical_task_exited().await;
         assert_eq!(
             ("raft", "tick", "returned"),
-            (ended.stage.as_str(), ended.task.as_str(), ended.reason)
+            (exit.stage.as_str(), exit.task.as_str(), exit.reason)
         );
     }
 
     #[tokio::test]
-    async fn a_vital_task_that_panics_is_reported() {
+    async fn critical_task_panic_is_reported() {
         let mut supervisor = Supervisor::new();
         supervisor
             .stage("xds")
-            .vital("serve", async { panic!("on purpose") });
-        assert_eq!("panicked", supervisor.vital_task_ended().await.reason);
+            .spawn_critical("serve", async { panic!("on purpose") });
+        assert_eq!("panicked", supervisor.critical_task_exited().await.reason);
     }
 
     #[tokio::test]
-    async fn stages_stop_in_reverse_and_say_nothing_of_vital_tasks_that_were_told_to_end() {
+    async fn stages_stop_in_reverse_without_reporting_critical_exits() {
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut supervisor = Supervisor::new();
-        let mut endings = supervisor.endings;
-        supervisor.endings = mpsc::unbounded_channel().1;
+        let mut exit_rx = supervisor.exit_rx;
+        supervisor.exit_rx = mpsc::unbounded_channel().1;
         for name in ["first", "second", "third"] {
             let stage = supervisor.stage(name);
             let (stopping, order) = (stage.stopping(), Arc::clone(&order));
-            stage.vital("only", async move {
+            stage.spawn_critical("only", async move {
                 stopping.cancelled().await;
                 order.lock().unwrap().push(name);
             });
         }
         supervisor.stop().await;
         assert_eq!(vec!["third", "second", "first"], *order.lock().unwrap());
-        assert!(endings.recv().await.is_none());
+        assert!(exit_rx.recv().await.is_none());
     }
 }

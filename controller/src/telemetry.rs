@@ -52,11 +52,11 @@ pub fn check_level(level: &str) -> Result<String, LogError> {
 
 /// Libraries whose every `info` would drown ours, and one whose warnings hold what the API server has answered, Secrets among it; a level that names them
 /// wins.
-const QUIET: [&str; 3] = ["openraft", "sled", "kube_client"];
+const QUIET_LIBRARIES: [&str; 3] = ["openraft", "sled", "kube_client"];
 
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
     let mut directives = log_filter::normalize(level)?;
-    for library in QUIET {
+    for library in QUIET_LIBRARIES {
         if !level.contains(library) {
             directives.push_str(&format!(",{library}=error"));
         }
@@ -71,15 +71,15 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
 }
 
 /// Sends the log to standard error: standard output is for what a command was asked for. Nobody who logs waits for its reader.
-pub fn start_log(level: &str, format: LogFormat) -> Result<(), LogError> {
-    let lines = lines(filter(level)?, || Stderr);
-    let set = match format {
+pub fn init_logging(level: &str, format: LogFormat) -> Result<(), LogError> {
+    let lines = subscriber_builder(filter(level)?, || Stderr);
+    let result = match format {
         LogFormat::Text => lines
             .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
             .try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
-    set.map_err(|_| LogError::AlreadySet)?;
+    result.map_err(|_| LogError::AlreadySet)?;
     stderr::start(|lines| {
         tracing::warn!(
             lines,
@@ -90,7 +90,10 @@ pub fn start_log(level: &str, format: LogFormat) -> Result<(), LogError> {
 }
 
 /// Lines that go to a writer. One that cannot be written is lost: the library would say so on standard error, and panic where nobody reads that any more.
-fn lines<W>(filter: EnvFilter, writer: W) -> SubscriberBuilder<DefaultFields, Format, EnvFilter, W>
+fn subscriber_builder<W>(
+    filter: EnvFilter,
+    writer: W,
+) -> SubscriberBuilder<DefaultFields, Format, EnvFilter, W>
 where
     W: for<'writer> MakeWriter<'writer> + 'static,
 {
@@ -101,13 +104,13 @@ where
 }
 
 /// An error with its causes in one line, for the log: libraries say in the last one what is wrong. What was said already is left out.
-pub fn full_text(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let said = error.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let message = error.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         cause = error.source();
     }
@@ -135,8 +138,8 @@ impl Metrics {
     }
 
     /// Lets a part register its metrics.
-    pub fn register(&self, with: impl FnOnce(&mut Registry)) {
-        with(
+    pub fn register(&self, register: impl FnOnce(&mut Registry)) {
+        register(
             &mut self
                 .registry
                 .lock()
@@ -159,8 +162,8 @@ impl Metrics {
 }
 
 impl fmt::Debug for Metrics {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Metrics")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Metrics")
     }
 }
 
@@ -171,7 +174,7 @@ mod tests {
     use prometheus_client::metrics::counter::Counter;
 
     #[test]
-    fn metrics_are_printed_with_the_products_prefix() {
+    fn metrics_have_the_controller_prefix() {
         let metrics = Metrics::new();
         let writes: Counter = Counter::default();
         metrics.register(|registry| registry.register("writes", "Writes", writes.clone()));
@@ -185,23 +188,23 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_told_with_each_of_its_causes_once() {
+    fn error_chain_includes_each_source_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot read the key")]
-        struct Unread(#[source] std::io::Error);
+        struct ReadError(#[source] std::io::Error);
         #[derive(Debug, thiserror::Error)]
         #[error("not kept: {0}")]
-        struct Unkept(#[source] Unread);
+        struct StoreFailure(#[source] ReadError);
 
-        let failure = Unkept(Unread(std::io::Error::other("no permission")));
+        let error = StoreFailure(ReadError(std::io::Error::other("no permission")));
         assert_eq!(
-            full_text(&failure),
+            error_chain(&error),
             "not kept: cannot read the key: no permission"
         );
     }
 
     #[test]
-    fn a_level_that_is_none_is_refused_with_an_example() {
+    fn invalid_level_is_rejected_with_an_example() {
         check_level("info,maille_controller::raft=debug").unwrap();
         assert!(
             filter("info")
@@ -215,39 +218,39 @@ mod tests {
                 .to_string()
                 .contains("openraft=error")
         );
-        for wrong in ["info,=,", "info, é=debug", "info,[span", "verbose"] {
-            let refused = check_level(wrong).unwrap_err().to_string();
-            assert!(refused.contains("`info`"), "{refused}");
+        for invalid in ["info,=,", "info, é=debug", "info,[span", "verbose"] {
+            let error = check_level(invalid).unwrap_err().to_string();
+            assert!(error.contains("`info`"), "{error}");
         }
     }
 
     #[test]
-    fn warning_is_the_level_warn() {
+    fn warning_is_an_alias_for_warn() {
         assert_eq!(check_level("warning").unwrap(), "warn");
         let [warning, warn] = ["warning", "warn"].map(|level| filter(level).unwrap().to_string());
         assert_eq!(warning, warn);
     }
 
     #[test]
-    fn a_level_holds_no_expression_that_would_be_compiled() {
+    fn log_filters_do_not_compile_regexes() {
         check_level("[call{path=(}]=debug").unwrap();
     }
 
     #[test]
-    fn a_line_that_cannot_be_written_is_lost_without_a_word() {
+    fn unwritable_line_is_dropped_silently() {
         struct Unwritable;
         impl fmt::Debug for Unwritable {
             fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
                 Err(fmt::Error)
             }
         }
-        let written = |tell: fn()| {
+        let bytes_logged = |emit: fn()| {
             let file = tempfile::tempfile().unwrap();
-            let lines = lines(filter("info").unwrap(), file.try_clone().unwrap());
-            tracing::subscriber::with_default(lines.finish(), tell);
+            let lines = subscriber_builder(filter("info").unwrap(), file.try_clone().unwrap());
+            tracing::subscriber::with_default(lines.finish(), emit);
             file.metadata().unwrap().len()
         };
-        assert_ne!(written(|| tracing::info!("a line")), 0);
-        assert_eq!(written(|| tracing::info!(text = ?Unwritable)), 0);
+        assert_ne!(bytes_logged(|| tracing::info!("a line")), 0);
+        assert_eq!(bytes_logged(|| tracing::info!(text = ?Unwritable)), 0);
     }
 }

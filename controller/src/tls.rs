@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
-pub use accept::{AcceptLimits, Caller, Connection, accept};
+pub use accept::{AcceptLimits, Caller, TlsConnection, accept};
 pub use connect::Connector;
 pub use rotating::RotatingCertificate;
-pub use serve::{Http2, Link, serve};
+pub use serve::{DrainHandle, Http2Limits, serve};
 
 /// The protocol that our ports speak inside TLS.
 pub const ALPN_H2: &[u8] = b"h2";

@@ -17,8 +17,8 @@ mod translate;
 
 mod loads;
 
-pub use clients::Troubled;
-pub use loads::LoadReports;
-pub use server::{Discovery, Hashes, Xds};
+pub use clients::UnhealthyStreams;
+pub use loads::LoadReportService;
+pub use server::{DiscoveryService, ResourceHashes, XdsServer};
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

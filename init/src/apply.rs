@@ -7,14 +7,14 @@ use std::{fmt::Write, thread};
 use ipnet::IpNet;
 
 use crate::{
-    args::{Args, Backend, Ipv6, Variant},
+    args::{Args, Backend, IptablesVariant, Ipv6},
     check::{self, Difference},
-    error::{EXIT_DIFFERS, EXIT_DONE, Failure},
+    error::{EXIT_DIFFERS, EXIT_SUCCESS, InitError},
     firewall::Firewalls,
     nftables::Ruleset,
-    plan::{Family, Plan, Settings, plan},
+    plan::{Family, Plan, RedirectSettings, plan},
     policy::{self, PolicyRouting},
-    render::{self, Table},
+    render::{self, SavedTables},
     system::{self, Ipv6State, Route},
     verify,
 };
@@ -25,14 +25,14 @@ pub struct Outcome {
     /// The exit code.
     pub code: u8,
     /// For stdout.
-    pub data: String,
+    pub stdout: String,
     /// For stderr, a line each.
     pub notes: Vec<String>,
 }
 
 /// One family's installed firewall rules and policy routing.
 #[derive(Debug)]
-struct Side {
+struct FamilyState {
     family: Family,
     firewalls: Firewalls,
     policy: PolicyRouting,
@@ -40,42 +40,42 @@ struct Side {
 
 /// One family's routes as they are.
 #[derive(Debug)]
-struct Routes {
+struct RouteState {
     /// The networks that need one, each with what is there for exactly that.
     wanted: Vec<(String, Vec<Route>)>,
     /// All that are ours.
-    own: Vec<Route>,
+    installed: Vec<Route>,
 }
 
-impl Routes {
-    fn look(plan: &Plan) -> Result<Self, Failure> {
+impl RouteState {
+    fn read(plan: &Plan) -> Result<Self, InitError> {
         // As it is in every new pod.
         if system::has_no_routes(plan.family, &plan.routes) {
-            let none = |network: &IpNet| (network.to_string(), Vec::new());
+            let unrouted = |network: &IpNet| (network.to_string(), Vec::new());
             return Ok(Self {
-                wanted: plan.routes.iter().map(none).collect(),
-                own: Vec::new(),
+                wanted: plan.routes.iter().map(unrouted).collect(),
+                installed: Vec::new(),
             });
         }
-        let look = |network: &IpNet| {
+        let lookup = |network: &IpNet| {
             let network = network.to_string();
             let found = system::routes(plan.family, Some(&network))?;
             Ok((network, found))
         };
         Ok(Self {
-            wanted: plan.routes.iter().map(look).collect::<Result<_, _>>()?,
-            own: own_routes(plan.family)?,
+            wanted: plan.routes.iter().map(lookup).collect::<Result<_, _>>()?,
+            installed: installed_routes(plan.family)?,
         })
     }
 
     /// Ours that nothing needs.
     fn stale(&self) -> impl Iterator<Item = &str> {
-        let destinations = self.own.iter().map(|route| route.dst.as_str());
+        let destinations = self.installed.iter().map(|route| route.dst.as_str());
         destinations.filter(move |dst| self.wanted.iter().all(|(network, _)| network != dst))
     }
 
     /// Takes away what was set since the look: by these routes a sidecar knows that its traffic is redirected.
-    fn take_back(&self, family: Family) {
+    fn roll_back(&self, family: Family) {
         for (network, _) in self.wanted.iter().filter(|(_, found)| found.is_empty()) {
             // It may not have come to this one.
             system::delete_route(family, network).ok();
@@ -84,7 +84,7 @@ impl Routes {
 }
 
 /// Runs the one action that `args` asks for.
-pub fn run(args: &Args) -> Result<Outcome, Failure> {
+pub fn run(args: &Args) -> Result<Outcome, InitError> {
     if args.remove {
         return remove(args);
     }
@@ -99,15 +99,15 @@ pub fn run(args: &Args) -> Result<Outcome, Failure> {
         notes: args.warnings(),
         ..Outcome::default()
     };
-    let sides = sides(args, &mut outcome.notes)?;
+    let states = read_families(args, &mut outcome.notes)?;
     if args.check {
-        compare(&settings, &sides, outcome)
+        compare(&settings, &states, outcome)
     } else {
-        set(&settings, &sides, outcome)
+        install(&settings, &states, outcome)
     }
 }
 
-fn simulate(settings: &Settings, args: &Args) -> Outcome {
+fn simulate(settings: &RedirectSettings, args: &Args) -> Outcome {
     let families = [Family::V4, Family::V6]
         .into_iter()
         .filter(|family| *family == Family::V4 || args.ipv6 != Ipv6::Off);
@@ -123,26 +123,26 @@ fn simulate(settings: &Settings, args: &Args) -> Outcome {
         data += &if args.backend == Backend::Nftables {
             Ruleset::planned(&plan).transaction(family)
         } else {
-            render::transaction(&plan, &Table::default())
+            render::transaction(&plan, &SavedTables::default())
         };
     }
     Outcome {
-        code: EXIT_DONE,
-        data,
+        code: EXIT_SUCCESS,
+        stdout: data,
         notes: args.warnings(),
     }
 }
 
 /// Needs no rights: it only connects.
-fn verify(settings: &Settings, args: &Args) -> Result<Outcome, Failure> {
+fn verify(settings: &RedirectSettings, args: &Args) -> Result<Outcome, InitError> {
     let has_v6 = match args.ipv6 {
         Ipv6::Off => false,
         Ipv6::On => true,
         Ipv6::Auto => system::ipv6_state()? == Ipv6State::InUse,
     };
-    verify::family(settings, Family::V4)?;
+    verify::check_family(settings, Family::V4)?;
     if has_v6 {
-        verify::family(settings, Family::V6)?;
+        verify::check_family(settings, Family::V6)?;
     }
     Ok(Outcome {
         notes: vec!["traffic is redirected".to_owned()],
@@ -151,47 +151,51 @@ fn verify(settings: &Settings, args: &Args) -> Result<Outcome, Failure> {
 }
 
 /// The families that are to be handled here. Rights are looked at first: without them every program gives a worse error.
-fn sides(args: &Args, notes: &mut Vec<String>) -> Result<Vec<Side>, Failure> {
-    if !system::may_change_the_network()? {
-        return Err(Failure::NotPermitted);
+fn read_families(args: &Args, notes: &mut Vec<String>) -> Result<Vec<FamilyState>, InitError> {
+    if !system::has_net_admin()? {
+        return Err(InitError::NotPermitted);
     }
-    let side = |family| -> Result<Side, Failure> {
-        Ok(Side {
+    let state = |family| -> Result<FamilyState, InitError> {
+        Ok(FamilyState {
             family,
             firewalls: Firewalls::find(args.backend, args.iptables, family)?,
             policy: PolicyRouting::read(family, args.preserve_source)?,
         })
     };
     let (v4, v6) = thread::scope(|scope| {
-        let v6 = scope.spawn(|| (args.ipv6 != Ipv6::Off).then(|| side(Family::V6)));
-        (side(Family::V4), v6.join())
+        let v6 = scope.spawn(|| (args.ipv6 != Ipv6::Off).then(|| state(Family::V6)));
+        (state(Family::V4), v6.join())
     });
-    let mut sides = vec![v4?];
+    let mut states = vec![v4?];
     let v6 = v6.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     match (args.ipv6, v6) {
         (_, None) => {}
-        (Ipv6::On, Some(v6)) => sides.push(v6?),
+        (Ipv6::On, Some(v6)) => states.push(v6?),
         (_, Some(v6)) => match (system::ipv6_state()?, v6) {
             (Ipv6State::Absent, _) => notes.push("IPv6 is disabled: skipping IPv6".to_owned()),
-            (_, Ok(side)) => sides.push(side),
+            (_, Ok(state)) => states.push(state),
             (Ipv6State::LoopbackOnly, Err(failure)) => notes.push(format!(
                 "skipping IPv6, because only lo has an IPv6 address: {failure}"
             )),
             (Ipv6State::InUse, Err(failure)) => {
-                return Err(Failure::Ipv6 {
+                return Err(InitError::Ipv6 {
                     source: Box::new(failure),
                 });
             }
         },
     }
-    Ok(sides)
+    Ok(states)
 }
 
-fn compare(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outcome, Failure> {
-    for side in sides {
-        let plan = plan(settings, side.family);
-        for difference in differences(&plan, side, &Routes::look(&plan)?) {
-            writeln!(outcome.data, "{}: {difference}", side.family)
+fn compare(
+    settings: &RedirectSettings,
+    states: &[FamilyState],
+    mut outcome: Outcome,
+) -> Result<Outcome, InitError> {
+    for state in states {
+        let plan = plan(settings, state.family);
+        for difference in differences(&plan, state, &RouteState::read(&plan)?) {
+            writeln!(outcome.stdout, "{}: {difference}", state.family)
                 .expect("writing to a string cannot fail");
             outcome.code = EXIT_DIFFERS;
         }
@@ -205,9 +209,9 @@ fn compare(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<
     Ok(outcome)
 }
 
-fn differences(plan: &Plan, side: &Side, routes: &Routes) -> Vec<Difference> {
-    let mut differences = side.firewalls.differences(plan);
-    differences.extend(side.policy.differences(&plan.policy_rules));
+fn differences(plan: &Plan, state: &FamilyState, routes: &RouteState) -> Vec<Difference> {
+    let mut differences = state.firewalls.differences(plan);
+    differences.extend(state.policy.differences(&plan.policy_rules));
     for (network, found) in &routes.wanted {
         differences.extend(check::route(plan.family, network, found));
     }
@@ -217,63 +221,71 @@ fn differences(plan: &Plan, side: &Side, routes: &Routes) -> Vec<Difference> {
 }
 
 /// Routes first: with a route and no rule a connect waits, with a rule and no route it fails at once for good.
-fn set(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outcome, Failure> {
+fn install(
+    settings: &RedirectSettings,
+    states: &[FamilyState],
+    mut outcome: Outcome,
+) -> Result<Outcome, InitError> {
     let mut pending = Vec::new();
-    for side in sides {
-        let plan = plan(settings, side.family);
-        let routes = Routes::look(&plan)?;
-        if differences(&plan, side, &routes).is_empty() {
+    for state in states {
+        let plan = plan(settings, state.family);
+        let routes = RouteState::read(&plan)?;
+        if differences(&plan, state, &routes).is_empty() {
             outcome
                 .notes
-                .push(format!("{}: already up to date", side.family));
+                .push(format!("{}: already up to date", state.family));
             continue;
         }
         // The first family needs no test: if its installation fails, no other has been changed.
         if !pending.is_empty() {
-            side.firewalls.test(&plan)?;
+            state.firewalls.test(&plan)?;
         }
-        refuse_foreign_routes(&routes)?;
-        pending.push((side, routes, plan));
+        reject_foreign_routes(&routes)?;
+        pending.push((state, routes, plan));
     }
     let mut done: Option<Family> = None;
-    for (side, routes, plan) in pending {
-        let backend = commit(side, &routes, &plan).map_err(|failure| match done {
+    for (state, routes, plan) in pending {
+        let backend = commit(state, &routes, &plan).map_err(|failure| match done {
             None => failure,
-            Some(done) => Failure::HalfDone {
+            Some(done) => InitError::PartiallyInstalled {
                 done,
-                failed: side.family,
+                failed: state.family,
                 source: Box::new(failure),
             },
         })?;
-        done = Some(side.family);
+        done = Some(state.family);
         outcome.notes.push(format!(
             "{}: redirection installed with {backend}",
-            side.family
+            state.family
         ));
     }
     Ok(outcome)
 }
 
 /// Installs one family's plan, and returns the name of the firewall backend.
-fn commit<'a>(side: &'a Side, routes: &Routes, plan: &Plan) -> Result<&'a str, Failure> {
-    let set = || {
+fn commit<'a>(
+    state: &'a FamilyState,
+    routes: &RouteState,
+    plan: &Plan,
+) -> Result<&'a str, InitError> {
+    let apply = || {
         for (network, _) in &routes.wanted {
-            system::set_route(side.family, network)?;
+            system::set_route(state.family, network)?;
         }
-        side.firewalls.install(plan)
+        state.firewalls.install(plan)
     };
-    let backend = set().inspect_err(|_| routes.take_back(side.family))?;
+    let backend = apply().inspect_err(|_| routes.roll_back(state.family))?;
     for network in routes.stale() {
-        system::delete_route(side.family, network)?;
+        system::delete_route(state.family, network)?;
     }
-    side.policy.install(&plan.policy_rules)?;
+    state.policy.install(&plan.policy_rules)?;
     Ok(backend)
 }
 
-fn refuse_foreign_routes(routes: &Routes) -> Result<(), Failure> {
+fn reject_foreign_routes(routes: &RouteState) -> Result<(), InitError> {
     for (range, found) in &routes.wanted {
         if let Some(route) = found.iter().find(|route| !route.is_ours()) {
-            return Err(Failure::ForeignRoute {
+            return Err(InitError::ForeignRoute {
                 range: range.clone(),
                 found: format!("{} dev {} proto {}", route.dst, route.dev, route.protocol),
             });
@@ -283,35 +295,35 @@ fn refuse_foreign_routes(routes: &Routes) -> Result<(), Failure> {
 }
 
 /// The routes that are ours, of this run's ranges or another's. A machine without `ip` has none.
-fn own_routes(family: Family) -> Result<Vec<Route>, Failure> {
+fn installed_routes(family: Family) -> Result<Vec<Route>, InitError> {
     match system::routes(family, None) {
-        Err(Failure::ToolMissing { .. }) => Ok(Vec::new()),
+        Err(InitError::ToolMissing { .. }) => Ok(Vec::new()),
         routes => routes,
     }
 }
 
 /// Removes Maille's rules from every backend, and its routes.
-fn remove(args: &Args) -> Result<Outcome, Failure> {
+fn remove(args: &Args) -> Result<Outcome, InitError> {
     let args = Args {
         backend: Backend::Auto,
-        iptables: Variant::Auto,
+        iptables: IptablesVariant::Auto,
         ..args.clone()
     };
     let mut outcome = Outcome::default();
-    for side in sides(&args, &mut outcome.notes)? {
-        side.firewalls.remove()?;
-        side.policy.install(&[])?;
-        let routes = own_routes(side.family)?;
+    for state in read_families(&args, &mut outcome.notes)? {
+        state.firewalls.remove()?;
+        state.policy.install(&[])?;
+        let routes = installed_routes(state.family)?;
         for route in &routes {
-            system::delete_route(side.family, &route.dst)?;
+            system::delete_route(state.family, &route.dst)?;
         }
-        let had_rules = side.firewalls.has_rules() || !side.policy.is_empty();
+        let had_rules = state.firewalls.has_rules() || !state.policy.is_empty();
         let what = if !had_rules && routes.is_empty() {
             "nothing to remove"
         } else {
             "redirection removed"
         };
-        outcome.notes.push(format!("{}: {what}", side.family));
+        outcome.notes.push(format!("{}: {what}", state.family));
     }
     Ok(outcome)
 }

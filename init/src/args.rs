@@ -6,8 +6,8 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use ipnet::IpNet;
 
 use crate::{
-    error::Failure,
-    plan::{DNS_PORT, Dns, Mode, Owner, PortRange, ProxyPorts, Settings},
+    error::InitError,
+    plan::{DNS_PORT, Dns, Mode, PortRange, ProxyOwner, ProxyPorts, RedirectSettings},
 };
 
 /// The user that the proxy runs as when nothing else is said.
@@ -17,7 +17,7 @@ const DEFAULT_VIRTUAL_V4: &str = "240.0.0.0/4";
 /// Virtual IPv6 addresses when nothing else is said.
 const DEFAULT_VIRTUAL_V6: &str = "fd4d:6169:6c6c:65::/64";
 /// How programs of this host find names.
-const NAME_SERVICES: &str = "/etc/nsswitch.conf";
+const NSSWITCH_CONF: &str = "/etc/nsswitch.conf";
 
 /// Whether to redirect IPv6 traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -44,7 +44,7 @@ pub enum Backend {
 
 /// The iptables variant to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Variant {
+pub enum IptablesVariant {
     /// Use the variant that already has Maille's rules, otherwise the first that works of
     /// `iptables`, `iptables-nft` and `iptables-legacy`.
     Auto,
@@ -207,7 +207,7 @@ pub struct Args {
 
     /// The iptables variant to use. `nft` and `legacy` imply --backend=iptables.
     #[arg(long, value_enum, default_value = "auto")]
-    pub iptables: Variant,
+    pub iptables: IptablesVariant,
 
     /// Do not add routes for the virtual IP ranges.
     #[arg(long)]
@@ -240,12 +240,12 @@ pub struct Args {
 
 impl Args {
     /// The settings, or every mistake.
-    pub fn settings(&self) -> Result<Settings, Failure> {
-        let mut mistakes = Vec::new();
-        self.check_ports(&mut mistakes);
-        self.check_mode(&mut mistakes);
-        if self.backend == Backend::Nftables && self.iptables != Variant::Auto {
-            mistakes.push(
+    pub fn settings(&self) -> Result<RedirectSettings, InitError> {
+        let mut errors = Vec::new();
+        self.check_ports(&mut errors);
+        self.check_mode(&mut errors);
+        if self.backend == Backend::Nftables && self.iptables != IptablesVariant::Auto {
+            errors.push(
                 "--iptables selects an iptables variant, but --backend is nftables: remove one of the two".to_owned(),
             );
         }
@@ -254,15 +254,15 @@ impl Args {
             .iter()
             .find(|range| range.prefix_len() == 0)
         {
-            mistakes.push(format!(
+            errors.push(format!(
                 "--virtual-range {range} covers all addresses: use --mode=pod to redirect all traffic"
             ));
         }
-        let dns = self.dns_servers(&mut mistakes)?;
-        if !mistakes.is_empty() {
-            return Err(Failure::Usage(mistakes));
+        let dns = self.dns_servers(&mut errors)?;
+        if !errors.is_empty() {
+            return Err(InitError::Usage(errors));
         }
-        Ok(Settings {
+        Ok(RedirectSettings {
             mode: self.mode,
             owner: self.owner(),
             ports: ProxyPorts {
@@ -292,12 +292,12 @@ impl Args {
                 "the proxy's user or group is root: traffic from processes that run as root will not be redirected".to_owned(),
             );
         }
-        let is_by_servers = self.mode == Mode::Host && self.dns == DnsMode::Servers;
-        if is_by_servers
-            && std::fs::read_to_string(NAME_SERVICES).is_ok_and(|text| passes_by(&text))
+        let redirects_servers = self.mode == Mode::Host && self.dns == DnsMode::Servers;
+        if redirects_servers
+            && std::fs::read_to_string(NSSWITCH_CONF).is_ok_and(|text| prefers_resolved(&text))
         {
             warnings.push(format!(
-                "applications on this host cannot resolve mesh names: they query systemd-resolved (`resolve` in {NAME_SERVICES}), \
+                "applications on this host cannot resolve mesh names: they query systemd-resolved (`resolve` in {NSSWITCH_CONF}), \
                  not the name servers in {}. See docs/guides/install-hosts.md",
                 self.resolv_conf.display()
             ));
@@ -305,44 +305,44 @@ impl Args {
         warnings
     }
 
-    fn owner(&self) -> Owner {
+    fn owner(&self) -> ProxyOwner {
         match (self.proxy_uid, self.proxy_gid) {
-            (None, None) => Owner {
+            (None, None) => ProxyOwner {
                 uid: Some(DEFAULT_PROXY_UID),
                 gid: None,
             },
-            (uid, gid) => Owner { uid, gid },
+            (uid, gid) => ProxyOwner { uid, gid },
         }
     }
 
-    fn check_ports(&self, mistakes: &mut Vec<String>) {
-        let own = [
+    fn check_ports(&self, errors: &mut Vec<String>) {
+        let ports = [
             ("--outbound-port", self.outbound_port),
             ("--mesh-port", self.mesh_port),
             ("--metrics-port", self.metrics_port),
             ("--dns-port", self.dns_port),
         ];
-        for (at, (flag, port)) in own.iter().enumerate() {
-            if let Some((other, _)) = own[..at].iter().find(|(_, taken)| taken == port) {
-                mistakes.push(format!(
+        for (index, (flag, port)) in ports.iter().enumerate() {
+            if let Some((other, _)) = ports[..index].iter().find(|(_, taken)| taken == port) {
+                errors.push(format!(
                     "{other} and {flag} are both {port}: each listener needs its own port"
                 ));
             }
             if self.inbound_ports.iter().any(|range| range.contains(*port)) {
-                mistakes.push(format!(
+                errors.push(format!(
                     "--inbound-ports includes {port}, which the proxy uses ({flag}): remove it"
                 ));
             }
         }
     }
 
-    fn check_mode(&self, mistakes: &mut Vec<String>) {
+    fn check_mode(&self, errors: &mut Vec<String>) {
         match self.mode {
             Mode::Pod if !self.inbound_ports.is_empty() => {
-                mistakes.push("--inbound-ports requires --mode=host: pod mode redirects all ports except --skip-inbound-ports".to_owned());
+                errors.push("--inbound-ports requires --mode=host: pod mode redirects all ports except --skip-inbound-ports".to_owned());
             }
             Mode::Host if !self.skip_outbound_ports.is_empty() => {
-                mistakes.push("--skip-outbound-ports requires --mode=pod: host mode redirects outbound traffic only to virtual IPs".to_owned());
+                errors.push("--skip-outbound-ports requires --mode=pod: host mode redirects outbound traffic only to virtual IPs".to_owned());
             }
             Mode::Pod | Mode::Host => {}
         }
@@ -352,18 +352,18 @@ impl Args {
                 .iter()
                 .any(|range| range.contains(DNS_PORT))
         {
-            mistakes.push(format!("--skip-outbound-ports includes {DNS_PORT}, which --dns redirects: remove one of the two"));
+            errors.push(format!("--skip-outbound-ports includes {DNS_PORT}, which --dns redirects: remove one of the two"));
         }
     }
 
-    fn dns_servers(&self, mistakes: &mut Vec<String>) -> Result<Dns, Failure> {
+    fn dns_servers(&self, errors: &mut Vec<String>) -> Result<Dns, InitError> {
         match self.dns {
             DnsMode::Off => return Ok(Dns::Off),
             DnsMode::All => return Ok(Dns::All),
             DnsMode::Servers => {}
         }
-        let text = std::fs::read_to_string(&self.resolv_conf).map_err(|source| Failure::Io {
-            what: format!(
+        let text = std::fs::read_to_string(&self.resolv_conf).map_err(|source| InitError::Io {
+            context: format!(
                 "cannot read the name servers from {}",
                 self.resolv_conf.display()
             ),
@@ -371,7 +371,7 @@ impl Args {
         })?;
         let servers = name_servers(&text);
         if servers.is_empty() {
-            mistakes.push(format!(
+            errors.push(format!(
                 "{} lists no name server: add one, or use --dns=all",
                 self.resolv_conf.display()
             ));
@@ -399,12 +399,12 @@ fn name_servers(text: &str) -> Vec<IpAddr> {
 }
 
 /// Whether an nsswitch.conf(5) has programs ask systemd-resolved before they ask a name server.
-fn passes_by(text: &str) -> bool {
+fn prefers_resolved(text: &str) -> bool {
     let hosts = text
         .lines()
         .find_map(|line| line.trim_start().strip_prefix("hosts:"));
     let mut services = hosts.unwrap_or_default().split_whitespace();
-    services.find(|one| matches!(*one, "dns" | "resolve")) == Some("resolve")
+    services.find(|service| matches!(*service, "dns" | "resolve")) == Some("resolve")
 }
 
 #[cfg(test)]
@@ -416,14 +416,14 @@ mod tests {
         Args::try_parse_from(std::iter::once("maille-init").chain(line.split_whitespace())).unwrap()
     }
 
-    fn check(line: &str, mistakes: &[&str]) {
+    fn check(line: &str, errors: &[&str]) {
         let found = match parse(line).settings() {
             Ok(_) => Vec::new(),
-            Err(Failure::Usage(found)) => found,
+            Err(InitError::Usage(found)) => found,
             Err(other) => panic!("`{line}`: {other}"),
         };
-        assert_eq!(found.len(), mistakes.len(), "`{line}` gave {found:?}");
-        for (found, expected) in found.iter().zip(mistakes) {
+        assert_eq!(found.len(), errors.len(), "`{line}` gave {found:?}");
+        for (found, expected) in found.iter().zip(errors) {
             assert!(
                 found.contains(expected),
                 "`{line}` gave {found:?}, not {expected:?}"
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_reported_all_at_once() {
+    fn all_conflicts_are_reported_at_once() {
         check("", &[]);
         check("--mode host --inbound-ports 8080,9000-9010", &[]);
         check("--backend iptables --iptables nft", &[]);
@@ -461,25 +461,25 @@ mod tests {
     }
 
     #[test]
-    fn the_proxy_is_known_by_uid_2740_unless_something_else_is_said() {
+    fn the_proxy_uid_defaults_to_2740() {
         let owner = |line: &str| parse(line).settings().unwrap().owner;
         assert_eq!(
             owner(""),
-            Owner {
+            ProxyOwner {
                 uid: Some(2740),
                 gid: None
             }
         );
         assert_eq!(
             owner("--proxy-gid 7"),
-            Owner {
+            ProxyOwner {
                 uid: None,
                 gid: Some(7)
             }
         );
         assert_eq!(
             owner("--proxy-gid 7 --proxy-uid 8"),
-            Owner {
+            ProxyOwner {
                 uid: Some(8),
                 gid: Some(7)
             }
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ports_and_networks_are_refused_by_name() {
+    fn invalid_ports_and_networks_are_rejected() {
         for (line, expected) in [
             ("--skip-inbound-ports 0", "is not a port"),
             (
@@ -510,41 +510,41 @@ mod tests {
             ("--mesh-port 0", "0 is not in 1..=65535"),
             ("--check --remove", "cannot be used with"),
         ] {
-            let said =
+            let error =
                 Args::try_parse_from(std::iter::once("maille-init").chain(line.split_whitespace()))
                     .unwrap_err()
                     .to_string();
-            assert!(said.contains(expected), "`{line}` said: {said}");
+            assert!(error.contains(expected), "`{line}` said: {error}");
         }
     }
 
     #[test]
-    fn only_who_sets_the_rules_can_wait_for_the_proxy() {
+    fn await_proxy_conflicts_with_other_actions() {
         let read = |line: &str| CommandLine::try_parse_from(line.split_whitespace());
         assert!(!read("maille-init").unwrap().await_proxy);
         assert!(read("maille-init --await-proxy").unwrap().await_proxy);
         for other in ["check", "simulate", "verify", "remove"] {
-            let said = read(&format!("maille-init --await-proxy --{other}")).unwrap_err();
-            assert!(said.to_string().contains("cannot be used with"), "{said}");
+            let error = read(&format!("maille-init --await-proxy --{other}")).unwrap_err();
+            assert!(error.to_string().contains("cannot be used with"), "{error}");
         }
     }
 
     #[test]
-    fn who_asks_systemd_resolved_is_known_by_nsswitch_conf() {
+    fn systemd_resolved_is_detected_from_nsswitch_conf() {
         let fedora = "passwd: files\nhosts:      files myhostname resolve [!UNAVAIL=return] dns\n";
-        assert!(passes_by(fedora));
+        assert!(prefers_resolved(fedora));
         for text in [
             "hosts: files dns",
             "hosts: files dns resolve",
             "#hosts: resolve dns",
             "",
         ] {
-            assert!(!passes_by(text), "{text}");
+            assert!(!prefers_resolved(text), "{text}");
         }
     }
 
     #[test]
-    fn name_servers_are_read_as_resolv_conf_says() {
+    fn name_servers_are_parsed_from_resolv_conf() {
         let text = "# a comment\nsearch a.example\nnameserver 127.0.0.53\nnameserver fe80::1%eth0\n nameserver  127.0.0.53\nnameserver x\n";
         assert_eq!(
             name_servers(text),

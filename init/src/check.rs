@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::{
     plan::{Chain, Family, Plan},
-    render::{self, Table, own_chains},
+    render::{self, SavedTables, managed_chains},
     system::{Route, loopback},
 };
 
@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// A chain is missing.
-    NoChain(String),
+    MissingChain(String),
     /// A chain is there and should not be.
     ExtraChain(String),
     /// An nftables chain has the wrong type, hook, priority or policy.
@@ -64,7 +64,7 @@ pub enum Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Difference::NoChain(chain) => write!(f, "chain {chain} is missing"),
+            Difference::MissingChain(chain) => write!(f, "chain {chain} is missing"),
             Difference::ExtraChain(chain) => {
                 write!(f, "unexpected chain {chain}")
             }
@@ -146,15 +146,15 @@ impl fmt::Display for Difference {
 }
 
 /// Compares the installed iptables rules with the plan.
-pub fn rules(plan: &Plan, table: &Table) -> Vec<Difference> {
+pub fn rules(plan: &Plan, table: &SavedTables) -> Vec<Difference> {
     let mut differences = Vec::new();
-    for name in own_chains() {
+    for name in managed_chains() {
         match (
             plan.chains.iter().find(|chain| chain.name == name),
             table.rules(name),
         ) {
             (Some(chain), Some(found)) => compare(chain, found, table, &mut differences),
-            (Some(_), None) => differences.push(Difference::NoChain(name.to_owned())),
+            (Some(_), None) => differences.push(Difference::MissingChain(name.to_owned())),
             (None, Some(_)) => differences.push(Difference::ExtraChain(name.to_owned())),
             (None, None) => {}
         }
@@ -162,7 +162,12 @@ pub fn rules(plan: &Plan, table: &Table) -> Vec<Difference> {
     differences
 }
 
-fn compare(chain: &Chain, found: &[String], table: &Table, differences: &mut Vec<Difference>) {
+fn compare(
+    chain: &Chain,
+    found: &[String],
+    table: &SavedTables,
+    differences: &mut Vec<Difference>,
+) {
     let expected_jump = render::rule(&chain.jump);
     let jumps = table.jumps(chain.name);
     if jumps != [(chain.hook, expected_jump.as_str())] {
@@ -183,21 +188,21 @@ fn compare(chain: &Chain, found: &[String], table: &Table, differences: &mut Vec
 /// Compares two lists of rules, position by position.
 fn rule_differences(chain: &str, expected: &[String], found: &[String]) -> Vec<Difference> {
     let positions = 0..expected.len().max(found.len());
-    let differing = positions.filter(|at| expected.get(*at) != found.get(*at));
-    let difference = |at: usize| Difference::Rule {
+    let differing = positions.filter(|index| expected.get(*index) != found.get(*index));
+    let difference = |index: usize| Difference::Rule {
         chain: chain.to_owned(),
-        position: at + 1,
-        expected: expected.get(at).cloned(),
-        found: found.get(at).cloned(),
+        position: index + 1,
+        expected: expected.get(index).cloned(),
+        found: found.get(index).cloned(),
     };
     differing.map(difference).collect()
 }
 
 /// Compares the route of one virtual range with what the main table holds for it.
 pub fn route(family: Family, network: &str, found: &[Route]) -> Option<Difference> {
-    let good = |route: &Route| route.dev == "lo" && route.prefsrc == loopback(family);
+    let is_valid = |route: &Route| route.dev == "lo" && route.prefsrc == loopback(family);
     match found {
-        [route] if good(route) => None,
+        [route] if is_valid(route) => None,
         _ => Some(Difference::Route {
             network: network.to_owned(),
             found: found.first().cloned(),

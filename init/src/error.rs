@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::plan::Family;
 
 /// Everything was done, or `--check` found what it should.
-pub const EXIT_DONE: u8 = 0;
+pub const EXIT_SUCCESS: u8 = 0;
 /// `--check` found differences, or `--verify` no redirection.
 pub const EXIT_DIFFERS: u8 = 1;
 /// The command line is wrong (clap uses the same code).
@@ -17,11 +17,11 @@ pub const EXIT_TOOL_MISSING: u8 = 4;
 /// The kernel lacks a table, a match or a target.
 pub const EXIT_KERNEL: u8 = 5;
 /// The kernel or a program refused for another reason.
-pub const EXIT_REFUSED: u8 = 6;
+pub const EXIT_FAILURE: u8 = 6;
 
 /// Why nothing, or not everything, was done.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum InitError {
     /// The command line contradicts itself; every contradiction at once.
     #[error("invalid arguments:\n  {}", .0.join("\n  "))]
     Usage(Vec<String>),
@@ -35,18 +35,18 @@ pub enum Failure {
         tool: String,
     },
     /// The kernel lacks something.
-    #[error("the kernel lacks a feature that `{tool}` needs: {said}")]
+    #[error("the kernel lacks a feature that `{tool}` needs: {stderr}")]
     Kernel {
         /// The program that complained.
         tool: String,
         /// What it said.
-        said: String,
+        stderr: String,
     },
     /// IPv6 is in use here, but cannot be redirected.
     #[error("IPv6 is in use but cannot be redirected")]
     Ipv6 {
         /// What stands in the way.
-        source: Box<Failure>,
+        source: Box<InitError>,
     },
     /// The loopback interface is down: nothing can be redirected to it.
     #[error("cannot redirect traffic to the proxy: the loopback interface `lo` is down")]
@@ -70,92 +70,94 @@ pub enum Failure {
         source: std::io::Error,
     },
     /// A program refused.
-    #[error("`{tool}` failed: {said}")]
-    Refused {
+    #[error("`{tool}` failed: {stderr}")]
+    ToolFailed {
         /// The program.
         tool: String,
         /// What it said.
-        said: String,
+        stderr: String,
     },
     /// One family is done and the other is not.
     #[error("the {done} rules were installed, but the {failed} rules were not")]
-    HalfDone {
+    PartiallyInstalled {
         /// The family whose transaction went through.
         done: Family,
         /// The family whose transaction did not.
         failed: Family,
         /// Why it did not.
-        source: Box<Failure>,
+        source: Box<InitError>,
     },
     /// A file or a program could not be read.
-    #[error("{what}: {source}")]
+    #[error("{context}: {source}")]
     Io {
         /// What was attempted, on what.
-        what: String,
+        context: String,
         /// The system's answer.
         source: std::io::Error,
     },
 }
 
-impl Failure {
+impl InitError {
     /// The exit code that stands for it.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Usage(_) => EXIT_USAGE,
-            Failure::NotPermitted => EXIT_NOT_PERMITTED,
-            Failure::ToolMissing { .. } => EXIT_TOOL_MISSING,
-            Failure::Kernel { .. } => EXIT_KERNEL,
-            Failure::NotRedirected { .. } => EXIT_DIFFERS,
-            Failure::Ipv6 { source } | Failure::HalfDone { source, .. } => source.exit_code(),
-            Failure::LoopbackDown
-            | Failure::ForeignRoute { .. }
-            | Failure::Refused { .. }
-            | Failure::Io { .. } => EXIT_REFUSED,
+            InitError::Usage(_) => EXIT_USAGE,
+            InitError::NotPermitted => EXIT_NOT_PERMITTED,
+            InitError::ToolMissing { .. } => EXIT_TOOL_MISSING,
+            InitError::Kernel { .. } => EXIT_KERNEL,
+            InitError::NotRedirected { .. } => EXIT_DIFFERS,
+            InitError::Ipv6 { source } | InitError::PartiallyInstalled { source, .. } => {
+                source.exit_code()
+            }
+            InitError::LoopbackDown
+            | InitError::ForeignRoute { .. }
+            | InitError::ToolFailed { .. }
+            | InitError::Io { .. } => EXIT_FAILURE,
         }
     }
 
     /// What to do about it, as a person would be told.
-    pub fn remedy(&self) -> String {
+    pub fn hint(&self) -> String {
         match self {
-            Failure::Usage(_) => "see `maille-init --help`".to_owned(),
-            Failure::NotPermitted => {
+            InitError::Usage(_) => "see `maille-init --help`".to_owned(),
+            InitError::NotPermitted => {
                 "run as root, or grant the capabilities NET_ADMIN and NET_RAW (in a pod: securityContext.capabilities.add)".to_owned()
             }
-            Failure::ToolMissing { tool } if tool == "ip" => "install iproute2, or pass --no-routes if a default route exists".to_owned(),
-            Failure::ToolMissing { .. } => {
+            InitError::ToolMissing { tool } if tool == "ip" => "install iproute2, or pass --no-routes if a default route exists".to_owned(),
+            InitError::ToolMissing { .. } => {
                 "install iptables or nftables (Debian: apt-get install iptables nftables), and check that --backend and --iptables select an installed program".to_owned()
             }
-            Failure::Kernel { tool, .. } if tool == "ip" => {
+            InitError::Kernel { tool, .. } if tool == "ip" => {
                 "use a kernel with policy routing (CONFIG_IP_MULTIPLE_TABLES, CONFIG_IPV6_MULTIPLE_TABLES), which --preserve-source needs".to_owned()
             }
-            Failure::Kernel { tool, .. } if tool == "nft" => {
+            InitError::Kernel { tool, .. } if tool == "nft" => {
                 "load the kernel modules (nf_tables nft_chain_nat nft_redir nft_fib_ipv4 nft_fib_ipv6 nft_ct), or use --backend=iptables; if the kernel has no IPv6, pass --ipv6=off".to_owned()
             }
-            Failure::Kernel { .. } => {
+            InitError::Kernel { .. } => {
                 "load the kernel modules (nft: nf_tables nft_chain_nat nft_compat xt_REDIRECT xt_owner xt_multiport xt_tcpudp xt_addrtype xt_comment; legacy: iptable_nat \
                  ip6table_nat iptable_filter ip6table_filter; for --preserve-source also xt_CT xt_connmark xt_mark), or install nftables and leave --backend and --iptables \
                  (pod annotation config.maille.dev/iptables) at auto; if the kernel has no IPv6, pass --ipv6=off"
                     .to_owned()
             }
-            Failure::Ipv6 { source } => {
-                format!("cause: {source}\n{}; or pass --ipv6=off (pod annotation config.maille.dev/ipv6), which lets IPv6 traffic bypass the proxy", source.remedy())
+            InitError::Ipv6 { source } => {
+                format!("cause: {source}\n{}; or pass --ipv6=off (pod annotation config.maille.dev/ipv6), which lets IPv6 traffic bypass the proxy", source.hint())
             }
-            Failure::LoopbackDown => "run `ip link set lo up` first".to_owned(),
-            Failure::ForeignRoute { range, .. } => {
+            InitError::LoopbackDown => "run `ip link set lo up` first".to_owned(),
+            InitError::ForeignRoute { range, .. } => {
                 format!("remove the route (`ip route del {range}`), choose another --virtual-range, or pass --no-routes if the route uses `lo`")
             }
-            Failure::NotRedirected { .. } => {
+            InitError::NotRedirected { .. } => {
                 "the CNI plugin was not installed on this node when the pod was created: check that the maille-cni DaemonSet is ready on the node, then delete the pod. \
                  Only new pods are redirected, so restarting the containers does not help"
                     .to_owned()
             }
-            Failure::Refused { .. } => {
+            InitError::ToolFailed { .. } => {
                 "run `maille-init --simulate` to see the rules; if another firewall tool held the xtables lock, try again".to_owned()
             }
-            Failure::HalfDone { source, .. } => {
-                format!("cause: {source}\n{}; then run the command again, or undo it with `maille-init --remove`", source.remedy())
+            InitError::PartiallyInstalled { source, .. } => {
+                format!("cause: {source}\n{}; then run the command again, or undo it with `maille-init --remove`", source.hint())
             }
-            Failure::Io { .. } => "check that the file exists and can be read".to_owned(),
+            InitError::Io { .. } => "check that the file exists and can be read".to_owned(),
         }
     }
 }

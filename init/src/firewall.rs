@@ -8,9 +8,9 @@ mod backend;
 mod iptables;
 
 use crate::{
-    args::{Backend, Variant},
+    args::{Backend, IptablesVariant},
     check::Difference,
-    error::Failure,
+    error::InitError,
     plan::{Family, Plan},
 };
 use backend::Firewall;
@@ -29,16 +29,23 @@ pub struct Firewalls {
 
 impl Firewalls {
     /// Reads all backends. Fails if none works that `backend` and `variant` allow.
-    pub fn find(backend: Backend, variant: Variant, family: Family) -> Result<Self, Failure> {
+    pub fn find(
+        backend: Backend,
+        variant: IptablesVariant,
+        family: Family,
+    ) -> Result<Self, InitError> {
         let (mut allowed, mut excluded) = (Vec::new(), Vec::new());
         for programs in Iptables::all(variant, family) {
             let is_allowed = backend != Backend::Nftables
-                && (variant == Variant::Auto || variant == programs.variant);
+                && (variant == IptablesVariant::Auto || variant == programs.variant);
             let is_needed = is_allowed && !allowed.iter().any(Result::is_ok);
-            if programs.variant == Variant::Legacy && !is_needed && !has_legacy_table(family) {
+            if programs.variant == IptablesVariant::Legacy
+                && !is_needed
+                && !has_legacy_table(family)
+            {
                 continue;
             }
-            let is_unknown = programs.variant == Variant::Auto;
+            let is_unknown = programs.variant == IptablesVariant::Auto;
             let read = Firewall::read_iptables(programs);
             // The remaining programs could show the same rules under another name.
             let is_last = is_unknown && read.is_ok();
@@ -52,7 +59,7 @@ impl Firewalls {
             }
         }
         let nftables = Firewall::read_nftables(family);
-        if backend != Backend::Iptables && variant == Variant::Auto {
+        if backend != Backend::Iptables && variant == IptablesVariant::Auto {
             allowed.push(nftables);
         } else {
             excluded.extend(nftables.ok());
@@ -61,9 +68,9 @@ impl Firewalls {
     }
 
     fn rank(
-        read: Vec<Result<Firewall, Failure>>,
+        read: Vec<Result<Firewall, InitError>>,
         excluded: Vec<Firewall>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, InitError> {
         let (mut working, mut failures) = (Vec::new(), Vec::new());
         for result in read {
             match result {
@@ -95,13 +102,13 @@ impl Firewalls {
     }
 
     /// Checks that a backend accepts the plan, without changing anything.
-    pub fn test(&self, plan: &Plan) -> Result<(), Failure> {
+    pub fn test(&self, plan: &Plan) -> Result<(), InitError> {
         self.try_in_order(plan, true).map(drop)
     }
 
     /// Installs the plan, and returns the name of the backend. Only then are the rules removed from
     /// the other backends, so that traffic is redirected throughout a switch.
-    pub fn install(&self, plan: &Plan) -> Result<&str, Failure> {
+    pub fn install(&self, plan: &Plan) -> Result<&str, InitError> {
         let (chosen, backend) = self.try_in_order(plan, false)?;
         for (index, firewall) in self.all().enumerate() {
             let has_failed = index < chosen;
@@ -113,18 +120,18 @@ impl Firewalls {
     }
 
     /// Removes Maille's rules from all backends.
-    pub fn remove(&self) -> Result<(), Failure> {
+    pub fn remove(&self) -> Result<(), InitError> {
         let mut holders = self.all().filter(|firewall| firewall.has_rules());
         holders.try_for_each(Firewall::remove)
     }
 
     /// Returns the first backend that supports the plan, with its index in `all`.
-    fn try_in_order(&self, plan: &Plan, test_only: bool) -> Result<(usize, &Firewall), Failure> {
+    fn try_in_order(&self, plan: &Plan, test_only: bool) -> Result<(usize, &Firewall), InitError> {
         let mut failures = Vec::new();
         for (index, firewall) in self.allowed().enumerate() {
             match firewall.install(plan, test_only) {
                 Ok(()) => return Ok((index, firewall)),
-                Err(failure @ (Failure::Kernel { .. } | Failure::ToolMissing { .. })) => {
+                Err(failure @ (InitError::Kernel { .. } | InitError::ToolMissing { .. })) => {
                     failures.push(failure);
                 }
                 Err(failure) => return Err(failure),
@@ -143,8 +150,8 @@ impl Firewalls {
 }
 
 /// Picks the first failure of an installed program, otherwise the first missing program.
-fn most_relevant(failures: Vec<Failure>) -> Failure {
-    let is_missing = |failure: &Failure| matches!(failure, Failure::ToolMissing { .. });
+fn most_relevant(failures: Vec<InitError>) -> InitError {
+    let is_missing = |failure: &InitError| matches!(failure, InitError::ToolMissing { .. });
     let first = failures.into_iter().min_by_key(is_missing);
-    first.unwrap_or_else(|| Failure::Usage(vec!["the options allow no backend".to_owned()]))
+    first.unwrap_or_else(|| InitError::Usage(vec!["the options allow no backend".to_owned()]))
 }

@@ -15,56 +15,58 @@ use maille_init::{
     apply,
     args::{Command, CommandLine},
     cni,
-    error::Failure,
+    error::InitError,
     ready,
 };
 
 /// How often it is said why the proxy is not ready.
-const INTERVAL: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
-    let variable = |name: &str| env::var(name).ok();
+    let env_var = |name: &str| env::var(name).ok();
     // Plugins have no arguments.
-    if let Some(command) = variable(cni::COMMAND) {
-        let answer = cni::answer(&command, variable, io::stdin());
-        say(io::stdout(), answer.data);
-        return ExitCode::from(answer.code);
+    if let Some(command) = env_var(cni::COMMAND) {
+        let outcome = cni::handle(&command, env_var, io::stdin());
+        write_output(io::stdout(), outcome.stdout);
+        return ExitCode::from(outcome.code);
     }
-    let line = CommandLine::parse();
-    let tell = |text: &str| say(io::stderr(), format!("maille-init: {text}\n"));
-    let done = match &line.command {
-        Some(Command::Cni(node)) => cni::installer::run(node, tell),
+    let cli = CommandLine::parse();
+    let log = |text: &str| write_output(io::stderr(), format!("maille-init: {text}\n"));
+    let result = match &cli.command {
+        Some(Command::Cni(node)) => cni::installer::run(node, log),
         Some(Command::Man { directory }) => write_man_pages(directory),
-        None => apply::run(&line.args),
+        None => apply::run(&cli.args),
     };
-    match done {
+    match result {
         Ok(outcome) => {
             for note in &outcome.notes {
-                tell(note);
+                log(note);
             }
-            say(io::stdout(), &outcome.data);
-            if line.await_proxy {
-                let address = SocketAddr::from((Ipv4Addr::LOCALHOST, line.args.metrics_port));
-                ready::wait_until_ready(address, INTERVAL, tell);
+            write_output(io::stdout(), &outcome.stdout);
+            if cli.await_proxy {
+                let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cli.args.metrics_port));
+                ready::wait_until_ready(address, LOG_INTERVAL, log);
             }
             ExitCode::from(outcome.code)
         }
-        Err(failure) => {
-            tell(&format!("{failure}\n{}", failure.remedy()));
-            ExitCode::from(failure.exit_code())
+        Err(error) => {
+            log(&format!("{error}\n{}", error.hint()));
+            ExitCode::from(error.exit_code())
         }
     }
 }
 
-fn write_man_pages(directory: &Path) -> Result<apply::Outcome, Failure> {
-    clap_mangen::generate_to(CommandLine::command(), directory).map_err(|source| Failure::Io {
-        what: format!("cannot write the man pages to {}", directory.display()),
-        source,
+fn write_man_pages(directory: &Path) -> Result<apply::Outcome, InitError> {
+    clap_mangen::generate_to(CommandLine::command(), directory).map_err(|source| {
+        InitError::Io {
+            context: format!("cannot write the man pages to {}", directory.display()),
+            source,
+        }
     })?;
     Ok(apply::Outcome::default())
 }
 
 /// The exit code holds where nobody reads: `print!` and `eprintln!` would panic.
-fn say(mut out: impl Write, text: impl Display) {
-    let _nobody_to_tell = write!(out, "{text}");
+fn write_output(mut out: impl Write, text: impl Display) {
+    let _ignored = write!(out, "{text}");
 }

@@ -143,8 +143,8 @@ fn line(rule: &Rule, ports: Option<&PortRange>) -> String {
         word(rule.loopback, "oifname \"lo\""),
         word(rule.from_outside, "iifname != \"lo\""),
         transport(rule, ports),
-        word(rule.opening, SYN),
-        word(rule.to_this_host, "fib daddr type local"),
+        word(rule.syn, SYN),
+        word(rule.local_destination, "fib daddr type local"),
         word(rule.foreign_source, "fib saddr type != local"),
         rule.uid.map(|uid| format!("meta skuid {uid}")),
         rule.gid.map(|gid| format!("meta skgid {gid}")),
@@ -179,7 +179,7 @@ fn transport(rule: &Rule, ports: Option<&PortRange>) -> Option<String> {
     match ports {
         Some(PortRange { first, last }) if first == last => Some(format!("{name} dport {first}")),
         Some(PortRange { first, last }) => Some(format!("{name} dport {first}-{last}")),
-        None => (!rule.opening).then(|| format!("meta l4proto {number}")),
+        None => (!rule.syn).then(|| format!("meta l4proto {number}")),
     }
 }
 

@@ -43,7 +43,7 @@ impl fmt::Display for Family {
 
 impl Family {
     /// Whether a network is of this family.
-    pub fn holds(self, net: &IpNet) -> bool {
+    pub fn contains(self, net: &IpNet) -> bool {
         matches!(
             (self, net),
             (Family::V4, IpNet::V4(_)) | (Family::V6, IpNet::V6(_))
@@ -140,7 +140,7 @@ pub enum Dns {
 
 /// By whom the proxy's own traffic is known; at least one is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Owner {
+pub struct ProxyOwner {
     /// The user that the proxy runs as.
     pub uid: Option<u32>,
     /// The group that the proxy runs as.
@@ -162,11 +162,11 @@ pub struct ProxyPorts {
 
 /// What the plan is made from; checked by `args`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct RedirectSettings {
     /// How much is redirected.
     pub mode: Mode,
     /// The proxy's user or group.
-    pub owner: Owner,
+    pub owner: ProxyOwner,
     /// The proxy's listeners.
     pub ports: ProxyPorts,
     /// DNS.
@@ -239,9 +239,9 @@ pub struct Rule {
     /// The sender's group.
     pub gid: Option<u32>,
     /// Opens a TCP connection.
-    pub opening: bool,
+    pub syn: bool,
     /// The destination is an address of this host: what is only passing through is not ours.
-    pub to_this_host: bool,
+    pub local_destination: bool,
     /// The source is not an address of this host.
     pub foreign_source: bool,
     /// The mark of the packet's connection.
@@ -262,8 +262,8 @@ impl Rule {
             ports: Vec::new(),
             uid: None,
             gid: None,
-            opening: false,
-            to_this_host: false,
+            syn: false,
+            local_destination: false,
             foreign_source: false,
             connection_mark: None,
             target,
@@ -305,7 +305,7 @@ pub struct Plan {
 }
 
 /// Plans one family.
-pub fn plan(settings: &Settings, family: Family) -> Plan {
+pub fn plan(settings: &RedirectSettings, family: Family) -> Plan {
     let inbound = inbound(settings, family);
     let guarded = inbound.as_ref().filter(|_| settings.mode == Mode::Pod);
     let guard = guarded.map(guard);
@@ -316,7 +316,7 @@ pub fn plan(settings: &Settings, family: Family) -> Plan {
         .collect();
     let routes = if settings.routes {
         of_family(&settings.virtual_ranges, family)
-            .map(routed)
+            .map(route_prefix)
             .collect()
     } else {
         Vec::new()
@@ -331,17 +331,17 @@ pub fn plan(settings: &Settings, family: Family) -> Plan {
 
 fn of_family(nets: &[IpNet], family: Family) -> impl Iterator<Item = IpNet> + '_ {
     nets.iter()
-        .filter(move |net| family.holds(net))
+        .filter(move |net| family.contains(net))
         .map(IpNet::trunc)
 }
 
 /// What needs a route of a virtual range: all of it, or its first half where the last address is 255.255.255.255, by which programs find others on their
 /// own network. Virtual addresses are given out from the beginning; one in the other half is redirected, too, wherever there is a default route.
-fn routed(range: IpNet) -> IpNet {
+fn route_prefix(range: IpNet) -> IpNet {
     match range {
-        IpNet::V4(all) if all.broadcast() == Ipv4Addr::BROADCAST => {
-            let half = Ipv4Net::new(all.network(), all.prefix_len() + 1);
-            half.unwrap_or(all).into()
+        IpNet::V4(net) if net.broadcast() == Ipv4Addr::BROADCAST => {
+            let half = Ipv4Net::new(net.network(), net.prefix_len() + 1);
+            half.unwrap_or(net).into()
         }
         _ => range,
     }
@@ -349,7 +349,7 @@ fn routed(range: IpNet) -> IpNet {
 
 /// The order is the meaning: the proxy first (else it would call itself), DNS and the virtual ranges before the loopback rule (the resolver
 /// may be on loopback, and the virtual ranges are routed there).
-fn outbound(settings: &Settings, family: Family) -> Option<Chain> {
+fn outbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
     let to_proxy = Target::Redirect(settings.ports.outbound);
     let mut rules = Vec::new();
     rules.extend(settings.owner.uid.map(|uid| Rule {
@@ -397,14 +397,14 @@ fn outbound(settings: &Settings, family: Family) -> Option<Chain> {
     })
 }
 
-fn dns(settings: &Settings, family: Family) -> Vec<Rule> {
+fn dns(settings: &RedirectSettings, family: Family) -> Vec<Rule> {
     let servers: Vec<Option<IpNet>> = match &settings.dns {
         Dns::Off => Vec::new(),
         Dns::All => vec![None],
         Dns::Servers(servers) => servers
             .iter()
             .map(|ip| IpNet::from(*ip))
-            .filter(|net| family.holds(net))
+            .filter(|net| family.contains(net))
             .map(Some)
             .collect(),
     };
@@ -420,15 +420,15 @@ fn dns(settings: &Settings, family: Family) -> Vec<Rule> {
         .collect()
 }
 
-fn inbound(settings: &Settings, family: Family) -> Option<Chain> {
+fn inbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
     let to_proxy = Target::Redirect(settings.ports.mesh);
     let mut rules = Vec::new();
     if settings.mode == Mode::Pod {
-        let own = [
+        let proxy_ports = [
             PortRange::single(settings.ports.mesh),
             PortRange::single(settings.ports.metrics),
         ];
-        rules.extend(ports("proxy-ports", &own, Target::Return));
+        rules.extend(ports("proxy-ports", &proxy_ports, Target::Return));
     }
     rules.extend(ports(
         "skip-inbound-ports",
@@ -447,8 +447,8 @@ fn inbound(settings: &Settings, family: Family) -> Option<Chain> {
     let jump = Rule {
         // The proxy of a pod may have connections already. The kernel has kept no account of them without rules, and takes whatever comes next for the first
         // packet: it would be redirected, and the connection lost.
-        opening: settings.mode == Mode::Pod,
-        to_this_host: true,
+        syn: settings.mode == Mode::Pod,
+        local_destination: true,
         ..Rule::tcp("inbound", Target::Jump(INBOUND_CHAIN))
     };
     Some(Chain {
@@ -474,7 +474,7 @@ fn guard(inbound: &Chain) -> Chain {
         hook: "INPUT",
         jump: Rule {
             from_outside: true,
-            opening: true,
+            syn: true,
             ..Rule::tcp("guard", Target::Jump(GUARD_CHAIN))
         },
         rules: rules.collect(),

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::{
     check::Difference,
-    error::Failure,
+    error::InitError,
     plan::{Family, Plan, PolicyRule, PortRange},
     system::{self, ROUTE_PROTOCOL, Route},
 };
@@ -62,7 +62,7 @@ impl ListedRule {
 impl PolicyRouting {
     /// Reads the installed state. Unless policy routing is `required`, a machine that lacks `ip` or
     /// kernel support simply has none.
-    pub fn read(family: Family, required: bool) -> Result<Self, Failure> {
+    pub fn read(family: Family, required: bool) -> Result<Self, InitError> {
         match Self::list(family) {
             Err(_) if !required => Ok(Self {
                 family,
@@ -73,7 +73,7 @@ impl PolicyRouting {
         }
     }
 
-    fn list(family: Family) -> Result<Self, Failure> {
+    fn list(family: Family) -> Result<Self, InitError> {
         let rules: Vec<ListedRule> = system::list(family, &["rule", "show", "table", TABLE])?;
         // Listing a table that does not exist is an error, so this lists all of them.
         let command = format!("route show table all type local proto {ROUTE_PROTOCOL}");
@@ -108,7 +108,7 @@ impl PolicyRouting {
     }
 
     /// Makes the installed state match the `planned` rules.
-    pub fn install(&self, planned: &[PolicyRule]) -> Result<(), Failure> {
+    pub fn install(&self, planned: &[PolicyRule]) -> Result<(), InitError> {
         let added = without(planned, &self.rules).map(|rule| rule_command("add", rule));
         let route = match (planned.is_empty(), self.has_route) {
             (false, false) => Some(route_command("replace")),

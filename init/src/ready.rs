@@ -8,45 +8,47 @@ use std::{
 };
 
 /// From one question to the next, at first and later: a fiftieth of what was waited already is not felt.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
+const POLL_BOUNDS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
 /// For one question. A proxy that is there answers at once, unless others hold the processors.
-const ASK_LIMIT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes. More than it ever waits for.
-const ANSWER: u64 = 16 * 1_024;
+const MAX_RESPONSE_BYTES: u64 = 16 * 1_024;
 
 /// Returns once the proxy whose readiness is served at `address` is ready, however long that takes: one that ends meanwhile is started again by others.
 /// Whenever `interval` has passed, `tell` gets to know why it is not.
-pub fn wait_until_ready(address: SocketAddr, interval: Duration, mut tell: impl FnMut(&str)) {
+pub fn wait_until_ready(address: SocketAddr, interval: Duration, mut log: impl FnMut(&str)) {
     let started = Instant::now();
-    let mut told = started;
+    let mut last_log = started;
     loop {
-        let reason = match ask(address) {
+        let reason = match probe(address) {
             Ok(None) => return,
             Ok(Some(reason)) => reason,
             Err(error) => format!("no response: {error}"),
         };
         let waited = started.elapsed();
-        if told.elapsed() >= interval {
+        if last_log.elapsed() >= interval {
             let seconds = waited.as_secs();
-            tell(&format!(
+            log(&format!(
                 "the sidecar at {address} is not ready after {seconds} s: {reason}"
             ));
-            told = Instant::now();
+            last_log = Instant::now();
         }
-        thread::sleep((waited / 50).clamp(PAUSE.0, PAUSE.1));
+        thread::sleep((waited / 50).clamp(POLL_BOUNDS.0, POLL_BOUNDS.1));
     }
 }
 
 /// What it still waits for. None: it is ready.
-fn ask(address: SocketAddr) -> io::Result<Option<String>> {
-    let mut stream = TcpStream::connect_timeout(&address, ASK_LIMIT)?;
-    stream.set_read_timeout(Some(ASK_LIMIT))?;
+fn probe(address: SocketAddr) -> io::Result<Option<String>> {
+    let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     // At once: a proxy that has read enough may answer and close.
-    let question = format!("GET /ready HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-    stream.write_all(question.as_bytes())?;
-    let mut answer = String::new();
-    stream.take(ANSWER).read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let request = format!("GET /ready HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream
+        .take(MAX_RESPONSE_BYTES)
+        .read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let is_ready = head.split_ascii_whitespace().nth(1) == Some("200");
     Ok((!is_ready).then(|| body.trim().to_owned()))
 }
@@ -62,7 +64,7 @@ mod tests {
     const READY: &str = "HTTP/1.1 200 OK\r\n\r\nready\n";
 
     /// A port that is taken, and where nobody listens yet.
-    fn port() -> (Socket, SocketAddr) {
+    fn reserve_port() -> (Socket, SocketAddr) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         socket.bind(&any.into()).unwrap();
@@ -71,58 +73,58 @@ mod tests {
     }
 
     /// Answers each question with the next of these, and all later ones with the last.
-    fn serve(socket: Socket, answers: &'static [&'static str]) {
+    fn serve(socket: Socket, responses: &'static [&'static str]) {
         socket.listen(8).unwrap();
         let listener = TcpListener::from(socket);
         thread::spawn(move || {
-            let last = answers.last().into_iter().cycle();
-            for answer in answers.iter().chain(last) {
+            let last = responses.last().into_iter().cycle();
+            for response in responses.iter().chain(last) {
                 let (mut stream, _) = listener.accept().unwrap();
-                let mut question = [0; 1_024];
-                let length = stream.read(&mut question).unwrap();
-                assert!(question[..length].starts_with(b"GET /ready HTTP/1.1\r\n"));
-                stream.write_all(answer.as_bytes()).unwrap();
+                let mut request = [0; 1_024];
+                let length = stream.read(&mut request).unwrap();
+                assert!(request[..length].starts_with(b"GET /ready HTTP/1.1\r\n"));
+                stream.write_all(response.as_bytes()).unwrap();
             }
         });
     }
 
     /// All that is said until the proxy is ready; `then` follows each.
-    fn said(address: SocketAddr, mut then: impl FnMut()) -> Vec<String> {
-        let mut said = Vec::new();
+    fn collect_logs(address: SocketAddr, mut on_log: impl FnMut()) -> Vec<String> {
+        let mut logs = Vec::new();
         wait_until_ready(address, Duration::ZERO, |text| {
-            said.push(text.to_owned());
-            assert!(said.len() < 20, "it is never ready: {said:?}");
-            then();
+            logs.push(text.to_owned());
+            assert!(logs.len() < 20, "it is never ready: {logs:?}");
+            on_log();
         });
-        said
+        logs
     }
 
     #[test]
-    fn it_says_what_the_proxy_waits_for_and_returns_when_that_is_ready() {
-        let (socket, address) = port();
+    fn logs_the_reason_until_the_proxy_is_ready() {
+        let (socket, address) = reserve_port();
         serve(socket, &[WAITING, WAITING, READY]);
-        let said = said(address, || ());
-        assert_eq!(said.len(), 2, "{said:?}");
-        let is_told = |text: &String| text.ends_with(" s: waiting for: a certificate");
-        assert!(said.iter().all(is_told), "{said:?}");
+        let logs = collect_logs(address, || ());
+        assert_eq!(logs.len(), 2, "{logs:?}");
+        let has_reason = |text: &String| text.ends_with(" s: waiting for: a certificate");
+        assert!(logs.iter().all(has_reason), "{logs:?}");
     }
 
     #[test]
-    fn a_proxy_that_is_not_there_yet_is_waited_for() {
-        let (socket, address) = port();
+    fn waits_for_a_proxy_that_is_not_listening_yet() {
+        let (socket, address) = reserve_port();
         let mut socket = Some(socket);
-        let said = said(address, || {
+        let logs = collect_logs(address, || {
             if let Some(socket) = socket.take() {
                 serve(socket, &[READY]);
             }
         });
-        assert_eq!(said.len(), 1, "{said:?}");
-        assert!(said[0].contains("no response"), "{said:?}");
+        assert_eq!(logs.len(), 1, "{logs:?}");
+        assert!(logs[0].contains("no response"), "{logs:?}");
     }
 
     #[test]
-    fn nothing_is_said_before_its_time() {
-        let (socket, address) = port();
+    fn nothing_is_logged_before_the_interval() {
+        let (socket, address) = reserve_port();
         serve(socket, &[WAITING, READY]);
         wait_until_ready(address, Duration::from_secs(3_600), |text| panic!("{text}"));
     }

@@ -18,18 +18,20 @@ const TABLES: [(&str, &[&str]); 4] = [
 ];
 
 /// The chains that are ours.
-pub fn own_chains() -> impl Iterator<Item = &'static str> {
-    TABLES.into_iter().flat_map(|(_, own)| own.iter().copied())
+pub fn managed_chains() -> impl Iterator<Item = &'static str> {
+    TABLES
+        .into_iter()
+        .flat_map(|(_, managed)| managed.iter().copied())
 }
 
 /// Tables as `iptables-save` shows them: rules by chain, in order, without `-A <chain>`. Chains without rules are there too. What stands in chains of one name
 /// comes together: ours have names of their own, and of others only the jumps to ours are looked at.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Table {
+pub struct SavedTables {
     chains: BTreeMap<String, Vec<String>>,
 }
 
-impl Table {
+impl SavedTables {
     /// Reads the output of `iptables-save`. Lines that are no chain and no rule are passed over.
     pub fn parse(saved: &str) -> Self {
         let mut chains: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -45,10 +47,10 @@ impl Table {
                 chains
                     .entry(chain.to_owned())
                     .or_default()
-                    .push(normal(rule));
+                    .push(normalize(rule));
             }
         }
-        Table { chains }
+        SavedTables { chains }
     }
 
     /// The rules of a chain, `None` where there is no such chain.
@@ -58,7 +60,7 @@ impl Table {
 
     /// The jumps to a chain, with the built-in chain that each stands in.
     pub fn jumps(&self, to: &str) -> Vec<(&'static str, &str)> {
-        let ending = format!("-j {to}");
+        let suffix = format!("-j {to}");
         HOOKS
             .iter()
             .flat_map(|hook| {
@@ -68,18 +70,18 @@ impl Table {
                     .flatten()
                     .map(move |rule| (*hook, rule.as_str()))
             })
-            .filter(|(_, rule)| rule.ends_with(&ending))
+            .filter(|(_, rule)| rule.ends_with(&suffix))
             .collect()
     }
 
     /// Whether anything of ours is there.
-    pub fn is_ours(&self) -> bool {
-        own_chains().any(|chain| self.chains.contains_key(chain))
+    pub fn has_managed_chains(&self) -> bool {
+        managed_chains().any(|chain| self.chains.contains_key(chain))
     }
 }
 
 /// Quotes around comments differ between versions of iptables.
-fn normal(rule: &str) -> String {
+fn normalize(rule: &str) -> String {
     rule.replace('"', "")
 }
 
@@ -103,14 +105,14 @@ pub fn rule(rule: &Rule) -> String {
     if let Some(transport) = rule.transport {
         words.push(format!("-p {}", transport_name(transport)));
     }
-    if rule.opening {
+    if rule.syn {
         words.push("-m tcp --tcp-flags FIN,SYN,RST,ACK SYN".to_owned());
     }
     if !rule.ports.is_empty() {
         let list: Vec<String> = rule.ports.iter().map(ToString::to_string).collect();
         words.push(format!("-m multiport --dports {}", list.join(",")));
     }
-    if rule.to_this_host {
+    if rule.local_destination {
         words.push("-m addrtype --dst-type LOCAL".to_owned());
     }
     if rule.foreign_source {
@@ -142,37 +144,44 @@ fn transport_name(transport: Transport) -> &'static str {
 }
 
 /// The transactions that make `current` what the plan says, whatever of ours is in it: one a table. For `iptables-restore --noflush`.
-pub fn transaction(plan: &Plan, current: &Table) -> String {
+pub fn transaction(plan: &Plan, current: &SavedTables) -> String {
     let tables = TABLES.iter();
-    let changes = tables.filter_map(|(table, own)| change(table, own, &plan.chains, current));
+    let changes = tables
+        .filter_map(|(table, managed)| table_transaction(table, managed, &plan.chains, current));
     changes.collect()
 }
 
 /// Those that take everything of ours out of `current`; `None` where there is nothing. What guards the redirection goes before it: if it alone were left,
 /// nobody would get in.
-pub fn removal(current: &Table) -> Option<String> {
+pub fn removal(current: &SavedTables) -> Option<String> {
     let tables = TABLES.iter().rev();
-    let changes = tables.filter_map(|(table, own)| change(table, own, &[], current));
-    current.is_ours().then(|| changes.collect())
+    let changes =
+        tables.filter_map(|(table, managed)| table_transaction(table, managed, &[], current));
+    current.has_managed_chains().then(|| changes.collect())
 }
 
 /// Makes our `own` chains of one table what is planned; `None` where there are none, and shall be none.
-fn change(table: &str, own: &[&str], planned: &[Chain], current: &Table) -> Option<String> {
-    let wanted = planned.iter().filter(|chain| own.contains(&chain.name));
+fn table_transaction(
+    table: &str,
+    managed: &[&str],
+    planned: &[Chain],
+    current: &SavedTables,
+) -> Option<String> {
+    let wanted = planned.iter().filter(|chain| managed.contains(&chain.name));
     let wanted: Vec<&Chain> = wanted.collect();
     let is_wanted = |name: &str| wanted.iter().any(|chain| chain.name == name);
-    let concerned = own.iter().copied();
-    let concerned = concerned.filter(|name| is_wanted(name) || current.rules(name).is_some());
-    let concerned: Vec<&str> = concerned.collect();
-    if concerned.is_empty() {
+    let affected = managed.iter().copied();
+    let affected = affected.filter(|name| is_wanted(name) || current.rules(name).is_some());
+    let affected: Vec<&str> = affected.collect();
+    if affected.is_empty() {
         return None;
     }
     let mut text = format!("*{table}\n");
     // A declaration makes a chain, or empties it where it exists. Then the old jumps go, however many there are.
-    for name in &concerned {
+    for name in &affected {
         line(&mut text, format_args!(":{name} - [0:0]"));
     }
-    for name in &concerned {
+    for name in &affected {
         for (hook, jump) in current.jumps(name) {
             line(&mut text, format_args!("-D {hook} {jump}"));
         }
@@ -180,7 +189,7 @@ fn change(table: &str, own: &[&str], planned: &[Chain], current: &Table) -> Opti
     for chain in &wanted {
         append(&mut text, chain);
     }
-    for name in concerned.iter().filter(|name| !is_wanted(name)) {
+    for name in affected.iter().filter(|name| !is_wanted(name)) {
         line(&mut text, format_args!("-X {name}"));
     }
     text.push_str("COMMIT\n");
@@ -193,8 +202,8 @@ fn append(text: &mut String, chain: &Chain) {
         text,
         format_args!("-I {} 1 {}", chain.hook, rule(&chain.jump)),
     );
-    for each in &chain.rules {
-        line(text, format_args!("-A {} {}", chain.name, rule(each)));
+    for entry in &chain.rules {
+        line(text, format_args!("-A {} {}", chain.name, rule(entry)));
     }
 }
 
@@ -208,9 +217,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guard_is_taken_away_before_what_it_guards() {
+    fn the_guard_is_removed_before_the_redirection() {
         let saved = "*nat\n:MAILLE_INBOUND - [0:0]\n*filter\n:MAILLE_GUARD - [0:0]\n";
-        let removal = removal(&Table::parse(saved)).unwrap();
+        let removal = removal(&SavedTables::parse(saved)).unwrap();
         let deleted = removal.lines().filter(|line| line.starts_with("-X"));
         let deleted: Vec<&str> = deleted.collect();
         assert_eq!(deleted, ["-X MAILLE_GUARD", "-X MAILLE_INBOUND"]);

@@ -11,7 +11,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{error::Failure, plan::Family};
+use crate::{error::InitError, plan::Family};
 
 /// Marks Maille's routes and policy rules. Protocol numbers above 4 are free (ip-route(8)).
 pub(crate) const ROUTE_PROTOCOL: &str = "74";
@@ -53,17 +53,17 @@ pub(crate) fn ip_family(family: Family) -> &'static str {
 pub(crate) fn list<T: DeserializeOwned>(
     family: Family,
     command: &[&str],
-) -> Result<Vec<T>, Failure> {
+) -> Result<Vec<T>, InitError> {
     let text = run("ip", &[&["-j", ip_family(family)], command].concat(), None)?;
     let json = if text.trim().is_empty() { "[]" } else { &text };
-    serde_json::from_str(json).map_err(|error| Failure::Refused {
+    serde_json::from_str(json).map_err(|error| InitError::ToolFailed {
         tool: format!("ip {}", command.join(" ")),
-        said: format!("unexpected output ({error}): {text}"),
+        stderr: format!("unexpected output ({error}): {text}"),
     })
 }
 
 /// The routes of the main table for exactly this network, or, without one, all that are ours.
-pub fn routes(family: Family, network: Option<&str>) -> Result<Vec<Route>, Failure> {
+pub fn routes(family: Family, network: Option<&str>) -> Result<Vec<Route>, InitError> {
     let mut arguments = vec!["route", "show", "table", "main"];
     match network {
         Some(network) => arguments.extend(["exact", network]),
@@ -89,14 +89,14 @@ pub fn has_no_routes(family: Family, networks: &[IpNet]) -> bool {
     let Ok(list) = File::open(list) else {
         return false;
     };
-    let read = |line: &str| match family {
-        Family::V4 => listed_v4(line),
-        Family::V6 => listed_v6(line),
+    let parse = |line: &str| match family {
+        Family::V4 => parse_route_v4(line),
+        Family::V6 => parse_route_v6(line),
     };
     // All of ours lead to the loopback interface.
-    let is_other = |line: String| match read(&line) {
+    let is_other = |line: String| match parse(&line) {
         Some((network, to_loopback)) => {
-            !to_loopback && networks.iter().all(|one| one.trunc() != network)
+            !to_loopback && networks.iter().all(|wanted| wanted.trunc() != network)
         }
         None => line.starts_with("Iface"),
     };
@@ -105,11 +105,11 @@ pub fn has_no_routes(family: Family, networks: &[IpNet]) -> bool {
 }
 
 /// A line of `/proc/net/route`: the network, and whether it is reached by the loopback interface.
-fn listed_v4(line: &str) -> Option<(IpNet, bool)> {
+fn parse_route_v4(line: &str) -> Option<(IpNet, bool)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     // The bytes of a packet, printed as a number of this machine's.
-    let address = |at: usize| {
-        let number = u32::from_str_radix(words.get(at)?, 16).ok()?;
+    let address = |index: usize| {
+        let number = u32::from_str_radix(words.get(index)?, 16).ok()?;
         Some(Ipv4Addr::from(number.to_ne_bytes()))
     };
     let network = Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?;
@@ -117,13 +117,13 @@ fn listed_v4(line: &str) -> Option<(IpNet, bool)> {
 }
 
 /// The same of `/proc/net/ipv6_route`, where the kernel has two of its own that lead there: the loopback address, and what is unreachable.
-fn listed_v6(line: &str) -> Option<(IpNet, bool)> {
+fn parse_route_v6(line: &str) -> Option<(IpNet, bool)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let address = Ipv6Addr::from(u128::from_str_radix(words.first()?, 16).ok()?);
     let length = u8::from_str_radix(words.get(1)?, 16).ok()?;
-    let is_kernels = length == 0 || address == Ipv6Addr::LOCALHOST;
+    let is_builtin = length == 0 || address == Ipv6Addr::LOCALHOST;
     let network = Ipv6Net::new(address, length).ok()?;
-    Some((network.into(), words.last() == Some(&"lo") && !is_kernels))
+    Some((network.into(), words.last() == Some(&"lo") && !is_builtin))
 }
 
 /// The arguments of `ip` that set a route. The source is given because a namespace without any other address would take 0.0.0.0.
@@ -150,15 +150,15 @@ pub fn loopback(family: Family) -> &'static str {
 }
 
 /// Sets a route. Where the loopback interface is down there can be none.
-pub fn set_route(family: Family, network: &str) -> Result<(), Failure> {
+pub fn set_route(family: Family, network: &str) -> Result<(), InitError> {
     match run("ip", &route_arguments(family, network), None) {
-        Err(_) if !loopback_is_up()? => Err(Failure::LoopbackDown),
-        set => set.map(drop),
+        Err(_) if !loopback_is_up()? => Err(InitError::LoopbackDown),
+        result => result.map(drop),
     }
 }
 
 /// Takes a route of ours away.
-pub fn delete_route(family: Family, network: &str) -> Result<(), Failure> {
+pub fn delete_route(family: Family, network: &str) -> Result<(), InitError> {
     run(
         "ip",
         &[
@@ -177,16 +177,16 @@ pub fn delete_route(family: Family, network: &str) -> Result<(), Failure> {
 }
 
 /// Whether the loopback interface carries traffic here.
-fn loopback_is_up() -> Result<bool, Failure> {
+fn loopback_is_up() -> Result<bool, InitError> {
     // `ifi_flags` of `lo`, IFF_UP is the lowest bit. Read through `ip`: /sys may belong to another network namespace.
     #[derive(Deserialize)]
     struct Link {
         flags: Vec<String>,
     }
     let text = run("ip", &["-j", "link", "show", "lo"], None)?;
-    let links: Vec<Link> = serde_json::from_str(&text).map_err(|e| Failure::Refused {
+    let links: Vec<Link> = serde_json::from_str(&text).map_err(|e| InitError::ToolFailed {
         tool: "ip link".to_owned(),
-        said: format!("unexpected output ({e}): {text}"),
+        stderr: format!("unexpected output ({e}): {text}"),
     })?;
     Ok(links
         .iter()
@@ -194,12 +194,12 @@ fn loopback_is_up() -> Result<bool, Failure> {
 }
 
 /// Has the loopback interface carry traffic.
-pub fn raise_loopback() -> Result<(), Failure> {
+pub fn set_loopback_up() -> Result<(), InitError> {
     run("ip", &["link", "set", "lo", "up"], None).map(drop)
 }
 
 /// Whether this process has CAP_NET_ADMIN.
-pub fn may_change_the_network() -> Result<bool, Failure> {
+pub fn has_net_admin() -> Result<bool, InitError> {
     let status = read("/proc/self/status")?;
     let mask = status
         .lines()
@@ -220,13 +220,13 @@ pub enum Ipv6State {
 }
 
 /// Looks at the addresses that the kernel lists for this process's network namespace.
-pub fn ipv6_state() -> Result<Ipv6State, Failure> {
+pub fn ipv6_state() -> Result<Ipv6State, InitError> {
     let text = match std::fs::read_to_string("/proc/net/if_inet6") {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Ipv6State::Absent),
         Err(source) => {
-            return Err(Failure::Io {
-                what: "cannot read /proc/net/if_inet6".to_owned(),
+            return Err(InitError::Io {
+                context: "cannot read /proc/net/if_inet6".to_owned(),
                 source,
             });
         }
@@ -245,9 +245,9 @@ pub fn ipv6_state() -> Result<Ipv6State, Failure> {
     })
 }
 
-fn read(path: &str) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|source| Failure::Io {
-        what: format!("cannot read {path}"),
+fn read(path: &str) -> Result<String, InitError> {
+    std::fs::read_to_string(path).map_err(|source| InitError::Io {
+        context: format!("cannot read {path}"),
         source,
     })
 }
@@ -257,13 +257,13 @@ pub(crate) fn run(
     program: &str,
     arguments: &[&str],
     input: Option<&str>,
-) -> Result<String, Failure> {
+) -> Result<String, InitError> {
     let io = |source: std::io::Error| match source.kind() {
-        std::io::ErrorKind::NotFound => Failure::ToolMissing {
+        std::io::ErrorKind::NotFound => InitError::ToolMissing {
             tool: program.to_owned(),
         },
-        _ => Failure::Io {
-            what: format!("cannot run {program}"),
+        _ => InitError::Io {
+            context: format!("cannot run {program}"),
             source,
         },
     };
@@ -294,7 +294,7 @@ pub(crate) fn run(
 }
 
 /// Classifies a failure by its message, because iptables and nft have no specific exit codes.
-fn classify(program: &str, output: &Output) -> Failure {
+fn classify(program: &str, output: &Output) -> InitError {
     const NOT_PERMITTED: [&str; 2] = ["Permission denied", "Operation not permitted"];
     const KERNEL: [&str; 12] = [
         "Table does not exist",
@@ -310,25 +310,25 @@ fn classify(program: &str, output: &Output) -> Failure {
         "Could not process rule: No such file or directory",
         "Operation not supported",
     ];
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said: Vec<&str> = said
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr: Vec<&str> = stderr
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect();
-    let said = if said.is_empty() {
+    let stderr = if stderr.is_empty() {
         output.status.to_string()
     } else {
-        said.join("; ")
+        stderr.join("; ")
     };
-    let has = |words: &[&str]| words.iter().any(|word| said.contains(word));
+    let has = |words: &[&str]| words.iter().any(|word| stderr.contains(word));
     let tool = program.to_owned();
     if has(&NOT_PERMITTED) {
-        Failure::NotPermitted
+        InitError::NotPermitted
     } else if has(&KERNEL) {
-        Failure::Kernel { tool, said }
+        InitError::Kernel { tool, stderr }
     } else {
-        Failure::Refused { tool, said }
+        InitError::ToolFailed { tool, stderr }
     }
 }
 
@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_lists_of_routes_are_read_as_they_are_printed() {
+    fn parses_the_kernels_route_lists() {
         let check = |found: Option<(IpNet, bool)>, expected: Option<(&str, bool)>| {
             let expected = expected
                 .map(|(network, to_loopback)| (network.parse::<IpNet>().unwrap(), to_loopback));
@@ -359,7 +359,7 @@ mod tests {
             ),
         ];
         for (line, expected) in v4 {
-            check(listed_v4(line), expected);
+            check(parse_route_v4(line), expected);
         }
         let none = "00000000000000000000000000000000";
         let v6 = [
@@ -387,7 +387,7 @@ mod tests {
             let line = format!(
                 "{network} {none} 00 {none} 00000400 00000001 00000000 00000001 {interface:>8}"
             );
-            check(listed_v6(&line), Some((expected, to_loopback)));
+            check(parse_route_v6(&line), Some((expected, to_loopback)));
         }
     }
 }

@@ -85,7 +85,7 @@ fn a_host_that_preserves_the_source_address() {
 }
 
 #[test]
-fn what_was_done_counts_where_nobody_reads_of_it() {
+fn a_closed_output_pipe_does_not_change_the_exit_code() {
     let (reader, writer) = io::pipe().unwrap();
     drop(reader);
     let status = Command::new(env!("CARGO_BIN_EXE_maille-init"))

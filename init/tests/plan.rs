@@ -6,7 +6,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use maille_init::plan::{
-    Dns, Family, Mode, Owner, Plan, PortRange, ProxyPorts, Rule, Settings, Target, Transport, plan,
+    Dns, Family, Mode, Plan, PortRange, ProxyOwner, ProxyPorts, RedirectSettings, Rule, Target,
+    Transport, plan,
 };
 use proptest::prelude::*;
 
@@ -47,7 +48,7 @@ fn target<'a>(plan: &'a Plan, hook: &str, packet: &Packet) -> Option<&'a Target>
 }
 
 /// The port that it is redirected to.
-fn walk(plan: &Plan, hook: &str, packet: &Packet) -> Option<u16> {
+fn redirect_port(plan: &Plan, hook: &str, packet: &Packet) -> Option<u16> {
     match target(plan, hook, packet)? {
         Target::Redirect(port) => Some(*port),
         _ => None,
@@ -72,10 +73,10 @@ prop_compose! {
     fn settings()(
         pod in any::<bool>(), gid in proptest::option::of(0u32..4), dns in any::<bool>(), inbound in port_ranges(),
         skip_inbound in port_ranges(), skip_outbound in port_ranges(), skip_destinations in networks(), skip_sources in networks(),
-    ) -> Settings {
-        Settings {
+    ) -> RedirectSettings {
+        RedirectSettings {
             mode: if pod { Mode::Pod } else { Mode::Host },
-            owner: Owner { uid: Some(2740), gid },
+            owner: ProxyOwner { uid: Some(2740), gid },
             ports: ProxyPorts { outbound: 4740, mesh: 4743, metrics: 4791, dns: 4753 },
             dns: if dns { Dns::All } else { Dns::Off },
             virtual_ranges: vec!["240.0.0.0/4".parse().unwrap()],
@@ -113,7 +114,7 @@ fn has(ranges: &[PortRange], port: u16) -> bool {
 }
 
 /// What the documentation promises for a packet that the application sends, said once more in other words.
-fn expected_outbound(settings: &Settings, packet: &Packet) -> Option<u16> {
+fn expected_outbound(settings: &RedirectSettings, packet: &Packet) -> Option<u16> {
     if settings.owner.uid == Some(packet.uid) || settings.owner.gid == Some(packet.gid) {
         return None;
     }
@@ -131,35 +132,35 @@ fn expected_outbound(settings: &Settings, packet: &Packet) -> Option<u16> {
     (is_virtual || !direct).then_some(settings.ports.outbound)
 }
 
-fn expected_inbound(settings: &Settings, packet: &Packet) -> Option<u16> {
+fn expected_inbound(settings: &RedirectSettings, packet: &Packet) -> Option<u16> {
     let skipped =
         has(&settings.skip_inbound, packet.port) || in_any(&settings.skip_sources, &packet.source);
-    let meant = match settings.mode {
+    let selected = match settings.mode {
         Mode::Pod => packet.port != settings.ports.mesh && packet.port != settings.ports.metrics,
         Mode::Host => has(&settings.inbound, packet.port),
     };
-    (packet.transport == Transport::Tcp && meant && !skipped).then_some(settings.ports.mesh)
+    (packet.transport == Transport::Tcp && selected && !skipped).then_some(settings.ports.mesh)
 }
 
 proptest! {
     #[test]
-    fn every_packet_goes_where_the_settings_say(settings in settings(), packet in packets()) {
+    fn every_packet_is_redirected_according_to_the_settings(settings in settings(), packet in packets()) {
         let plan = plan(&settings, Family::V4);
-        prop_assert_eq!(walk(&plan, "OUTPUT", &packet), expected_outbound(&settings, &packet));
-        prop_assert_eq!(walk(&plan, "PREROUTING", &packet), expected_inbound(&settings, &packet));
+        prop_assert_eq!(redirect_port(&plan, "OUTPUT", &packet), expected_outbound(&settings, &packet));
+        prop_assert_eq!(redirect_port(&plan, "PREROUTING", &packet), expected_inbound(&settings, &packet));
     }
 
     /// To a pod nobody comes past the proxy who should be redirected.
     #[test]
-    fn what_should_have_been_redirected_is_dropped(settings in settings(), packet in packets()) {
+    fn packets_that_escape_redirection_are_dropped(settings in settings(), packet in packets()) {
         let plan = plan(&settings, Family::V4);
         let is_dropped = target(&plan, "INPUT", &packet) == Some(&Target::Drop);
-        let is_meant = settings.mode == Mode::Pod && !packet.loopback && expected_inbound(&settings, &packet).is_some();
-        prop_assert_eq!(is_dropped, is_meant);
+        let should_drop = settings.mode == Mode::Pod && !packet.loopback && expected_inbound(&settings, &packet).is_some();
+        prop_assert_eq!(is_dropped, should_drop);
     }
 
     #[test]
-    fn no_rule_has_more_ports_than_a_multiport_match_takes(settings in settings()) {
+    fn no_rule_exceeds_the_multiport_limit(settings in settings()) {
         for rule in plan(&settings, Family::V4).chains.iter().flat_map(|chain| &chain.rules) {
             let slots: usize = rule.ports.iter().map(|range| if range.first == range.last { 1 } else { 2 }).sum();
             prop_assert!(slots <= 15, "{:?}", rule.ports);
@@ -168,14 +169,14 @@ proptest! {
 
     /// It is for the network that the host stands in.
     #[test]
-    fn no_route_takes_a_limited_broadcast(settings in settings()) {
+    fn no_route_covers_the_limited_broadcast_address(settings in settings()) {
         let routes = plan(&settings, Family::V4).routes;
-        let takes = |address: [u8; 4]| in_any(&routes, &address.into());
-        prop_assert!(takes([240, 0, 0, 1]) && !takes([255; 4]), "{routes:?}");
+        let is_routed = |address: [u8; 4]| in_any(&routes, &address.into());
+        prop_assert!(is_routed([240, 0, 0, 1]) && !is_routed([255; 4]), "{routes:?}");
     }
 
     #[test]
-    fn a_family_holds_only_its_own_networks(settings in settings()) {
+    fn a_plan_contains_only_networks_of_its_family(settings in settings()) {
         let plan = plan(&settings, Family::V6);
         prop_assert!(plan.routes.is_empty());
         let nets = plan.chains.iter().flat_map(|chain| &chain.rules).flat_map(|rule| [rule.source, rule.destination]).flatten();

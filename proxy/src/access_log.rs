@@ -8,5 +8,5 @@ mod entry;
 mod line;
 mod writer;
 
-pub use entry::{Caller, Entry};
+pub use entry::{AccessLogEntry, ConnectionInfo};
 pub use writer::AccessLog;

@@ -11,6 +11,6 @@ mod status_metrics;
 #[cfg(test)]
 mod tests;
 
-pub use envoy::Envoy;
+pub use envoy::EnvoyScraper;
 pub use http::{BindError, bind};
-pub use pages::{Admin, Scope, Workload, Workloads};
+pub use pages::{Admin, AdminScope, AdminWorkload, AdminWorkloads};

@@ -20,8 +20,8 @@ mod tests;
 mod upstream;
 mod sotw;
 
-pub use files::{Files, FilesError};
-pub use loopback::{Loopback, LoopbackError};
+pub use files::{CertificateFiles, CertificateFilesError};
+pub use loopback::{LoopbackError, LoopbackListener};
 pub use relay::Relay;
-pub use serve::{Settings, start};
-pub use socket::{Socket, SocketError};
+pub use serve::{AgentSettings, start};
+pub use socket::{AgentSocket, SocketError};

@@ -13,8 +13,8 @@ mod trim;
 pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};
 
-use crate::config::{Config, Hosted, Redirection};
-use crate::net::{self, Kept};
+use crate::config::{Config, ProxyConfig, Redirection};
+use crate::net::{self, FdStore};
 use crate::telemetry::{self, LogLevel};
 use anyhow::{Context, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -24,21 +24,21 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// The name of the threads that look up hosts and write files.
-const BLOCKING: &str = "blocking";
+const BLOCKING_THREAD_NAME: &str = "blocking";
 /// For each workload. They stay, so there are few. More lookups than this at a time wait for each other.
 const BLOCKING_THREADS: usize = 16;
 
 /// Takes the connections of one workload or of several, until it is told to stop; `kept` is what the sidecar before has left. An
 /// error is a reason not to go on.
-pub fn run_sidecar(hosted: Hosted, kept: Kept) -> anyhow::Result<()> {
-    let first = hosted.workloads().first();
+pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()> {
+    let first = configs.workloads().first();
     let first = first.context("no workload is configured")?.clone();
-    let workloads = hosted.workloads().len();
+    let workloads = configs.workloads().len();
     if !first.client_address.preserve_ports.is_empty() {
         crate::net::acquire_capability()?;
     }
     run(&first, workloads, async |log| {
-        sidecar::serve(hosted, kept, log).await
+        sidecar::serve(configs, fd_store, log).await
     })
 }
 
@@ -58,7 +58,7 @@ fn run(
     check_redirection(config)?;
     let log = telemetry::start(&config.log, config.log_format).context("cannot set up logging")?;
     raise_open_files();
-    leave_no_core();
+    disable_core_dumps();
     // One thread serves everything: a sidecar mostly gets one core. Further workers have runtimes of their own.
     let runtime = runtime(workloads).context("cannot start the runtime")?;
     let outcome = runtime.block_on(serve(log));
@@ -72,7 +72,7 @@ fn run(
 fn runtime(workloads: usize) -> io::Result<Runtime> {
     let runtime = Builder::new_current_thread()
         .enable_all()
-        .thread_name(BLOCKING)
+        .thread_name(BLOCKING_THREAD_NAME)
         .max_blocking_threads(BLOCKING_THREADS * workloads)
         .thread_keep_alive(Duration::MAX)
         .build()?;
@@ -94,7 +94,7 @@ fn raise_open_files() {
 
 /// A core would hold the workload's key. With a limit of 0 the kernel still gives it to a program that takes cores from a pipe, as most systems have one; with
 /// 1 to nobody (`fs/coredump.c`).
-fn leave_no_core() {
+fn disable_core_dumps() {
     let limit = Rlimit {
         current: Some(1),
         maximum: Some(1),
@@ -107,11 +107,11 @@ fn leave_no_core() {
 /// Whatever starts after the sidecar must not pass it by. The last words of a process stand in its pod's status, and by them the control plane knows which
 /// pods to evict.
 fn check_redirection(config: &Config) -> anyhow::Result<()> {
-    let own = &config.workload.addresses;
-    let is_fine = config.redirection == Redirection::Unchecked
-        || net::is_redirected(own, &config.virtual_ranges);
+    let addresses = &config.workload.addresses;
+    let is_redirected = config.redirection == Redirection::Unchecked
+        || net::is_redirected(addresses, &config.virtual_ranges);
     ensure!(
-        is_fine,
+        is_redirected,
         "this pod's traffic is not redirected to the sidecar: the CNI plugin was not installed on the node when the pod was created. Check that the maille-cni DaemonSet is ready on the node, then delete the pod. Only a new pod is redirected; restarting the container does not help"
     );
     Ok(())
@@ -125,36 +125,36 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     #[test]
-    fn a_crash_leaves_no_core() {
+    fn core_dumps_are_disabled() {
         let before = getrlimit(Resource::Core);
-        let open = Rlimit {
+        let unlimited = Rlimit {
             current: before.maximum,
             ..before
         };
-        setrlimit(Resource::Core, open).unwrap();
-        leave_no_core();
+        setrlimit(Resource::Core, unlimited).unwrap();
+        disable_core_dumps();
         // Where the test may have none at all it keeps that.
         assert!(matches!(getrlimit(Resource::Core).current, Some(0 | 1)));
     }
 
     #[test]
-    fn one_workloads_lookups_do_not_hold_up_anothers() {
+    fn one_workloads_lookups_do_not_block_another() {
         let runtime = runtime(2).unwrap();
         let slow = Arc::new(Mutex::new(()));
-        let held = slow.lock().unwrap();
+        let guard = slow.lock().unwrap();
         for _ in 0..BLOCKING_THREADS {
             let slow = Arc::clone(&slow);
             runtime.spawn_blocking(move || drop(slow.lock()));
         }
         let other = runtime.spawn_blocking(|| {});
         let other = async { tokio::time::timeout(Duration::from_secs(20), other).await };
-        let looked_up = runtime.block_on(other);
-        drop(held);
-        looked_up.unwrap().unwrap();
+        let result = runtime.block_on(other);
+        drop(guard);
+        result.unwrap().unwrap();
     }
 
     #[test]
-    fn a_thread_for_what_blocks_is_there_before_it_is_needed() {
+    fn blocking_thread_is_started_up_front() {
         let _runtime = runtime(1).unwrap();
         let threads = fs::read_dir("/proc/self/task").unwrap();
         // Those of other tests come and go.
@@ -162,6 +162,6 @@ mod tests {
             let name = thread.ok()?.path().join("comm");
             fs::read_to_string(name).ok()
         });
-        assert!(names.any(|name| name.trim_end() == BLOCKING));
+        assert!(names.any(|name| name.trim_end() == BLOCKING_THREAD_NAME));
     }
 }

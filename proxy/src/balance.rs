@@ -7,14 +7,14 @@ mod latency;
 mod circuit_breaker;
 mod tiers;
 
-pub use circuit_breaker::{Overloaded, Permit, RetryPermit};
-pub use endpoint::{EndpointState, Lease, Outcome};
+pub use circuit_breaker::{CircuitPermit, Overloaded, RetryPermit};
+pub use endpoint::{AttemptOutcome, EndpointLease, EndpointState};
 pub use hashing::hash;
 
-use crate::snapshot::{Balancing, Cluster, Endpoint, Endpoints, HashKey, Health, Locality};
+use crate::snapshot::{Balancing, Cluster, Endpoint, EndpointHealth, Endpoints, HashKey, Locality};
 use arc_swap::ArcSwap;
-use circuit_breaker::Counts;
-use hashing::Table;
+use circuit_breaker::InFlight;
+use hashing::HashTable;
 use http::header::HOST;
 use http::request::Parts;
 use prometheus_client::metrics::counter::Counter;
@@ -22,26 +22,26 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tiers::Tiers;
+use tiers::LocalityTiers;
 use tokio::time::Instant;
 
 /// One cluster's endpoints and what is known of them. `T` is what the caller keeps with each endpoint: its connections.
 #[derive(Debug)]
 pub struct Balancer<T> {
-    state: ArcSwap<State<T>>,
-    counts: Arc<Counts>,
-    turn: AtomicUsize,
+    state: ArcSwap<BalancerState<T>>,
+    counts: Arc<InFlight>,
+    next_turn: AtomicUsize,
     ejections: Arc<Counter>,
-    here: Locality,
+    locality: Locality,
 }
 
 #[derive(Debug)]
-struct State<T> {
+struct BalancerState<T> {
     cluster: Arc<Cluster>,
     source: Arc<Endpoints>,
     endpoints: Vec<Arc<EndpointState<T>>>,
-    tiers: Tiers,
-    table: Option<Table>,
+    tiers: LocalityTiers,
+    table: Option<HashTable>,
 }
 
 impl<T> Balancer<T> {
@@ -49,17 +49,17 @@ impl<T> Balancer<T> {
     pub fn new(
         cluster: Arc<Cluster>,
         source: Arc<Endpoints>,
-        here: Locality,
+        locality: Locality,
         ejections: Arc<Counter>,
-        make: impl Fn(&Endpoint) -> T,
+        make_data: impl Fn(&Endpoint) -> T,
     ) -> Self {
-        let state = State::new(cluster, source, &here, &HashMap::new(), make);
+        let state = BalancerState::new(cluster, source, &locality, &HashMap::new(), make_data);
         Self {
             state: ArcSwap::from_pointee(state),
             counts: Arc::default(),
-            turn: AtomicUsize::new(0),
+            next_turn: AtomicUsize::new(0),
             ejections,
-            here,
+            locality,
         }
     }
 
@@ -68,21 +68,27 @@ impl<T> Balancer<T> {
         &self,
         cluster: &Arc<Cluster>,
         source: &Arc<Endpoints>,
-        make: impl Fn(&Endpoint) -> T,
+        make_data: impl Fn(&Endpoint) -> T,
     ) {
         let state = self.state.load();
         if Arc::ptr_eq(&state.cluster, cluster) && Arc::ptr_eq(&state.source, source) {
             return;
         }
         // What is kept with an endpoint was made with the time that connecting may take.
-        let same = state.cluster.connect_timeout == cluster.connect_timeout;
-        let known = state
+        let same_timeout = state.cluster.connect_timeout == cluster.connect_timeout;
+        let previous = state
             .endpoints
             .iter()
-            .filter(|_| same)
-            .map(|known| (known.key(), known.clone()))
+            .filter(|_| same_timeout)
+            .map(|previous| (previous.key(), previous.clone()))
             .collect();
-        let next = State::new(cluster.clone(), source.clone(), &self.here, &known, make);
+        let next = BalancerState::new(
+            cluster.clone(),
+            source.clone(),
+            &self.locality,
+            &previous,
+            make_data,
+        );
         self.state.store(Arc::new(next));
     }
 
@@ -92,7 +98,7 @@ impl<T> Balancer<T> {
     }
 
     /// What `pick` hashes for a request: the header that the cluster names, or `client`.
-    pub fn key(&self, client: u64, request: &Parts) -> u64 {
+    pub fn hash_key(&self, client: u64, request: &Parts) -> u64 {
         let state = self.state.load();
         match &state.cluster.balancing {
             Balancing::RingHash(HashKey::Header(name))
@@ -114,18 +120,18 @@ impl<T> Balancer<T> {
         now: Instant,
         key: u64,
         tried: &[Arc<EndpointState<T>>],
-    ) -> Option<Lease<T>> {
+    ) -> Option<EndpointLease<T>> {
         let state = self.state.load();
         let endpoints = &state.endpoints;
         // The next try rather goes to an endpoint that was ejected, and may be back, than to one that has just failed it.
         let untried = |index: usize| !contains(tried, &endpoints[index]);
-        let usable = |index: usize| !endpoints[index].ejected(now) && untried(index);
+        let usable = |index: usize| !endpoints[index].is_ejected(now) && untried(index);
         if let Some(table) = &state.table {
             let index = table
                 .pick(key, usable)
                 .or_else(|| table.pick(key, untried))
                 .or_else(|| table.pick(key, |_| true))?;
-            return Some(Lease::new(endpoints[index].clone(), now));
+            return Some(EndpointLease::new(endpoints[index].clone(), now));
         }
         let random = rand::random::<u64>();
         // Nothing healthy is left: rather any endpoint than none, else one bad moment of all is made an outage.
@@ -133,35 +139,37 @@ impl<T> Balancer<T> {
         let tier = tiers
             .choose(random, usable)
             .or_else(|| tiers.choose(random, untried).filter(|_| !tried.is_empty()))
-            .or_else(|| tiers.choose(random, |index| !endpoints[index].ejected(now)))
+            .or_else(|| tiers.choose(random, |index| !endpoints[index].is_ejected(now)))
             .unwrap_or_else(|| tiers.all());
         let index = match state.cluster.balancing {
-            Balancing::RoundRobin => self.in_turn(tier, usable),
-            Balancing::LeastRequest => two_choices(tier, usable, |one, other| {
-                endpoints[one].requests() < endpoints[other].requests()
+            Balancing::RoundRobin => self.round_robin(tier, usable),
+            Balancing::LeastRequest => two_choices(tier, usable, |a, b| {
+                endpoints[a].weighted_load() < endpoints[b].weighted_load()
             }),
-            _ => two_choices(tier, usable, |one, other| {
-                endpoints[one].cheaper_than(&endpoints[other], now)
+            _ => two_choices(tier, usable, |a, b| {
+                endpoints[a].cheaper_than(&endpoints[b], now)
             }),
         };
-        let any = || {
+        let fallback = || {
             let start = usize::try_from(random).unwrap_or(0) % tier.len().max(1);
-            let place = from(tier, start, untried).unwrap_or(start);
-            tier.get(place).copied()
+            let position = first_usable(tier, start, untried).unwrap_or(start);
+            tier.get(position).copied()
         };
-        let index = index.or_else(any)?;
-        Some(Lease::new(endpoints[index].clone(), now))
+        let index = index.or_else(fallback)?;
+        Some(EndpointLease::new(endpoints[index].clone(), now))
     }
 
     /// The endpoint with which is kept what `is_it` looks for.
-    pub fn find(&self, is_it: impl Fn(&T) -> bool) -> Option<Arc<EndpointState<T>>> {
+    pub fn find(&self, predicate: impl Fn(&T) -> bool) -> Option<Arc<EndpointState<T>>> {
         let state = self.state.load();
         let mut endpoints = state.endpoints.iter();
-        endpoints.find(|one| is_it(&one.kept)).cloned()
+        endpoints
+            .find(|endpoint| predicate(&endpoint.data))
+            .cloned()
     }
 
-    fn in_turn(&self, tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<usize> {
-        let start = self.turn.fetch_add(1, Ordering::Relaxed);
+    fn round_robin(&self, tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<usize> {
+        let start = self.next_turn.fetch_add(1, Ordering::Relaxed);
         (0..tier.len())
             .map(|step| tier[start.wrapping_add(step) % tier.len()])
             .find(|index| usable(*index))
@@ -177,20 +185,20 @@ impl<T> Balancer<T> {
     }
 
     /// Says how a request or connection to a picked endpoint went.
-    pub fn report(&self, endpoint: &EndpointState<T>, outcome: Outcome, now: Instant) {
+    pub fn report(&self, endpoint: &EndpointState<T>, outcome: AttemptOutcome, now: Instant) {
         let state = self.state.load();
         let Some(outlier) = &state.cluster.outlier else {
             return;
         };
-        let out = || {
+        let ejected_count = || {
             state
                 .endpoints
                 .iter()
-                .filter(|endpoint| endpoint.ejected(now))
+                .filter(|endpoint| endpoint.is_ejected(now))
                 .count()
         };
-        let room = || ejection::room(outlier, state.endpoints.len(), out());
-        if endpoint.judge(outlier, outcome, now, room) {
+        let can_eject = || ejection::can_eject(outlier, state.endpoints.len(), ejected_count());
+        if endpoint.record_outcome(outlier, outcome, now, can_eject) {
             self.ejections.inc();
             tracing::info!(
                 cluster = &*state.cluster.name,
@@ -201,29 +209,29 @@ impl<T> Balancer<T> {
     }
 
     /// Counts a request, if the cluster takes one more.
-    pub fn request(&self) -> Result<Permit, Overloaded> {
+    pub fn try_request(&self) -> Result<CircuitPermit, Overloaded> {
         self.counts.request(&self.state.load().cluster.limits)
     }
 
     /// Counts a connection, if the cluster takes one more.
-    pub fn connection(&self) -> Result<Permit, Overloaded> {
+    pub fn try_connection(&self) -> Result<CircuitPermit, Overloaded> {
         self.counts.connection(&self.state.load().cluster.limits)
     }
 
     /// Counts a request that waits for a connection, if one more may.
-    pub fn pending(&self) -> Result<Permit, Overloaded> {
+    pub fn try_pending(&self) -> Result<CircuitPermit, Overloaded> {
         self.counts.pending(&self.state.load().cluster.limits)
     }
 
     /// Counts a retry, if the budget has room.
-    pub fn retry(&self) -> Option<RetryPermit> {
+    pub fn try_retry(&self) -> Option<RetryPermit> {
         self.counts
             .retry(&self.state.load().cluster.limits.retry_budget)
     }
 }
 
 fn contains<T>(tried: &[Arc<EndpointState<T>>], endpoint: &Arc<EndpointState<T>>) -> bool {
-    tried.iter().any(|one| Arc::ptr_eq(one, endpoint))
+    tried.iter().any(|other| Arc::ptr_eq(other, endpoint))
 }
 
 /// The cheaper of two usable endpoints drawn at random (Mitzenmacher, "The Power of Two Choices").
@@ -238,12 +246,12 @@ fn two_choices(
     }
     let random = rand::random::<u64>();
     let first = usize::try_from(random >> 32).unwrap_or(0) % count;
-    let first = from(tier, first, &usable)?;
+    let first = first_usable(tier, first, &usable)?;
     if count == 1 {
         return Some(tier[first]);
     }
     let step = 1 + usize::try_from(random & 0xffff_ffff).unwrap_or(0) % (count - 1);
-    let second = from(tier, (first + step) % count, &usable)?;
+    let second = first_usable(tier, (first + step) % count, &usable)?;
     let (first, second) = (tier[first], tier[second]);
     Some(if cheaper(second, first) {
         second
@@ -253,39 +261,39 @@ fn two_choices(
 }
 
 /// The first usable place at or after `start`.
-fn from(tier: &[usize], start: usize, usable: impl Fn(usize) -> bool) -> Option<usize> {
+fn first_usable(tier: &[usize], start: usize, usable: impl Fn(usize) -> bool) -> Option<usize> {
     (0..tier.len())
         .map(|step| (start + step) % tier.len())
-        .find(|place| usable(tier[*place]))
+        .find(|position| usable(tier[*position]))
 }
 
-impl<T> State<T> {
+impl<T> BalancerState<T> {
     fn new(
         cluster: Arc<Cluster>,
         source: Arc<Endpoints>,
-        here: &Locality,
-        known: &HashMap<endpoint::Key, Arc<EndpointState<T>>>,
-        make: impl Fn(&Endpoint) -> T,
+        locality: &Locality,
+        previous: &HashMap<endpoint::EndpointKey, Arc<EndpointState<T>>>,
+        make_data: impl Fn(&Endpoint) -> T,
     ) -> Self {
-        let state = |endpoint: &Endpoint| match known.get(&endpoint::key(endpoint)) {
-            Some(known) => known.again(endpoint),
-            None => Arc::new(EndpointState::new(endpoint.clone(), make(endpoint))),
+        let state = |endpoint: &Endpoint| match previous.get(&endpoint::key(endpoint)) {
+            Some(previous) => previous.with_endpoint(endpoint),
+            None => Arc::new(EndpointState::new(endpoint.clone(), make_data(endpoint))),
         };
-        let healthy = |endpoint: &&Endpoint| endpoint.health == Health::Healthy;
-        let mut served: Vec<_> = source.endpoints.iter().filter(healthy).map(state).collect();
-        if served.is_empty() {
-            served = source.endpoints.iter().map(state).collect();
+        let healthy = |endpoint: &&Endpoint| endpoint.health == EndpointHealth::Healthy;
+        let mut eligible: Vec<_> = source.endpoints.iter().filter(healthy).map(state).collect();
+        if eligible.is_empty() {
+            eligible = source.endpoints.iter().map(state).collect();
         }
-        let tiers = Tiers::new(served.iter().map(|state| &state.endpoint), here);
+        let tiers = LocalityTiers::new(eligible.iter().map(|state| &state.endpoint), locality);
         let table = match cluster.balancing {
-            Balancing::RingHash(_) => Some(Table::ring(&served)),
-            Balancing::Maglev(_) => Some(Table::maglev(&served)),
+            Balancing::RingHash(_) => Some(HashTable::ring(&eligible)),
+            Balancing::Maglev(_) => Some(HashTable::maglev(&eligible)),
             _ => None,
         };
         Self {
             cluster,
             source,
-            endpoints: served,
+            endpoints: eligible,
             tiers,
             table,
         }

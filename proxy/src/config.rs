@@ -15,19 +15,21 @@ mod users;
 mod values;
 mod workload;
 
-pub use agent::{Agent, AgentKind};
-pub use errors::{InvalidConfig, Problem};
-pub use health::{HealthCheck, Probe};
-pub use listen::{Bind, Listen};
-pub use pod::Pod;
-pub use probes::{ContainerProbe, HttpQuestion, ProbeKind, Question, Scheme};
+pub use agent::{AgentConfig, AgentKind};
+pub use errors::{FieldError, InvalidConfig};
+pub use health::{HealthCheck, HealthProbe};
+pub use listen::{BindAddress, ListenConfig};
+pub use pod::PodConfig;
+pub use probes::{ContainerProbe, HttpGetAction, ProbeAction, ProbeKind, ProbeScheme};
 pub use traffic::{ClientAddress, ForwardedFor, HttpLimits};
-pub use users::Users;
-pub use values::{Egress, HostPort, Label, LogFormat, Protocol, Redirection, Subdomain};
-pub use workload::{Port, Workload};
-pub use workloads::Hosted;
+pub use users::UidSet;
+pub use values::{
+    DnsLabel, DnsSubdomain, Egress, HostPort, LogFormat, ProtocolSetting, Redirection,
+};
+pub use workload::{PortConfig, WorkloadConfig};
+pub use workloads::ProxyConfig;
 
-use fields::Fields;
+use fields::FieldReader;
 use ipnet::IpNet;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -48,7 +50,7 @@ const DRAIN_DELAY: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_se
 /// `MeshSettings.vipRange`'s own defaults.
 const VIRTUAL_RANGES: [&str; 2] = ["240.0.0.0/4", "fd4d:6169:6c6c:65::/64"];
 /// More controllers than a cluster has members, learners included.
-const CONTROLLERS: usize = 64;
+const MAX_CONTROLLERS: usize = 64;
 
 /// Everything that the file says of one workload, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -61,19 +63,19 @@ pub struct Config {
     pub controller_resolvers: Vec<SocketAddr>,
     /// How a first certificate is got. None: there must be one in `data_directory` already.
     #[serde(flatten)]
-    pub join_token: Option<JoinToken>,
+    pub join_token: Option<JoinTokenSource>,
     /// The same where the workload is a Kubernetes pod, which registers nothing: the control plane knows it from Kubernetes.
     #[serde(flatten)]
-    pub pod: Option<Pod>,
+    pub pod: Option<PodConfig>,
     /// Key, certificate and last good snapshot; made with mode 0700.
     #[serde(rename = "dataDir")]
     pub data_directory: PathBuf,
     /// What the control plane's trust domain must be. None: what the join token says.
     pub trust_domain: Option<String>,
     /// What stands behind the proxy.
-    pub workload: Workload,
+    pub workload: WorkloadConfig,
     /// Where the proxy listens.
-    pub listen: Listen,
+    pub listen: ListenConfig,
     /// What others are told.
     pub advertise: Advertise,
     /// What happens to destinations outside the mesh.
@@ -104,19 +106,19 @@ pub struct Config {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<ContainerProbe>,
     /// What the agent does beside; a sidecar does not look at it.
-    pub agent: Agent,
+    pub agent: AgentConfig,
 }
 
 /// Where the join token stands.
 #[derive(Clone, PartialEq, Eq)]
-pub enum JoinToken {
+pub enum JoinTokenSource {
     /// In the file itself.
     Inline(String),
     /// In a file of its own, read when a certificate is needed.
     File(PathBuf),
 }
 
-impl Serialize for JoinToken {
+impl Serialize for JoinTokenSource {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(1))?;
         match self {
@@ -127,7 +129,7 @@ impl Serialize for JoinToken {
     }
 }
 
-impl std::fmt::Debug for JoinToken {
+impl std::fmt::Debug for JoinTokenSource {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Inline(_) => out.write_str("Inline(…)"),
@@ -146,8 +148,8 @@ pub struct Advertise {
 
 impl Config {
     /// The resolved value as YAML; the join token is left out.
-    pub fn resolved(&self) -> String {
-        yaml(self)
+    pub fn to_yaml(&self) -> String {
+        render_yaml(self)
     }
 }
 
@@ -155,55 +157,55 @@ impl FromStr for Config {
     type Err = InvalidConfig;
 
     fn from_str(text: &str) -> Result<Self, InvalidConfig> {
-        text.parse::<Hosted>()?.alone()
+        text.parse::<ProxyConfig>()?.into_single()
     }
 }
 
-fn yaml(value: &impl Serialize) -> String {
+fn render_yaml(value: &impl Serialize) -> String {
     serde_saphyr::to_string(value)
         .expect("a configuration is made of texts, numbers and lists, which YAML can always hold")
 }
 
 /// What is a workload's own.
-struct Own {
-    join_token: Option<JoinToken>,
+struct PerWorkload {
+    join_token: Option<JoinTokenSource>,
     data_directory: PathBuf,
-    workload: Workload,
-    agent: Agent,
+    workload: WorkloadConfig,
+    agent: AgentConfig,
 }
 
 /// What a file says, whose workloads are `Own`.
-fn read(mut fields: Fields<'_>) -> Option<Hosted> {
-    let several = names_several(&fields);
+fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
+    let multiple = has_multiple_workloads(&fields);
     let controllers = read_controllers(&mut fields);
     let controller_resolvers = read_resolvers(&mut fields, "controllerResolvers");
     let join_token = read_join_token(&mut fields);
-    let pod = Pod::read(&mut fields);
-    if several {
-        workloads::check_joining(&fields, &controllers, join_token.as_ref());
+    let pod = PodConfig::read(&mut fields);
+    if multiple {
+        workloads::validate_join(&fields, &controllers, join_token.as_ref());
     } else if pod.is_none() && controllers.is_empty() && join_token.is_none() {
         let text = "is missing; list the controllers, or provide a join token that contains them";
-        fields.problem("controllers", text);
+        fields.error("controllers", text);
     }
-    let data_directory: Option<PathBuf> = fields.text("dataDir");
+    let data_directory: Option<PathBuf> = fields.string("dataDir");
     let data_directory = data_directory.unwrap_or_else(|| DATA_DIRECTORY.into());
-    let trust_domain: Option<String> = fields.text("trustDomain");
-    let workload = read_workload(&mut fields, several, pod.is_some());
+    let trust_domain: Option<String> = fields.string("trustDomain");
+    let workload = read_workload(&mut fields, multiple, pod.is_some());
     if let Some(pod) = &pod {
-        pod.check(
+        pod.validate(
             &fields,
             &controllers,
             join_token.as_ref(),
             trust_domain.is_some(),
-            several,
+            multiple,
         );
     }
     let listed = workloads::read(&mut fields, &data_directory);
-    let listen = Listen::read(fields.mapping("listen"));
+    let listen = ListenConfig::read(fields.mapping("listen"));
     let advertise = read_advertise(fields.mapping("advertise"), &listen);
-    let egress = fields.text("egress").unwrap_or_default();
-    let virtual_ranges = fields.texts("virtualRanges");
-    let redirection = fields.text("redirection").unwrap_or_default();
+    let egress = fields.string("egress").unwrap_or_default();
+    let virtual_ranges = fields.strings("virtualRanges");
+    let redirection = fields.string("redirection").unwrap_or_default();
     let resolvers = read_resolvers(&mut fields, "resolvers");
     let http = HttpLimits::read(fields.mapping("http"));
     let client_address = ClientAddress::read(fields.mapping("clientAddress"));
@@ -211,23 +213,23 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
     let drain_timeout = fields.duration("drainTimeout", DRAIN_TIMEOUT);
     let drain_delay = fields.duration("drainDelay", DRAIN_DELAY);
     let log = read_log(&mut fields);
-    let log_format = fields.text("logFormat").unwrap_or_default();
+    let log_format = fields.string("logFormat").unwrap_or_default();
     let probes = probes::read(&mut fields);
-    if several && fields.has("agent") {
+    if multiple && fields.has("agent") {
         let text = "requires a single workload; remove agent, or use workload instead of workloads";
-        fields.problem("agent", text);
+        fields.error("agent", text);
     }
-    let agent = Agent::read(
+    let agent = AgentConfig::read(
         fields.mapping("agent"),
         &data_directory,
-        workload.as_ref().filter(|_| !several),
+        workload.as_ref().filter(|_| !multiple),
     );
     if let Some(workload) = &workload {
-        check_relations(&fields, "workload", workload, &listen, redirection);
+        validate_workload(&fields, "workload", workload, &listen, redirection);
     }
-    for (index, own) in listed.iter().enumerate() {
+    for (index, entry) in listed.iter().enumerate() {
         let path = format!("workloads[{index}]");
-        check_relations(&fields, &path, &own.workload, &listen, redirection);
+        validate_workload(&fields, &path, &entry.workload, &listen, redirection);
     }
     fields.finish();
     let workers = usize::try_from(workers).ok()?;
@@ -236,14 +238,14 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
     // A pod's peers have heard of its end when its sidecar is told.
     let delay = Duration::from_secs(u64::from(pod.is_none()));
     let drain_delay = drain_delay.unwrap_or(delay);
-    let resolved = |own: Own| Config {
+    let build = |entry: PerWorkload| Config {
         controllers: controllers.clone(),
         controller_resolvers: controller_resolvers.clone(),
-        join_token: own.join_token,
+        join_token: entry.join_token,
         pod: pod.clone(),
-        data_directory: own.data_directory,
+        data_directory: entry.data_directory,
         trust_domain: trust_domain.clone(),
-        workload: own.workload,
+        workload: entry.workload,
         listen: listen.clone(),
         advertise: advertise.clone(),
         egress,
@@ -258,88 +260,94 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
         log: log.clone(),
         log_format,
         probes: probes.clone(),
-        agent: own.agent,
+        agent: entry.agent,
     };
-    if several {
-        let workloads = listed.into_iter().map(resolved).collect();
-        return Some(Hosted::Several(data_directory.clone(), workloads));
+    if multiple {
+        let workloads = listed.into_iter().map(build).collect();
+        return Some(ProxyConfig::Multiple(data_directory.clone(), workloads));
     }
-    let own = Own {
+    let entry = PerWorkload {
         join_token,
         data_directory: data_directory.clone(),
         workload: workload?,
         agent,
     };
-    Some(Hosted::One(Box::new(resolved(own))))
+    Some(ProxyConfig::Single(Box::new(build(entry))))
 }
 
 /// Whether the file names `workloads`; it must name them, or one `workload`.
-fn names_several(fields: &Fields<'_>) -> bool {
-    let several = fields.has("workloads");
-    match (several, fields.has("workload")) {
-        (true, true) => fields.problem(
+fn has_multiple_workloads(fields: &FieldReader<'_>) -> bool {
+    let multiple = fields.has("workloads");
+    match (multiple, fields.has("workload")) {
+        (true, true) => fields.error(
             "workloads",
             "cannot be combined with workload; remove one of them",
         ),
-        (false, false) => fields.problem("workload", "is missing"),
+        (false, false) => fields.error("workload", "is missing"),
         _ => {}
     }
-    several
+    multiple
 }
 
-fn read_workload(fields: &mut Fields<'_>, several: bool, is_pod: bool) -> Option<Workload> {
-    let is_wanted = fields.has("workload") && !several;
+fn read_workload(
+    fields: &mut FieldReader<'_>,
+    multiple: bool,
+    is_pod: bool,
+) -> Option<WorkloadConfig> {
+    let is_present = fields.has("workload") && !multiple;
     let workload = fields.mapping("workload");
-    let form = match is_pod {
-        true => workloads::Form::Pod,
-        false => workloads::Form::One,
+    let layout = match is_pod {
+        true => workloads::WorkloadLayout::Pod,
+        false => workloads::WorkloadLayout::Single,
     };
-    match is_wanted {
-        true => Workload::read(workload, form).map(|read| read.workload),
+    match is_present {
+        true => WorkloadConfig::read(workload, layout).map(|read| read.workload),
         false => None,
     }
 }
 
-fn read_log(fields: &mut Fields<'_>) -> String {
-    let log = fields.text("log").unwrap_or_else(|| "info".to_owned());
+fn read_log(fields: &mut FieldReader<'_>) -> String {
+    let log = fields.string("log").unwrap_or_else(|| "info".to_owned());
     match xds_api::log_filter::normalize(&log).map(tracing_subscriber::EnvFilter::try_new) {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => fields.problem("log", format!("{log:?}: {error}")),
-        Err(error) => fields.problem("log", error.to_string()),
+        Ok(Err(error)) => fields.error("log", format!("{log:?}: {error}")),
+        Err(error) => fields.error("log", error.to_string()),
     }
     log
 }
 
-fn read_controllers(fields: &mut Fields<'_>) -> Vec<HostPort> {
-    let controllers: Vec<HostPort> = fields.texts("controllers").unwrap_or_default();
-    if controllers.len() > CONTROLLERS {
-        fields.problem(
+fn read_controllers(fields: &mut FieldReader<'_>) -> Vec<HostPort> {
+    let controllers: Vec<HostPort> = fields.strings("controllers").unwrap_or_default();
+    if controllers.len() > MAX_CONTROLLERS {
+        fields.error(
             "controllers",
-            format!("must have at most {CONTROLLERS} entries"),
+            format!("must have at most {MAX_CONTROLLERS} entries"),
         );
     }
     controllers
 }
 
-fn read_join_token(fields: &mut Fields<'_>) -> Option<JoinToken> {
-    let inline: Option<String> = fields.text("joinToken");
-    let file: Option<PathBuf> = fields.text("joinTokenFile");
+fn read_join_token(fields: &mut FieldReader<'_>) -> Option<JoinTokenSource> {
+    let inline: Option<String> = fields.string("joinToken");
+    let file: Option<PathBuf> = fields.string("joinTokenFile");
     if inline.is_some() && file.is_some() {
-        fields.problem(
+        fields.error(
             "joinToken",
             "cannot be combined with joinTokenFile; remove one of them",
         );
     }
-    inline.map(JoinToken::Inline).or(file.map(JoinToken::File))
+    inline
+        .map(JoinTokenSource::Inline)
+        .or(file.map(JoinTokenSource::File))
 }
 
-fn read_advertise(mut fields: Fields<'_>, listen: &Listen) -> Advertise {
+fn read_advertise(mut fields: FieldReader<'_>, listen: &ListenConfig) -> Advertise {
     let mesh_port = fields.number("meshPort", 1..=65_535);
     fields.finish();
-    let given = mesh_port.and_then(|port| u16::try_from(port).ok());
+    let configured = mesh_port.and_then(|port| u16::try_from(port).ok());
     let bound = listen.mesh.first().map(|bind| bind.address.port());
     Advertise {
-        mesh_port: given.or(bound).unwrap_or(listen::MESH_PORT),
+        mesh_port: configured.or(bound).unwrap_or(listen::MESH_PORT),
     }
 }
 
@@ -352,49 +360,49 @@ fn default_ranges() -> Vec<IpNet> {
 }
 
 /// A resolver is an address, with a port where it is not 53.
-struct Resolver(SocketAddr);
+struct ResolverAddress(SocketAddr);
 
-impl FromStr for Resolver {
+impl FromStr for ResolverAddress {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let plain = |ip: IpAddr| SocketAddr::new(ip, 53);
+        let default_port = |ip: IpAddr| SocketAddr::new(ip, 53);
         text.parse()
-            .or_else(|_| text.parse().map(plain))
+            .or_else(|_| text.parse().map(default_port))
             .map(Self)
             .map_err(|_| "must be an IP address, or address:port")
     }
 }
 
-fn read_resolvers(fields: &mut Fields<'_>, name: &'static str) -> Vec<SocketAddr> {
-    let resolvers: Vec<Resolver> = fields.texts(name).unwrap_or_default();
+fn read_resolvers(fields: &mut FieldReader<'_>, name: &'static str) -> Vec<SocketAddr> {
+    let resolvers: Vec<ResolverAddress> = fields.strings(name).unwrap_or_default();
     resolvers.into_iter().map(|resolver| resolver.0).collect()
 }
 
 /// `path`: where the workload stands.
-fn check_relations(
-    fields: &Fields<'_>,
+fn validate_workload(
+    fields: &FieldReader<'_>,
     path: &str,
-    workload: &Workload,
-    listen: &Listen,
+    workload: &WorkloadConfig,
+    listen: &ListenConfig,
     redirection: Redirection,
 ) {
     if redirection == Redirection::Required && workload.addresses.is_empty() {
         let text = "is missing; redirection: required needs the addresses to know which IP families to check";
-        fields.problem(&format!("{path}.addresses"), text);
+        fields.error(&format!("{path}.addresses"), text);
     }
     if listen.mesh.is_empty() && !workload.ports.is_empty() {
         let text = format!("must not be empty when {path}.ports is set");
-        fields.problem("listen.mesh", text);
+        fields.error("listen.mesh", text);
     }
     for port in &workload.ports {
-        let own = |bind: &&Bind| Some(bind.address) == port.application;
-        if let Some(bind) = listen.mesh.iter().find(own) {
+        let is_application = |bind: &&BindAddress| Some(bind.address) == port.application;
+        if let Some(bind) = listen.mesh.iter().find(is_application) {
             let text = format!(
                 "application {} is the proxy's own listen address",
                 bind.address
             );
-            fields.problem(&format!("{path}.ports"), text);
+            fields.error(&format!("{path}.ports"), text);
         }
     }
 }

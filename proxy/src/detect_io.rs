@@ -5,8 +5,8 @@
 //! tentatively and forwards those bytes. If the server then sends first, the connection is opaque.
 //! If the client turns out to speak HTTP, the tentative connection is dropped.
 
-use crate::detect::sni::{Asked, asked};
-use crate::detect::{Detected, detect, may_forward, unfinished};
+use crate::detect::sni::{SniResult, parse_sni};
+use crate::detect::{DetectedProtocol, detect, guess_incomplete, may_forward};
 use crate::drain::Drain;
 use crate::tcp::Stream;
 use bytes::BytesMut;
@@ -19,23 +19,23 @@ use std::time::Duration;
 /// the same host sends them sooner. Other protocols pay this delay once for each connection.
 pub const HEAD_START: Duration = Duration::from_millis(10);
 /// How long the rest of a first line or a ClientHello may take, if there is no server to ask.
-const PARTIAL: Duration = Duration::from_secs(1);
+const PARTIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a silent client is waited for once a drain has begun. Its request may be in transit.
-const LAST_MOMENT: Duration = Duration::from_millis(100);
+const DRAIN_GRACE: Duration = Duration::from_millis(100);
 
 /// The result of protocol detection. The client's stream still holds all bytes that were read.
 #[derive(Debug)]
-pub struct Opening {
+pub struct Detection {
     /// The protocol.
-    pub detected: Detected,
+    pub detected: DetectedProtocol,
     /// The tentative connection to the server, if there is one and the protocol is not HTTP.
     pub upstream: Option<Stream>,
     /// Whether the server sent bytes before the client did.
     pub server_first: bool,
 }
 
-impl From<Detected> for Opening {
-    fn from(detected: Detected) -> Self {
+impl From<DetectedProtocol> for Detection {
+    fn from(detected: DetectedProtocol) -> Self {
         Self {
             detected,
             upstream: None,
@@ -45,79 +45,79 @@ impl From<Detected> for Opening {
 }
 
 /// Waits until `client` sends bytes or closes. Returns false if it is still silent during a drain.
-pub async fn speaks(client: &mut Stream, drain: &Drain) -> bool {
-    let given_up = async {
-        drain.begun().await;
-        tokio::time::sleep(LAST_MOMENT).await;
+pub async fn wait_for_data(client: &mut Stream, drain: &Drain) -> bool {
+    let deadline = async {
+        drain.started().await;
+        tokio::time::sleep(DRAIN_GRACE).await;
     };
     tokio::select! {
         biased;
         _ = poll_fn(|context| client.poll_readable(context)) => true,
-        () = given_up => false,
+        () = deadline => false,
     }
 }
 
 /// Detects the protocol of `client`. With a `head_start`, `connect` opens a tentative connection to
 /// the server after that time.
-pub async fn open<E>(
+pub async fn detect_protocol<E>(
     client: &mut Stream,
     head_start: Option<Duration>,
     connect: impl AsyncFnOnce() -> Result<Stream, E>,
-) -> Result<Opening, E>
+) -> Result<Detection, E>
 where
     E: From<io::Error>,
 {
-    let mut first = BytesMut::new();
-    let opening = match head_start {
-        None => match read_until(client, &mut first, detect).await? {
+    let mut prefix = BytesMut::new();
+    let detection = match head_start {
+        None => match read_until(client, &mut prefix, detect).await? {
             Some(detected) => detected.into(),
-            None => unfinished(&first).into(),
+            None => guess_incomplete(&prefix).into(),
         },
         Some(head_start) => {
-            let reading = read_until(client, &mut first, detect);
+            let reading = read_until(client, &mut prefix, detect);
             match tokio::time::timeout(head_start, reading).await {
-                Ok(detected) => detected?.unwrap_or(Detected::Opaque).into(),
+                Ok(detected) => detected?.unwrap_or(DetectedProtocol::Opaque).into(),
                 // Boxed, because few connections get here.
-                Err(_) => Box::pin(race(client, &mut first, connect().await?)).await,
+                Err(_) => Box::pin(race(client, &mut prefix, connect().await?)).await,
             }
         }
     };
-    client.unread(first.freeze());
-    Ok(opening)
+    client.unread(prefix.freeze());
+    Ok(detection)
 }
 
 /// Forwards inconclusive bytes until the client's bytes decide, or the server sends any.
-async fn race(client: &mut Stream, first: &mut BytesMut, mut server: Stream) -> Opening {
+async fn race(client: &mut Stream, prefix: &mut BytesMut, mut server: Stream) -> Detection {
     let mut server_first = false;
     let detected = poll_fn(|context| {
         while let Ready(read) = client.poll_read(context) {
             // The relay reports how the connection ended.
             let Ok(Some(bytes)) = read else {
-                return Ready(Detected::Opaque);
+                return Ready(DetectedProtocol::Opaque);
             };
-            first.extend_from_slice(&bytes);
-            if let Some(detected) = detect(first) {
+            prefix.extend_from_slice(&bytes);
+            if let Some(detected) = detect(prefix) {
                 return Ready(detected);
             }
         }
-        if may_forward(first) && matches!(server.poll_send_ahead(context, first), Ready(Err(_))) {
-            return Ready(Detected::Opaque);
+        if may_forward(prefix) && matches!(server.poll_send_ahead(context, prefix), Ready(Err(_))) {
+            return Ready(DetectedProtocol::Opaque);
         }
         if server.poll_readable(context).is_pending() {
             return Pending;
         }
-        server_first = first.is_empty();
-        Ready(Detected::Opaque)
+        server_first = prefix.is_empty();
+        Ready(DetectedProtocol::Opaque)
     })
     .await;
     // Requests use pooled connections, and a server that serves one connection at a time would
     // wait for this one.
-    let is_http = matches!(detected, Detected::Http1 | Detected::Http2);
+    let is_http = matches!(detected, DetectedProtocol::Http1 | DetectedProtocol::Http2);
     if is_http && server.has_sent_ahead() {
         // After a normal close, some servers would run the partial line as an HTTP/0.9 request.
         server.reset();
     }
-    Opening {
+    Detection {
         detected,
         upstream: (!is_http).then_some(server),
         server_first,
@@ -125,34 +125,35 @@ async fn race(client: &mut Stream, first: &mut BytesMut, mut server: Stream) -> 
 }
 
 /// Waits for the whole TLS ClientHello, unless the client sends something else or pauses.
-pub async fn hello<E: From<io::Error>>(client: &mut Stream) -> Result<Opening, E> {
-    let mut first = BytesMut::new();
-    let is_complete = |bytes: &[u8]| (asked(bytes) != Asked::Unknown).then_some(Detected::Tls);
-    read_until(client, &mut first, is_complete).await?;
-    client.unread(first.freeze());
-    Ok(Detected::Tls.into())
+pub async fn read_client_hello<E: From<io::Error>>(client: &mut Stream) -> Result<Detection, E> {
+    let mut prefix = BytesMut::new();
+    let is_complete =
+        |bytes: &[u8]| (parse_sni(bytes) != SniResult::Incomplete).then_some(DetectedProtocol::Tls);
+    read_until(client, &mut prefix, is_complete).await?;
+    client.unread(prefix.freeze());
+    Ok(DetectedProtocol::Tls.into())
 }
 
 /// Reads into `first` until `decide` has a result. Returns `None` if the client pauses after its
 /// first byte, and `Opaque` if it closes. Cancelling this future loses no bytes.
 async fn read_until(
     client: &mut Stream,
-    first: &mut BytesMut,
-    decide: impl Fn(&[u8]) -> Option<Detected>,
-) -> io::Result<Option<Detected>> {
+    prefix: &mut BytesMut,
+    decide: impl Fn(&[u8]) -> Option<DetectedProtocol>,
+) -> io::Result<Option<DetectedProtocol>> {
     // A client may be silent for any time. TCP keepalive detects one that is gone.
     let Some(bytes) = client.read().await? else {
-        return Ok(Some(Detected::Opaque));
+        return Ok(Some(DetectedProtocol::Opaque));
     };
-    *first = bytes.into();
+    *prefix = bytes.into();
     loop {
-        if let Some(detected) = decide(first) {
+        if let Some(detected) = decide(prefix) {
             return Ok(Some(detected));
         }
-        match tokio::time::timeout(PARTIAL, client.read()).await {
-            Ok(Ok(Some(bytes))) => first.extend_from_slice(&bytes),
+        match tokio::time::timeout(PARTIAL_TIMEOUT, client.read()).await {
+            Ok(Ok(Some(bytes))) => prefix.extend_from_slice(&bytes),
             // The relay delivers the bytes, and then reports how the connection ended.
-            Ok(_) => return Ok(Some(Detected::Opaque)),
+            Ok(_) => return Ok(Some(DetectedProtocol::Opaque)),
             Err(_) => return Ok(None),
         }
     }

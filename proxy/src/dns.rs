@@ -5,7 +5,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
-pub use serve::{BindError, start};
+pub use serve::{DnsBindError, start};
 
 use crate::metrics::Metrics;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
@@ -14,7 +14,7 @@ use prometheus_client::metrics::family::Family;
 
 /// What became of a question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-enum Outcome {
+enum QueryOutcome {
     /// Answered with addresses, or that there are none of this kind.
     Answered,
     /// There is no such service.
@@ -30,27 +30,27 @@ enum Outcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Labels {
-    outcome: Outcome,
+struct DnsLabels {
+    outcome: QueryOutcome,
 }
 
 /// Counts questions.
 #[derive(Debug, Clone, Default)]
-struct Counters {
-    questions: Family<Labels, Counter>,
+struct DnsMetrics {
+    queries: Family<DnsLabels, Counter>,
 }
 
-impl Counters {
+impl DnsMetrics {
     fn new(metrics: &Metrics) -> Self {
         let counters = Self::default();
         metrics.register(|registry| {
             let help = "DNS queries, by outcome";
-            registry.register("dns_questions", help, counters.questions.clone());
+            registry.register("dns_questions", help, counters.queries.clone());
         });
         counters
     }
 
-    fn count(&self, outcome: Outcome) {
-        self.questions.get_or_create(&Labels { outcome }).inc();
+    fn count(&self, outcome: QueryOutcome) {
+        self.queries.get_or_create(&DnsLabels { outcome }).inc();
     }
 }

@@ -15,177 +15,192 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 /// Until the next resolver is asked, too: c-ares gives up a question after 2 s.
-const TURN: Duration = Duration::from_millis(1_500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Questions, over all resolvers: the last turn ends before the C library's 5 s do.
-const TURNS: usize = 3;
+const MIN_ATTEMPTS: usize = 3;
 /// The largest UDP answer there can be.
-const LARGEST: usize = 65_535;
+const MAX_UDP_SIZE: usize = 65_535;
 /// As many as the C library takes.
-const RESOLVERS: usize = 3;
+const MAX_RESOLVERS: usize = 3;
 /// Which ports the kernel gives to programs that name none, of UDP and TCP, v4 and v6.
-const GIVEN: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+const EPHEMERAL_RANGE_FILE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 /// Below these a port takes rights.
-const UNPRIVILEGED: u16 = 1_024;
+const FIRST_UNPRIVILEGED: u16 = 1_024;
 /// As many ports as have to be there to ask from: who would forge an answer has to guess one.
-const ENOUGH: usize = 1_024;
+const MIN_SOURCE_PORTS: usize = 1_024;
 /// Ports that are tried for one question: of so many hardly one is in use.
-const PORTS_TRIED: usize = 8;
+const BIND_ATTEMPTS: usize = 8;
 /// The two bytes of the id, and where the questions begin.
-const HEADER: usize = 12;
+const HEADER_LEN: usize = 12;
 
 /// The host's resolvers: given, or those of `resolv.conf`, read again when it changes.
 #[derive(Debug, Clone)]
-pub struct Resolvers {
-    source: Arc<Source>,
+pub struct DnsUpstreams {
+    source: Arc<ResolverSource>,
 }
 
 #[derive(Debug)]
-enum Source {
-    Given(Vec<SocketAddr>),
+enum ResolverSource {
+    Static(Vec<SocketAddr>),
     File {
         path: PathBuf,
         /// Our own addresses, lest we ask ourselves.
-        own: Vec<SocketAddr>,
-        read: Mutex<Read>,
+        own_addresses: Vec<SocketAddr>,
+        cache: Mutex<CachedResolvers>,
     },
 }
 
 #[derive(Debug, Default)]
-struct Read {
+struct CachedResolvers {
     modified: Option<SystemTime>,
     resolvers: Vec<SocketAddr>,
 }
 
-impl Resolvers {
+impl DnsUpstreams {
     /// Always these.
-    pub fn given(resolvers: Vec<SocketAddr>) -> Self {
+    pub fn from_addresses(resolvers: Vec<SocketAddr>) -> Self {
         Self {
-            source: Arc::new(Source::Given(resolvers)),
+            source: Arc::new(ResolverSource::Static(resolvers)),
         }
     }
 
     /// Those of a `resolv.conf`, without `own`.
-    pub fn file(path: PathBuf, own: Vec<SocketAddr>) -> Self {
-        let read = Mutex::default();
+    pub fn from_resolv_conf(path: PathBuf, own_addresses: Vec<SocketAddr>) -> Self {
+        let cache = Mutex::default();
         Self {
-            source: Arc::new(Source::File { path, own, read }),
+            source: Arc::new(ResolverSource::File {
+                path,
+                own_addresses,
+                cache,
+            }),
         }
     }
 
-    fn now(&self) -> Vec<SocketAddr> {
-        let (path, own, read) = match &*self.source {
-            Source::Given(resolvers) => return resolvers.clone(),
-            Source::File { path, own, read } => (path, own, read),
+    fn current(&self) -> Vec<SocketAddr> {
+        let (path, own_addresses, cache) = match &*self.source {
+            ResolverSource::Static(resolvers) => return resolvers.clone(),
+            ResolverSource::File {
+                path,
+                own_addresses,
+                cache,
+            } => (path, own_addresses, cache),
         };
         let modified = std::fs::metadata(path).and_then(|found| found.modified());
-        let mut read = read.lock().expect("no code panics while it holds the list");
+        let mut cache = cache
+            .lock()
+            .expect("no code panics while it holds the list");
         let modified = modified.ok();
-        if modified.is_some() && modified == read.modified {
-            return read.resolvers.clone();
+        if modified.is_some() && modified == cache.modified {
+            return cache.resolvers.clone();
         }
         if let Ok(text) = std::fs::read_to_string(path) {
-            read.resolvers = parse(&text, own);
-            read.modified = modified;
+            cache.resolvers = parse(&text, own_addresses);
+            cache.modified = modified;
         }
-        read.resolvers.clone()
+        cache.resolvers.clone()
     }
 
     /// Asks one after the other, with a question as it stands, and hears those that are late all the same. Where none is left it begins anew: a
     /// packet may be lost. Where one refuses, the next may know: so does the C library, which sees only us. `None`: none of them answered.
-    pub(crate) async fn ask(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
-        let resolvers = self.now();
-        let turns = resolvers.len().max(TURNS);
-        let mut asked = FuturesUnordered::new();
-        let mut refusal = None;
-        for (turn, &resolver) in resolvers.iter().cycle().take(turns).enumerate() {
-            asked.push(async move {
+    pub(crate) async fn query(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
+        let resolvers = self.current();
+        let attempts = resolvers.len().max(MIN_ATTEMPTS);
+        let mut pending = FuturesUnordered::new();
+        let mut failure = None;
+        for (attempt, &resolver) in resolvers.iter().cycle().take(attempts).enumerate() {
+            pending.push(async move {
                 match udp {
-                    true => over_udp(resolver, packet).await,
-                    false => over_tcp(resolver, packet).await,
+                    true => query_udp(resolver, packet).await,
+                    false => query_tcp(resolver, packet).await,
                 }
             });
-            match timeout(TURN, heard(&mut asked, &mut refusal)).await {
-                Ok(Some(answer)) => return Some(answer),
-                Ok(None) if turn + 1 >= resolvers.len() => break,
+            match timeout(ATTEMPT_TIMEOUT, first_answer(&mut pending, &mut failure)).await {
+                Ok(Some(response)) => return Some(response),
+                Ok(None) if attempt + 1 >= resolvers.len() => break,
                 Ok(None) | Err(_) => {}
             }
         }
-        refusal
+        failure
     }
 }
 
 /// The first answer that says something of the name. `None`: all that were asked refuse, or cannot be asked.
-async fn heard(
-    asked: &mut FuturesUnordered<impl Future<Output = io::Result<Vec<u8>>>>,
-    refusal: &mut Option<Vec<u8>>,
+async fn first_answer(
+    pending: &mut FuturesUnordered<impl Future<Output = io::Result<Vec<u8>>>>,
+    failure: &mut Option<Vec<u8>>,
 ) -> Option<Vec<u8>> {
-    while let Some(answer) = asked.next().await {
-        match answer {
-            Ok(answer) if refuses(&answer) => *refusal = refusal.take().or(Some(answer)),
-            Ok(answer) => return Some(answer),
+    while let Some(response) = pending.next().await {
+        match response {
+            Ok(response) if is_server_failure(&response) => {
+                *failure = failure.take().or(Some(response))
+            }
+            Ok(response) => return Some(response),
             Err(_) => {}
         }
     }
     None
 }
 
-fn parse(text: &str, own: &[SocketAddr]) -> Vec<SocketAddr> {
+fn parse(text: &str, own_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let resolver = |line: &str| -> Option<SocketAddr> {
-        let mut words = line.split_whitespace();
-        if words.next()? != "nameserver" {
+        let mut fields = line.split_whitespace();
+        if fields.next()? != "nameserver" {
             return None;
         }
-        address(words.next()?)
+        parse_nameserver(fields.next()?)
     };
-    let all = text.lines().filter_map(resolver);
-    all.filter(|one| !own.contains(one))
-        .take(RESOLVERS)
+    let resolvers = text.lines().filter_map(resolver);
+    resolvers
+        .filter(|it| !own_addresses.contains(it))
+        .take(MAX_RESOLVERS)
         .collect()
 }
 
 /// A name server's address. One that is good on one link alone, as home routers tell it, comes with its interface: `fe80::1%eth0`.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_nameserver(text: &str) -> Option<SocketAddr> {
     let Some((ip, interface)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, 53));
     };
-    let index = interface.parse::<u32>().or_else(|_| index(interface));
+    let index = interface
+        .parse::<u32>()
+        .or_else(|_| interface_index(interface));
     Some(SocketAddrV6::new(ip.parse().ok()?, 53, 0, index.ok()?).into())
 }
 
 /// The number of an interface. Any socket will do to ask for it.
-fn index(interface: &str) -> io::Result<u32> {
+fn interface_index(interface: &str) -> io::Result<u32> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     Ok(name_to_index(&socket, interface)?)
 }
 
 /// From a socket of its own, with an id of its own: whoever wants to slip in an answer has to guess both.
-async fn over_udp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = match resolver {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = bind(any).await?;
+    let socket = bind_source_port(any).await?;
     socket.connect(resolver).await?;
-    let asked = with_id(packet, rand::rng().random());
-    socket.send(&asked).await?;
+    let query = with_id(packet, rand::rng().random());
+    socket.send(&query).await?;
     // Not filled with zeros: of hundreds that wait, each would hold as many pages as the largest answer has.
-    let mut answer = Vec::<u8>::with_capacity(LARGEST);
+    let mut response = Vec::<u8>::with_capacity(MAX_UDP_SIZE);
     loop {
-        answer.clear();
-        socket.recv_buf(&mut answer).await?;
-        if answers(&asked, &answer) {
-            return Ok(with_id(&answer, id(packet)));
+        response.clear();
+        socket.recv_buf(&mut response).await?;
+        if is_response_to(&query, &response) {
+            return Ok(with_id(&response, id(packet)));
         }
     }
 }
 
 /// Binds a port that no program gets by itself. The kernel remembers for a while whether what goes from one port to a name server is redirected. So a question of
 /// the workload from a port that we have just used would pass us by, and a name of the mesh be unknown; and from a port that it has just used we would ask ourselves.
-async fn bind(any: IpAddr) -> io::Result<UdpSocket> {
-    static OWN: LazyLock<Option<RangeInclusive<u16>>> =
-        LazyLock::new(|| not_given(&std::fs::read_to_string(GIVEN).ok()?));
-    if let Some(ports) = &*OWN {
-        for _ in 0..PORTS_TRIED {
+async fn bind_source_port(any: IpAddr) -> io::Result<UdpSocket> {
+    static SOURCE_PORTS: LazyLock<Option<RangeInclusive<u16>>> =
+        LazyLock::new(|| non_ephemeral_ports(&std::fs::read_to_string(EPHEMERAL_RANGE_FILE).ok()?));
+    if let Some(ports) = &*SOURCE_PORTS {
+        for _ in 0..BIND_ATTEMPTS {
             let port = rand::random_range(ports.clone());
             if let Ok(socket) = UdpSocket::bind((any, port)).await {
                 return Ok(socket);
@@ -196,28 +211,28 @@ async fn bind(any: IpAddr) -> io::Result<UdpSocket> {
 }
 
 /// Ports above those that the kernel gives, or else below them. None: it gives nearly all.
-fn not_given(given: &str) -> Option<RangeInclusive<u16>> {
-    let mut ends = given.split_whitespace().map(str::parse::<u16>);
-    let (first, last) = (ends.next()?.ok()?, ends.next()?.ok()?);
+fn non_ephemeral_ports(ephemeral: &str) -> Option<RangeInclusive<u16>> {
+    let mut bounds = ephemeral.split_whitespace().map(str::parse::<u16>);
+    let (first, last) = (bounds.next()?.ok()?, bounds.next()?.ok()?);
     let above = last.saturating_add(1)..=u16::MAX;
-    let below = UNPRIVILEGED..=first.saturating_sub(1);
+    let below = FIRST_UNPRIVILEGED..=first.saturating_sub(1);
     [above, below]
         .into_iter()
-        .find(|ports| ports.len() >= ENOUGH)
+        .find(|ports| ports.len() >= MIN_SOURCE_PORTS)
 }
 
-async fn over_tcp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(resolver).await?;
-    let asked = with_id(packet, rand::rng().random());
-    let length = u16::try_from(asked.len()).map_err(io::Error::other)?;
+    let query = with_id(packet, rand::rng().random());
+    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
     stream
-        .write_all(&[&length.to_be_bytes()[..], &asked].concat())
+        .write_all(&[&length.to_be_bytes()[..], &query].concat())
         .await?;
     let length = stream.read_u16().await?;
-    let mut answer = vec![0; usize::from(length)];
-    stream.read_exact(&mut answer).await?;
-    match answers(&asked, &answer) {
-        true => Ok(with_id(&answer, id(packet))),
+    let mut response = vec![0; usize::from(length)];
+    stream.read_exact(&mut response).await?;
+    match is_response_to(&query, &response) {
+        true => Ok(with_id(&response, id(packet))),
         false => Err(io::ErrorKind::InvalidData.into()),
     }
 }
@@ -233,32 +248,32 @@ fn with_id(packet: &[u8], id: u16) -> Vec<u8> {
 }
 
 /// Whether a packet is the answer to what was asked: the id, the answer bit, and the same question.
-pub(crate) fn answers(asked: &[u8], answer: &[u8]) -> bool {
-    let Some(end) = question_end(asked) else {
+pub(crate) fn is_response_to(query: &[u8], response: &[u8]) -> bool {
+    let Some(end) = question_end(query) else {
         return false;
     };
-    let shape = answer.len() >= HEADER && answer[2] & 0x80 != 0;
-    if !shape || answer[..2] != asked[..2] {
+    let is_response = response.len() >= HEADER_LEN && response[2] & 0x80 != 0;
+    if !is_response || response[..2] != query[..2] {
         return false;
     }
     // A resolver that refuses may leave the question out.
-    let questions = u16::from_be_bytes([answer[4], answer[5]]);
+    let questions = u16::from_be_bytes([response[4], response[5]]);
     let same = || {
-        answer
-            .get(HEADER..end)
-            .is_some_and(|found| found.eq_ignore_ascii_case(&asked[HEADER..end]))
+        response
+            .get(HEADER_LEN..end)
+            .is_some_and(|found| found.eq_ignore_ascii_case(&query[HEADER_LEN..end]))
     };
     questions == 0 || same()
 }
 
 /// Whether an answer says nothing of the name: SERVFAIL, NOTIMP or REFUSED (RFC 1035 §4.1.1).
-fn refuses(answer: &[u8]) -> bool {
-    matches!(answer[3] & 0x0f, 2 | 4 | 5)
+fn is_server_failure(response: &[u8]) -> bool {
+    matches!(response[3] & 0x0f, 2 | 4 | 5)
 }
 
 /// Where the first question ends: its labels, its type and its class.
 fn question_end(packet: &[u8]) -> Option<usize> {
-    let mut at = HEADER;
+    let mut at = HEADER_LEN;
     loop {
         let length = usize::from(*packet.get(at)?);
         at += 1 + length;
@@ -276,111 +291,117 @@ mod tests {
     use super::*;
 
     /// For the address of `a`.
-    const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
+    const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
 
     #[test]
-    fn resolv_conf_is_read_as_the_c_library_reads_it_without_ourselves() {
+    fn resolv_conf_is_parsed_like_libc_without_own_addresses() {
         let text = "# made by hand\nsearch example.org\nnameserver 127.0.0.1\nnameserver 10.0.0.2\n nameserver fd00::1\nnameserver x\noptions ndots:5\nnameserver 10.0.0.3\nnameserver 10.0.0.4\n";
-        let own = ["127.0.0.1:53".parse().expect("an address")];
-        let found: Vec<_> = parse(text, &own).iter().map(ToString::to_string).collect();
+        let own_addresses = ["127.0.0.1:53".parse().expect("an address")];
+        let found: Vec<_> = parse(text, &own_addresses)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(found, ["10.0.0.2:53", "[fd00::1]:53", "10.0.0.3:53"]);
     }
 
     #[test]
-    fn a_name_server_of_one_link_keeps_its_interface() {
+    fn link_local_name_server_keeps_its_interface() {
         let text = "nameserver fe80::1%lo\nnameserver fe80::2%7\nnameserver fe80::3%none\n";
         let found: Vec<_> = parse(text, &[]).iter().map(ToString::to_string).collect();
         assert_eq!(found, ["[fe80::1%1]:53", "[fe80::2%7]:53"]);
     }
 
     #[test]
-    fn questions_have_ports_that_programs_do_not_get_by_themselves() {
-        assert_eq!(not_given("32768\t60999\n"), Some(61_000..=65_535));
-        assert_eq!(not_given("20000\t65535\n"), Some(1_024..=19_999));
-        assert_eq!(not_given("1024\t65535\n"), None);
+    fn source_ports_are_outside_the_ephemeral_range() {
+        assert_eq!(non_ephemeral_ports("32768\t60999\n"), Some(61_000..=65_535));
+        assert_eq!(non_ephemeral_ports("20000\t65535\n"), Some(1_024..=19_999));
+        assert_eq!(non_ephemeral_ports("1024\t65535\n"), None);
     }
 
     #[tokio::test]
-    async fn a_name_server_is_asked_from_such_a_port() {
-        let given = std::fs::read_to_string(GIVEN).expect("Linux says it");
+    async fn query_is_sent_from_a_non_ephemeral_port() {
+        let ephemeral = std::fs::read_to_string(EPHEMERAL_RANGE_FILE).expect("Linux says it");
         let server = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let address = server.local_addr().expect("an address");
-        let asking =
-            tokio::spawn(async move { Resolvers::given(vec![address]).ask(QUESTION, true).await });
-        let (_, asker) = server.recv_from(&mut [0; 512]).await.expect("a question");
-        asking.abort();
-        let port = asker.port();
+        let task = tokio::spawn(async move {
+            DnsUpstreams::from_addresses(vec![address])
+                .query(QUERY, true)
+                .await
+        });
+        let (_, client) = server.recv_from(&mut [0; 512]).await.expect("a question");
+        task.abort();
+        let port = client.port();
         assert!(
-            not_given(&given).is_none_or(|own| own.contains(&port)),
+            non_ephemeral_ports(&ephemeral).is_none_or(|ports| ports.contains(&port)),
             "{port}"
         );
     }
 
     /// A name server that answers everything with this code.
-    async fn answering(code: u8) -> SocketAddr {
+    async fn server_with_rcode(code: u8) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let address = socket.local_addr().expect("an address");
         tokio::spawn(async move {
             let mut packet = [0; 512];
-            while let Ok((length, asker)) = socket.recv_from(&mut packet).await {
+            while let Ok((length, client)) = socket.recv_from(&mut packet).await {
                 packet[2] |= 0x80;
                 packet[3] = code;
                 // A test that ends does not wait for it.
-                socket.send_to(&packet[..length], asker).await.ok();
+                socket.send_to(&packet[..length], client).await.ok();
             }
         });
         address
     }
 
     /// What a name server sends back, and to whom.
-    async fn asked(server: &UdpSocket) -> (Vec<u8>, SocketAddr) {
+    async fn recv_query(server: &UdpSocket) -> (Vec<u8>, SocketAddr) {
         let mut packet = vec![0; 512];
-        let (length, asker) = server.recv_from(&mut packet).await.expect("a question");
+        let (length, client) = server.recv_from(&mut packet).await.expect("a question");
         packet.truncate(length);
         packet[2] |= 0x80;
-        (packet, asker)
+        (packet, client)
     }
 
     /// There is an answer where the name servers do this.
-    async fn check(servers: &[&UdpSocket], doing: impl Future<Output = ()>) {
+    async fn check(servers: &[&UdpSocket], script: impl Future<Output = ()>) {
         let address = |server: &&UdpSocket| server.local_addr().expect("an address");
-        let resolvers = Resolvers::given(servers.iter().map(address).collect());
-        let both = async { tokio::join!(resolvers.ask(QUESTION, true), doing) };
+        let resolvers = DnsUpstreams::from_addresses(servers.iter().map(address).collect());
+        let both = async { tokio::join!(resolvers.query(QUERY, true), script) };
         let limit = Duration::from_secs(30);
-        let (answer, ()) = timeout(limit, both).await.expect("all questions");
-        assert!(answer.is_some());
+        let (response, ()) = timeout(limit, both).await.expect("all questions");
+        assert!(response.is_some());
     }
 
     #[tokio::test]
-    async fn a_slow_name_server_is_heard_after_the_next_was_asked() {
+    async fn slow_response_is_accepted_after_the_next_server_was_queried() {
         let slow = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let silent = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let doing = async {
-            let (answer, asker) = asked(&slow).await;
-            asked(&silent).await;
-            slow.send_to(&answer, asker).await.expect("it is sent");
+        let script = async {
+            let (response, client) = recv_query(&slow).await;
+            recv_query(&silent).await;
+            slow.send_to(&response, client).await.expect("it is sent");
         };
-        check(&[&slow, &silent], doing).await;
+        check(&[&slow, &silent], script).await;
     }
 
     #[tokio::test]
-    async fn a_question_that_was_lost_is_asked_again() {
+    async fn lost_query_is_retried() {
         let server = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let doing = async {
-            asked(&server).await;
-            let (answer, asker) = asked(&server).await;
-            server.send_to(&answer, asker).await.expect("it is sent");
+        let script = async {
+            recv_query(&server).await;
+            let (response, client) = recv_query(&server).await;
+            server.send_to(&response, client).await.expect("it is sent");
         };
-        check(&[&server], doing).await;
+        check(&[&server], script).await;
     }
 
     #[tokio::test]
-    async fn what_one_name_server_refuses_is_asked_of_the_next() {
+    async fn refused_query_goes_to_the_next_server() {
         for (codes, expected) in [([5, 0], 0), ([2, 3], 3), ([3, 0], 3), ([5, 2], 5)] {
-            let [first, second] = codes.map(answering);
-            let resolvers = Resolvers::given(vec![first.await, second.await]);
-            let answer = resolvers.ask(QUESTION, true).await.expect("an answer");
-            assert_eq!(answer[3], expected, "{codes:?}");
+            let [first, second] = codes.map(server_with_rcode);
+            let resolvers = DnsUpstreams::from_addresses(vec![first.await, second.await]);
+            let response = resolvers.query(QUERY, true).await.expect("an answer");
+            assert_eq!(response[3], expected, "{codes:?}");
         }
     }
 }

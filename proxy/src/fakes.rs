@@ -3,7 +3,7 @@
 
 use crate::config::HostPort;
 use crate::identity::Credentials;
-use crate::testing::pair::keep;
+use crate::testing::pair::reserve_address;
 use bytes::Bytes;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose,
@@ -35,12 +35,12 @@ pub(crate) fn spiffe(namespace: &str, account: &str) -> String {
 }
 
 /// A root that signs leaves itself.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pub(crate) root: CertificateDer<'static>,
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -84,7 +84,7 @@ impl Authority {
     /// What a workload of this authority holds.
     pub(crate) fn credentials(&self, id: &str) -> Arc<Credentials> {
         let key = crate::identity::PrivateKey::generate().unwrap();
-        let leaf = self.sign(&key.request().unwrap(), id, Duration::from_secs(3600));
+        let leaf = self.sign(&key.csr().unwrap(), id, Duration::from_secs(3600));
         Arc::new(Credentials::for_test(
             id,
             TRUST_DOMAIN,
@@ -96,7 +96,7 @@ impl Authority {
 
     /// A controller's TLS: the controller's own identity, client certificates taken and not demanded.
     pub(crate) fn controller(&self) -> Arc<ServerConfig> {
-        let (leaf, key) = self.issue(&crate::identity::controller_of(TRUST_DOMAIN));
+        let (leaf, key) = self.issue(&crate::identity::controller_id(TRUST_DOMAIN));
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.root.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -116,30 +116,30 @@ impl Authority {
 }
 
 /// A controller on loopback, gone when it is dropped, its connections with it.
-pub(crate) struct Controller {
+pub(crate) struct FakeController {
     pub(crate) address: SocketAddr,
-    serving: JoinHandle<()>,
-    hushed: Arc<Notify>,
+    task: JoinHandle<()>,
+    stalled: Arc<Notify>,
 }
 
-impl Drop for Controller {
+impl Drop for FakeController {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.task.abort();
     }
 }
 
-impl Controller {
+impl FakeController {
     /// Ends it, and gives back its address once that is free again, for this test alone.
     pub(crate) async fn stop(mut self) -> SocketAddr {
-        self.serving.abort();
+        self.task.abort();
         // The error says that it was aborted.
-        (&mut self.serving).await.unwrap_err();
-        keep(self.address)
+        (&mut self.task).await.unwrap_err();
+        reserve_address(self.address)
     }
 
     /// Nothing passes any more on the connections that a front has now. They stay open.
-    pub(crate) fn hush(&self) {
-        self.hushed.notify_waiters();
+    pub(crate) fn stall(&self) {
+        self.stalled.notify_waiters();
     }
 
     pub(crate) fn host_port(&self) -> HostPort {
@@ -148,33 +148,33 @@ impl Controller {
 }
 
 /// Serves `routes` on a free port of loopback.
-pub(crate) async fn serve(tls: Arc<ServerConfig>, routes: Routes) -> Controller {
+pub(crate) async fn serve(tls: Arc<ServerConfig>, routes: Routes) -> FakeController {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let incoming = accepted(listener, TlsAcceptor::from(tls));
-    let serving = tokio::spawn(async move {
+    let incoming = incoming_tls(listener, TlsAcceptor::from(tls));
+    let task = tokio::spawn(async move {
         let server = Server::builder()
             .max_concurrent_streams(1_024)
             .add_routes(routes);
         server.serve_with_incoming(incoming).await.unwrap();
     });
-    Controller {
+    FakeController {
         address,
-        serving,
-        hushed: Arc::default(),
+        task,
+        stalled: Arc::default(),
     }
 }
 
-fn accepted(
+fn incoming_tls(
     listener: TcpListener,
     tls: TlsAcceptor,
-) -> impl futures_util::Stream<Item = std::io::Result<Accepted>> {
+) -> impl futures_util::Stream<Item = std::io::Result<AcceptedStream>> {
     futures_util::stream::unfold((listener, tls), |(listener, tls)| async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             // A client that does not like us, or that we do not like, is its own business.
             if let Ok(stream) = tls.accept(stream).await {
-                return Some((Ok(Accepted(stream)), (listener, tls)));
+                return Some((Ok(AcceptedStream(stream)), (listener, tls)));
             }
         }
     })
@@ -182,22 +182,22 @@ fn accepted(
 
 /// Who is at the other end of a call, in the request's extensions.
 #[derive(Debug, Clone)]
-pub(crate) struct Caller(pub(crate) Option<String>);
+pub(crate) struct CallerIdentity(pub(crate) Option<String>);
 
-pub(crate) struct Accepted(TlsStream<TcpStream>);
+pub(crate) struct AcceptedStream(TlsStream<TcpStream>);
 
-impl Connected for Accepted {
-    type ConnectInfo = Caller;
+impl Connected for AcceptedStream {
+    type ConnectInfo = CallerIdentity;
 
-    fn connect_info(&self) -> Caller {
+    fn connect_info(&self) -> CallerIdentity {
         let chain = self.0.get_ref().1.peer_certificates();
         let leaf = chain.and_then(|chain| chain.first());
-        let identity = leaf.and_then(|leaf| crate::identity::identity_of(leaf).ok());
-        Caller(identity.map(str::to_owned))
+        let identity = leaf.and_then(|leaf| crate::identity::spiffe_id_of(leaf).ok());
+        CallerIdentity(identity.map(str::to_owned))
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -207,7 +207,7 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -248,14 +248,14 @@ pub(crate) async fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<
 
 /// Has a disk stand still: whoever writes the file waits until what this gives is called, or for ten seconds. That answers whether it was in time. What was
 /// written by then is lost.
-pub(crate) fn stand_still(file: PathBuf) -> impl FnOnce() -> bool {
+pub(crate) fn stall_disk(file: PathBuf) -> impl FnOnce() -> bool {
     // Whoever opens it to write waits for a reader.
     let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
     rustix::fs::mkfifoat(rustix::fs::CWD, file.as_path(), mode).unwrap();
-    let (tell, told) = std::sync::mpsc::channel();
+    let (resume, resumed) = std::sync::mpsc::channel();
     // The test's own thread may be the one that waits.
     let disk = std::thread::spawn(move || {
-        let in_time = told.recv_timeout(Duration::from_secs(10)).is_ok();
+        let in_time = resumed.recv_timeout(Duration::from_secs(10)).is_ok();
         let mut reader = std::fs::File::options();
         let _reader = reader.read(true).write(true).open(&file).unwrap();
         std::fs::remove_file(&file).unwrap();
@@ -263,45 +263,45 @@ pub(crate) fn stand_still(file: PathBuf) -> impl FnOnce() -> bool {
     });
     move || {
         // An error: it has gone on by itself.
-        tell.send(()).ok();
+        resume.send(()).ok();
         disk.join().unwrap()
     }
 }
 
 /// TLS before a server that speaks plain TCP: `backend`, which may come and go.
-pub(crate) async fn front(tls: Arc<ServerConfig>, backend: SocketAddr) -> Controller {
-    front_on("127.0.0.1:0".parse().unwrap(), tls, backend).await
+pub(crate) async fn tls_front(tls: Arc<ServerConfig>, backend: SocketAddr) -> FakeController {
+    tls_front_on("127.0.0.1:0".parse().unwrap(), tls, backend).await
 }
 
 /// The same on an address, the one of a front that was there before and whose connections are gone with it.
-pub(crate) async fn front_on(
+pub(crate) async fn tls_front_on(
     address: SocketAddr,
     tls: Arc<ServerConfig>,
     backend: SocketAddr,
-) -> Controller {
+) -> FakeController {
     let listener = TcpListener::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap();
     let acceptor = TlsAcceptor::from(tls);
-    let hushed = Arc::<Notify>::default();
-    let hush = hushed.clone();
-    let serving = tokio::spawn(async move {
+    let stalled = Arc::<Notify>::default();
+    let stall = stalled.clone();
+    let task = tokio::spawn(async move {
         let mut connections = tokio::task::JoinSet::new();
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let (acceptor, hush) = (acceptor.clone(), hush.clone());
+            let (acceptor, stall) = (acceptor.clone(), stall.clone());
             connections.spawn(async move {
                 let mut stream = acceptor.accept(stream).await?;
                 let mut backend = TcpStream::connect(backend).await?;
                 tokio::select! {
-                    passed = tokio::io::copy_bidirectional(&mut stream, &mut backend) => passed,
-                    () = hush.notified() => std::future::pending().await,
+                    result = tokio::io::copy_bidirectional(&mut stream, &mut backend) => result,
+                    () = stall.notified() => std::future::pending().await,
                 }
             });
         }
     });
-    Controller {
+    FakeController {
         address,
-        serving,
-        hushed,
+        task,
+        stalled,
     }
 }

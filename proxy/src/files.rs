@@ -7,15 +7,15 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 /// Magic, version, length of the body.
-const HEADER: usize = 8 + 4 + 8;
+const HEADER_LEN: usize = 8 + 4 + 8;
 /// CRC-32C over header and body.
-const CHECKSUM: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 /// A snapshot of 2,048 destinations with many endpoints each stays far below; more would be damage.
-const LARGEST: u64 = 256 * 1024 * 1024;
+const MAX_FILE_LEN: u64 = 256 * 1024 * 1024;
 
 /// What a kind of file begins with.
 #[derive(Debug, Clone, Copy)]
-pub struct Format {
+pub struct FileFormat {
     /// Tells kinds of files apart.
     pub magic: [u8; 8],
     /// The version that is written. Older ones that can still be read are the caller's business.
@@ -37,7 +37,7 @@ pub enum FileError {
     },
     /// The bytes are not what was written.
     #[error("{path} is corrupt ({what}); ignoring it")]
-    Damaged {
+    Corrupt {
         /// Which file.
         path: PathBuf,
         /// What does not fit.
@@ -67,7 +67,7 @@ pub enum FileError {
     },
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
     let path = path.to_owned();
     move |source| FileError::Io {
         doing,
@@ -77,31 +77,31 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileErr
 }
 
 /// Makes a directory that only its owner can enter, or takes that right from others where it exists.
-pub fn private_directory(path: &Path) -> Result<(), FileError> {
+pub fn ensure_private_directory(path: &Path) -> Result<(), FileError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(failed("create directory", path))?;
-    let found = fs::metadata(path).map_err(failed("stat", path))?;
+        .map_err(io_error("create directory", path))?;
+    let metadata = fs::metadata(path).map_err(io_error("stat", path))?;
     let user = rustix::process::geteuid().as_raw();
-    if found.uid() != user {
+    if metadata.uid() != user {
         return Err(FileError::Owner {
             path: path.to_owned(),
-            owner: found.uid(),
+            owner: metadata.uid(),
             user,
         });
     }
-    if found.mode() & 0o077 != 0 {
+    if metadata.mode() & 0o077 != 0 {
         let private = Permissions::from_mode(0o700);
-        fs::set_permissions(path, private).map_err(failed("restrict permissions of", path))?;
+        fs::set_permissions(path, private).map_err(io_error("restrict permissions of", path))?;
     }
     Ok(())
 }
 
 /// Writes the file whole: a crash leaves the old one or the new one.
-pub fn write(path: &Path, format: Format, body: &[u8]) -> Result<(), FileError> {
-    let mut bytes = Vec::with_capacity(HEADER + body.len() + CHECKSUM);
+pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileError> {
+    let mut bytes = Vec::with_capacity(HEADER_LEN + body.len() + CHECKSUM_LEN);
     bytes.extend_from_slice(&format.magic);
     bytes.extend_from_slice(&format.version.to_be_bytes());
     bytes.extend_from_slice(&(body.len() as u64).to_be_bytes());
@@ -109,20 +109,22 @@ pub fn write(path: &Path, format: Format, body: &[u8]) -> Result<(), FileError> 
     let checksum = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&checksum.to_be_bytes());
 
-    let fresh = path.with_extension("new");
+    let temp = path.with_extension("new");
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&fresh).map_err(failed("create", &fresh))?;
-    file.write_all(&bytes).map_err(failed("write", &fresh))?;
-    file.sync_all().map_err(failed("sync", &fresh))?;
-    fs::rename(&fresh, path).map_err(failed("replace", path))?;
+    let mut file = options.open(&temp).map_err(io_error("create", &temp))?;
+    file.write_all(&bytes).map_err(io_error("write", &temp))?;
+    file.sync_all().map_err(io_error("sync", &temp))?;
+    fs::rename(&temp, path).map_err(io_error("replace", path))?;
     sync_directory(path)
 }
 
 /// Removes the file; one that is not there is fine.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(io_error("remove", path)(error))
+        }
         _ => Ok(()),
     }
 }
@@ -132,37 +134,37 @@ pub fn sync_directory(path: &Path) -> Result<(), FileError> {
     let directory = path.parent().unwrap_or(Path::new("/"));
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let opened = rustix::fs::open(directory, flags, Mode::empty());
-    let opened = opened.map_err(|error| failed("open", directory)(error.into()))?;
-    rustix::fs::fsync(opened).map_err(|error| failed("sync", directory)(error.into()))
+    let opened = opened.map_err(|error| io_error("open", directory)(error.into()))?;
+    rustix::fs::fsync(opened).map_err(|error| io_error("sync", directory)(error.into()))
 }
 
 /// Reads the body. `None`: there is no such file.
-pub fn read(path: &Path, format: Format) -> Result<Option<Vec<u8>>, FileError> {
+pub fn read(path: &Path, format: FileFormat) -> Result<Option<Vec<u8>>, FileError> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed("open", path)(error)),
+        Err(error) => return Err(io_error("open", path)(error)),
     };
     let mut bytes = Vec::new();
-    file.take(LARGEST)
+    file.take(MAX_FILE_LEN)
         .read_to_end(&mut bytes)
-        .map_err(failed("read", path))?;
-    body(path, format, bytes).map(Some)
+        .map_err(io_error("read", path))?;
+    decode(path, format, bytes).map(Some)
 }
 
-fn body(path: &Path, format: Format, mut bytes: Vec<u8>) -> Result<Vec<u8>, FileError> {
-    let damaged = |what| FileError::Damaged {
+fn decode(path: &Path, format: FileFormat, mut bytes: Vec<u8>) -> Result<Vec<u8>, FileError> {
+    let corrupt = |what| FileError::Corrupt {
         path: path.to_owned(),
         what,
     };
-    let split = bytes.len().checked_sub(CHECKSUM);
-    let split = split.filter(|split| *split >= HEADER);
-    let split = split.ok_or_else(|| damaged("truncated"))?;
+    let split = bytes.len().checked_sub(CHECKSUM_LEN);
+    let split = split.filter(|split| *split >= HEADER_LEN);
+    let split = split.ok_or_else(|| corrupt("truncated"))?;
     if bytes[..8] != format.magic {
-        return Err(damaged("wrong file type"));
+        return Err(corrupt("wrong file type"));
     }
     if bytes[split..] != crc32c::crc32c(&bytes[..split]).to_be_bytes() {
-        return Err(damaged("checksum mismatch"));
+        return Err(corrupt("checksum mismatch"));
     }
     let mut version = [0; 4];
     version.copy_from_slice(&bytes[8..12]);
@@ -174,11 +176,11 @@ fn body(path: &Path, format: Format, mut bytes: Vec<u8>) -> Result<Vec<u8>, File
             known: format.version,
         });
     }
-    if bytes[12..HEADER] != ((split - HEADER) as u64).to_be_bytes() {
-        return Err(damaged("length mismatch"));
+    if bytes[12..HEADER_LEN] != ((split - HEADER_LEN) as u64).to_be_bytes() {
+        return Err(corrupt("length mismatch"));
     }
     bytes.truncate(split);
-    bytes.drain(..HEADER);
+    bytes.drain(..HEADER_LEN);
     Ok(bytes)
 }
 
@@ -187,16 +189,16 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const FORMAT: Format = Format {
+    const FORMAT: FileFormat = FileFormat {
         magic: *b"MAILLETS",
         version: 1,
     };
 
     #[test]
-    fn a_file_reads_as_it_was_written_and_only_its_owner_can_read_it() {
+    fn file_round_trips_and_is_private() {
         let directory = tempfile::tempdir().unwrap();
         let inner = directory.path().join("data");
-        private_directory(&inner).unwrap();
+        ensure_private_directory(&inner).unwrap();
         let path = inner.join("file");
         assert!(read(&path, FORMAT).unwrap().is_none());
         write(&path, FORMAT, b"first").unwrap();
@@ -209,40 +211,40 @@ mod tests {
     }
 
     #[test]
-    fn an_open_directory_is_closed_to_others() {
+    fn existing_directory_is_made_private() {
         let directory = tempfile::tempdir().unwrap();
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
-        private_directory(directory.path()).unwrap();
+        ensure_private_directory(directory.path()).unwrap();
         let mode = fs::metadata(directory.path()).unwrap().mode();
         assert_eq!(mode & 0o777, 0o700);
     }
 
     #[test]
-    fn damage_is_found_at_every_byte_and_every_length() {
+    fn corruption_and_truncation_are_detected_at_every_offset() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         write(&path, FORMAT, b"what matters").unwrap();
-        let whole = fs::read(&path).unwrap();
-        for at in 0..whole.len() {
-            let mut flipped = whole.clone();
-            flipped[at] ^= 1;
+        let original = fs::read(&path).unwrap();
+        for offset in 0..original.len() {
+            let mut flipped = original.clone();
+            flipped[offset] ^= 1;
             fs::write(&path, &flipped).unwrap();
-            assert!(read(&path, FORMAT).is_err(), "byte {at} changed");
-            fs::write(&path, &whole[..at]).unwrap();
-            assert!(read(&path, FORMAT).is_err(), "cut at {at}");
+            assert!(read(&path, FORMAT).is_err(), "byte {offset} changed");
+            fs::write(&path, &original[..offset]).unwrap();
+            assert!(read(&path, FORMAT).is_err(), "cut at {offset}");
         }
     }
 
     #[test]
-    fn another_version_is_refused_by_name() {
+    fn other_format_version_is_rejected_with_both_versions() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
-        let next = Format {
+        let next = FileFormat {
             version: 2,
             ..FORMAT
         };
         write(&path, next, b"later").unwrap();
-        let refused = read(&path, FORMAT).unwrap_err().to_string();
-        assert!(refused.contains("has format version 2, but this proxy reads version 1"));
+        let error = read(&path, FORMAT).unwrap_err().to_string();
+        assert!(error.contains("has format version 2, but this proxy reads version 1"));
     }
 }

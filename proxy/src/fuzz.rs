@@ -38,15 +38,18 @@ fn http1_request(input: &[u8]) {
     let Ok(head) = parse_request(&section, &LIMITS) else {
         return;
     };
-    crate::policy::Path::of(head.parts.uri.path());
+    crate::policy::RequestPath::parse(head.parts.uri.path());
     let encoded = encode_request(head.parts.clone(), Some(0));
     let encoded = encoded.expect("a request that was parsed can be encoded");
-    let again = parse_request(&whole_head(&encoded.parts), &HttpLimits::default());
-    let (again, parts) = (again.expect("an encoded request can be parsed"), head.parts);
-    assert_eq!(again.parts.method, parts.method);
-    assert_eq!(again.parts.uri, parts.uri);
-    assert_eq!(again.parts.headers, parts.headers);
-    assert_eq!([again.framing, encoded.framing], [head.framing; 2]);
+    let reparsed = parse_request(&complete_head(&encoded.parts), &HttpLimits::default());
+    let (reparsed, parts) = (
+        reparsed.expect("an encoded request can be parsed"),
+        head.parts,
+    );
+    assert_eq!(reparsed.parts.method, parts.method);
+    assert_eq!(reparsed.parts.uri, parts.uri);
+    assert_eq!(reparsed.parts.headers, parts.headers);
+    assert_eq!([reparsed.framing, encoded.framing], [head.framing; 2]);
     check_body(head.framing, &rest);
 }
 
@@ -61,10 +64,14 @@ fn http1_response(input: &[u8]) {
         };
         let encoded = encode_response(head.parts.clone(), None, (&method, Version::HTTP_11), true);
         let encoded = encoded.expect("a response that was parsed can be encoded");
-        let again = parse_response(&whole_head(&encoded.parts), &method, &HttpLimits::default());
-        let again = again.expect("an encoded response can be parsed");
-        assert_eq!(again.parts.status, head.parts.status);
-        assert_eq!([again.framing, encoded.framing], [head.framing; 2]);
+        let reparsed = parse_response(
+            &complete_head(&encoded.parts),
+            &method,
+            &HttpLimits::default(),
+        );
+        let reparsed = reparsed.expect("an encoded response can be parsed");
+        assert_eq!(reparsed.parts.status, head.parts.status);
+        assert_eq!([reparsed.framing, encoded.framing], [head.framing; 2]);
         check_body(head.framing, &rest);
     }
 }
@@ -75,7 +82,7 @@ fn split_head(input: &[u8], limits: &HttpLimits) -> Option<(Bytes, Bytes)> {
     Some((section, input))
 }
 
-fn whole_head(encoded: &[u8]) -> Bytes {
+fn complete_head(encoded: &[u8]) -> Bytes {
     let split = split_head(encoded, &HttpLimits::default());
     let (section, rest) = split.expect("an encoded head ends with an empty line");
     assert!(rest.is_empty());
@@ -84,18 +91,18 @@ fn whole_head(encoded: &[u8]) -> Bytes {
 
 /// Decoding does not depend on how the bytes arrive, and encoding preserves the content.
 fn check_body(framing: Framing, input: &[u8]) {
-    let whole = decode(framing, input, usize::MAX);
-    assert_eq!(whole, decode(framing, input, 3));
-    let Ok((content, trailers, _)) = whole else {
+    let unsplit = decode(framing, input, usize::MAX);
+    assert_eq!(unsplit, decode(framing, input, 3));
+    let Ok((content, trailers, _)) = unsplit else {
         return;
     };
     let (mut encoder, mut out) = (BodyEncoder::new(framing), VecDeque::new());
     assert_eq!(encoder.data(content.clone().into(), &mut out), Ok(()));
     assert_eq!(encoder.end(trailers, &mut out), Ok(()));
     let out: Vec<u8> = out.into_iter().flatten().collect();
-    let again = decode(framing, &out, usize::MAX);
-    let again = again.map(|(content, _, unused)| (content, unused));
-    assert_eq!(again, Ok((content, 0)));
+    let reparsed = decode(framing, &out, usize::MAX);
+    let reparsed = reparsed.map(|(content, _, unused)| (content, unused));
+    assert_eq!(reparsed, Ok((content, 0)));
 }
 
 /// Returns the content, the trailers, and the number of bytes after the body.
@@ -127,22 +134,22 @@ fn detection(input: &[u8]) {
         let mut line = FirstLine::EMPTY;
         assert!(line.check(input).is_ok());
     }
-    detect::sni::asked(input);
+    detect::sni::parse_sni(input);
     let mut scanner = PingScanner::default();
     let in_parts: u32 = input.chunks(5).map(|part| scanner.scan(part)).sum();
     assert_eq!(in_parts, PingScanner::default().scan(input));
 }
 
 fn dns(input: &[u8]) {
-    if let Ok(question) = crate::dns::message::read(input) {
-        question.target();
+    if let Ok(parsed) = crate::dns::message::parse_query(input) {
+        parsed.target();
     }
     let (query, response) = input.split_at(input.len() / 2);
-    crate::dns_upstream::answers(query, response);
+    crate::dns_upstream::is_response_to(query, response);
 }
 
 fn envoy_stats(input: &[u8]) {
-    crate::metrics::counted_by_envoy(&String::from_utf8_lossy(input));
+    crate::metrics::parse_envoy_stats(&String::from_utf8_lossy(input));
 }
 
 #[cfg(test)]

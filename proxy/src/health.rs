@@ -10,13 +10,13 @@ mod kubelet;
 mod probe;
 mod targets;
 
-pub use container::{ProbeFailure, Probes};
+pub use container::{ContainerProbes, ProbeFailure};
 pub use envoy::behind_envoy;
 
-use crate::config::{Port, Probe};
+use crate::config::{HealthProbe, PortConfig};
 use crate::supervise::Tasks;
-use damping::Damping;
-use probe::Failure;
+use damping::HealthThresholds;
+use probe::HealthCheckError;
 use std::collections::BTreeMap;
 use std::iter;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 /// How long an application that does not serve is left alone at most: asking costs little, and it is wanted back.
-const LONGEST_PAUSE_WHILE_DOWN: Duration = Duration::from_secs(1);
+const MAX_UNHEALTHY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A port's health as others are told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -44,21 +44,21 @@ pub type PortHealth = BTreeMap<u16, Health>;
 
 /// Starts a check for each port that has one. The others are taken as healthy. `own`: the workload's addresses.
 pub fn start(
-    ports: &[Port],
-    own: &watch::Sender<Vec<IpAddr>>,
+    ports: &[PortConfig],
+    addresses: &watch::Sender<Vec<IpAddr>>,
     tasks: &Tasks,
 ) -> watch::Receiver<PortHealth> {
-    let initial = |port: &Port| match &port.health {
+    let initial = |port: &PortConfig| match &port.health {
         Some(_) => (port.port, Health::Unknown),
         None => (port.port, Health::Healthy),
     };
     let (health, receiver) = watch::channel(ports.iter().map(initial).collect());
     for port in ports.iter().filter(|port| port.health.is_some()) {
-        tasks.vital(
+        tasks.spawn_vital(
             "health",
-            check(
+            monitor(
                 port.clone(),
-                own.subscribe(),
+                addresses.subscribe(),
                 health.clone(),
                 tasks.stopping(),
             ),
@@ -68,75 +68,78 @@ pub fn start(
 }
 
 /// Where a port's application may listen: the same places to which its peers' connections are taken.
-fn places(port: &Port, own: &[IpAddr]) -> Vec<SocketAddr> {
-    if let Some(told) = port.application {
-        return vec![told];
+fn probe_addresses(port: &PortConfig, addresses: &[IpAddr]) -> Vec<SocketAddr> {
+    if let Some(configured) = port.application {
+        return vec![configured];
     }
     let first = iter::once(Ipv4Addr::LOCALHOST.into());
     // One that others know it by, as behind a NAT, leads to the sidecar itself.
-    let is_own = |ip: &IpAddr| std::net::UdpSocket::bind((*ip, 0)).is_ok();
-    let all = first.chain(own.iter().copied().filter(is_own));
-    let all = all.chain([Ipv6Addr::LOCALHOST.into()]);
-    all.map(|ip| SocketAddr::new(ip, port.port)).collect()
+    let is_local = |ip: &IpAddr| std::net::UdpSocket::bind((*ip, 0)).is_ok();
+    let ips = first.chain(addresses.iter().copied().filter(is_local));
+    let ips = ips.chain([Ipv6Addr::LOCALHOST.into()]);
+    ips.map(|ip| SocketAddr::new(ip, port.port)).collect()
 }
 
 /// Asks at the first of these places where anybody listens.
-async fn ask(probe: &Probe, places: &[SocketAddr]) -> Result<(), Failure> {
-    let [others @ .., last] = places else {
+async fn run_probe(probe: &HealthProbe, targets: &[SocketAddr]) -> Result<(), HealthCheckError> {
+    let [others @ .., last] = targets else {
         return Ok(());
     };
-    for place in others {
-        let answer = ask_at(probe, *place).await;
-        if !matches!(answer, Err(Failure::Io(_) | Failure::Connect(_))) {
-            return answer;
+    for target in others {
+        let result = probe_address(probe, *target).await;
+        if !matches!(
+            result,
+            Err(HealthCheckError::Io(_) | HealthCheckError::Connect(_))
+        ) {
+            return result;
         }
     }
-    ask_at(probe, *last).await
+    probe_address(probe, *last).await
 }
 
-async fn ask_at(probe: &Probe, address: SocketAddr) -> Result<(), Failure> {
+async fn probe_address(probe: &HealthProbe, address: SocketAddr) -> Result<(), HealthCheckError> {
     match probe {
-        Probe::Tcp {} => probe::tcp(address).await,
-        Probe::Http { path } => probe::http(address, path).await,
-        Probe::Grpc { service } => grpc::check(address, service).await,
-        Probe::Exec { command } => exec::run(command).await,
+        HealthProbe::Tcp {} => probe::tcp(address).await,
+        HealthProbe::Http { path } => probe::http(address, path).await,
+        HealthProbe::Grpc { service } => grpc::check(address, service).await,
+        HealthProbe::Exec { command } => exec::run(command).await,
     }
 }
 
-async fn check(
-    port: Port,
-    own: watch::Receiver<Vec<IpAddr>>,
+async fn monitor(
+    port: PortConfig,
+    addresses: watch::Receiver<Vec<IpAddr>>,
     health: watch::Sender<PortHealth>,
     stopping: tokio_util::sync::CancellationToken,
 ) {
     let Some(settings) = &port.health else { return };
-    let mut damping = Damping::new(settings.healthy_after, settings.unhealthy_after);
+    let mut damping = HealthThresholds::new(settings.healthy_after, settings.unhealthy_after);
     loop {
         // The host may get its address later than the sidecar starts.
-        let places = places(&port, &own.borrow());
-        let asked = tokio::select! {
+        let targets = probe_addresses(&port, &addresses.borrow());
+        let outcome = tokio::select! {
             () = stopping.cancelled() => return,
-            asked = tokio::time::timeout(settings.timeout, ask(&settings.probe, &places)) => asked,
+            outcome = tokio::time::timeout(settings.timeout, run_probe(&settings.probe, &targets)) => outcome,
         };
-        let found = asked.unwrap_or(Err(Failure::Timeout(settings.timeout)));
-        let pause = match found {
+        let result = outcome.unwrap_or(Err(HealthCheckError::Timeout(settings.timeout)));
+        let delay = match result {
             Ok(()) => settings.interval,
-            Err(_) => settings.interval.min(LONGEST_PAUSE_WHILE_DOWN),
+            Err(_) => settings.interval.min(MAX_UNHEALTHY_INTERVAL),
         };
-        if let Some(now) = damping.note(found.is_ok()) {
-            match found {
+        if let Some(state) = damping.record(result.is_ok()) {
+            match result {
                 Ok(()) => info!(port = port.port, "application is healthy"),
                 Err(error) => {
-                    warn!(port = port.port, ?places, %error, "application is unhealthy");
+                    warn!(port = port.port, places = ?targets, %error, "application is unhealthy");
                 }
             }
-            health.send_modify(|all| {
-                all.insert(port.port, now);
+            health.send_modify(|ports| {
+                ports.insert(port.port, state);
             });
         }
         tokio::select! {
             () = stopping.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
@@ -147,17 +150,17 @@ mod tests {
     use super::*;
     use crate::config::HealthCheck;
     use crate::supervise::tasks;
-    use crate::testing::pair::free;
+    use crate::testing::pair::free_address;
 
     /// A port whose health a command tells.
-    fn port(command: &[String], timeout: Duration) -> Port {
-        Port {
+    fn port(command: &[String], timeout: Duration) -> PortConfig {
+        PortConfig {
             name: String::new(),
             port: 80,
-            protocol: crate::config::Protocol::Detect,
+            protocol: crate::config::ProtocolSetting::Detect,
             application: None,
             health: Some(HealthCheck {
-                probe: Probe::Exec {
+                probe: HealthProbe::Exec {
                     command: command.to_vec(),
                 },
                 interval: Duration::from_millis(20),
@@ -169,47 +172,51 @@ mod tests {
     }
 
     /// Waits until this is said of it.
-    async fn until(seen: &mut watch::Receiver<PortHealth>, expected: Health) {
+    async fn wait_for_health(receiver: &mut watch::Receiver<PortHealth>, expected: Health) {
         let limit = Duration::from_secs(20);
-        let told = seen.wait_for(|all| all[&80] == expected);
-        let told = tokio::time::timeout(limit, told).await;
-        assert!(told.is_ok(), "never {expected:?}");
+        let reached = receiver.wait_for(|ports| ports[&80] == expected);
+        let reached = tokio::time::timeout(limit, reached).await;
+        assert!(reached.is_ok(), "never {expected:?}");
     }
 
     #[tokio::test]
-    async fn a_command_is_asked_again_and_again() {
+    async fn exec_probe_runs_periodically() {
         let directory = tempfile::tempdir().unwrap();
-        let sign = directory.path().join("up");
-        let command = ["test", "-e", sign.to_str().unwrap()].map(str::to_owned);
+        let marker = directory.path().join("up");
+        let command = ["test", "-e", marker.to_str().unwrap()].map(str::to_owned);
         let port = port(&command, Duration::from_secs(5));
-        let (tasks, _endings) = tasks();
-        let mut seen = start(&[port], &watch::Sender::default(), &tasks);
-        assert_eq!(seen.borrow()[&80], Health::Unknown);
-        until(&mut seen, Health::Unhealthy).await;
-        std::fs::write(&sign, "").unwrap();
-        until(&mut seen, Health::Healthy).await;
-        std::fs::remove_file(&sign).unwrap();
-        until(&mut seen, Health::Unhealthy).await;
+        let (tasks, _exits) = tasks();
+        let mut receiver = start(&[port], &watch::Sender::default(), &tasks);
+        assert_eq!(receiver.borrow()[&80], Health::Unknown);
+        wait_for_health(&mut receiver, Health::Unhealthy).await;
+        std::fs::write(&marker, "").unwrap();
+        wait_for_health(&mut receiver, Health::Healthy).await;
+        std::fs::remove_file(&marker).unwrap();
+        wait_for_health(&mut receiver, Health::Unhealthy).await;
         tasks.stop().await;
     }
 
     #[tokio::test]
-    async fn an_application_may_listen_on_the_hosts_address_alone() {
-        let own = Ipv4Addr::new(127, 0, 0, 2).into();
+    async fn application_may_listen_only_on_the_host_address() {
+        let addresses = Ipv4Addr::new(127, 0, 0, 2).into();
         let mut port = port(&[], Duration::from_secs(5));
-        port.port = free().port();
-        let _listener = std::net::TcpListener::bind((own, port.port)).unwrap();
-        let found = ask(&Probe::Tcp {}, &places(&port, &[own])).await;
-        assert!(found.is_ok(), "{found:?}");
-        assert!(ask(&Probe::Tcp {}, &places(&port, &[])).await.is_err());
+        port.port = free_address().port();
+        let _listener = std::net::TcpListener::bind((addresses, port.port)).unwrap();
+        let result = run_probe(&HealthProbe::Tcp {}, &probe_addresses(&port, &[addresses])).await;
+        assert!(result.is_ok(), "{result:?}");
+        assert!(
+            run_probe(&HealthProbe::Tcp {}, &probe_addresses(&port, &[]))
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test]
-    async fn a_command_that_does_not_end_is_not_healthy() {
+    async fn hanging_command_is_unhealthy() {
         let command = ["sleep", "1000"].map(str::to_owned);
         let port = port(&command, Duration::from_millis(50));
-        let (tasks, _endings) = tasks();
-        until(
+        let (tasks, _exits) = tasks();
+        wait_for_health(
             &mut start(&[port], &watch::Sender::default(), &tasks),
             Health::Unhealthy,
         )

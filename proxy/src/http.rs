@@ -29,26 +29,26 @@ mod response_guard;
 
 pub use admission::SharedSlots;
 pub use body::{Body, BodyError};
-pub use client::Application;
-pub use connection_auth::Login;
-pub use cors::{CrossOrigin, preflight};
+pub use client::HttpClient;
+pub use connection_auth::ConnectionAuth;
+pub use cors::{CorsRequest, preflight};
 pub use exchange::exchange;
-pub use failure::{Asked, Failure, Unserved};
+pub use failure::{ExchangeError, Failure, ResponseStyle};
 pub use h1::{ReadError, reject_connection, serve_http1};
 pub use handler::Handler;
 pub use headers::{
-    FORWARDED_CLIENT, FORWARDED_FOR, append_forwarded_for, change, clean_response, forget_caller,
-    forget_hops, is_grpc,
+    FORWARDED_CLIENT_CERT, FORWARDED_FOR, append_forwarded_for, apply_header_changes, is_grpc,
+    strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
 };
 pub use interim::Interim;
 pub use large_heads::HeadReservation;
-pub use matching::{is_target, select};
-pub use mesh::{Arrival, ClientIp, Kind, Recipient, arrive};
-pub use replay::Replay;
-pub use response_guard::{Waiting, Watch};
-pub use retry::{backoff, grpc_status, is_gateway_error, retriable_status, worth_retrying};
+pub use matching::{is_valid_target, select_route};
+pub use mesh::{ClientIp, Recipient, StreamInfo, StreamKind, restore_request};
+pub use replay::RetryBody;
+pub use response_guard::{PendingRequest, ResponseGuard};
+pub use retry::{backoff, grpc_status, is_gateway_error, is_retriable_grpc_status, should_retry};
 pub use rewrite::{redirect, rewrite};
-pub use serve::{answer, respond_with, serve_http2};
-pub use tee::{BodyCopy, Uncopied};
+pub use serve::{send_final_response, serve_http2, serve_request};
+pub use tee::{BodyCopy, CopyError};
 pub use tunnel::{TunnelError, tunnel};
 pub use upgrade::Upgrade;

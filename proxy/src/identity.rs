@@ -12,18 +12,18 @@ mod tests;
 mod verify;
 mod requested_id;
 
-pub use bootstrap::{Joining, Tokens};
+pub use bootstrap::{JoinMethod, TokenSource};
 pub use credentials::{CredentialError, Credentials};
 pub use issue::{IssueError, JoinFailure};
 pub use key::{KeyError, PrivateKey};
-pub use pod::Projected;
+pub use pod::PodIdentity;
 pub(crate) use renewal::now;
-pub use renewal::{Identity, IdentityError, Settings, start};
-pub use store::{StoreError, Stored};
-pub(crate) use verify::ExpectIdentity;
-pub use verify::{LeafError, identity_of};
+pub use renewal::{Identity, IdentityError, IdentitySettings, start};
+pub use store::{IdentityStore, StoreError};
+pub(crate) use verify::SpiffeVerifier;
+pub use verify::{LeafError, spiffe_id_of};
 
 /// The SPIFFE id that a controller of the trust domain must prove.
-pub fn controller_of(trust_domain: &str) -> String {
+pub fn controller_id(trust_domain: &str) -> String {
     format!("spiffe://{trust_domain}/ns/maille-system/sa/maille-controller")
 }

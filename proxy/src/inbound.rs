@@ -12,15 +12,15 @@ mod plain;
 mod port;
 mod request;
 
-pub use demux::Arrivals;
+pub use demux::InboundDemux;
 
 use crate::config::ClientAddress;
-use crate::http::Application;
+use crate::http::HttpClient;
 use crate::net::{self, Dialer};
 use crate::policy::PeerIdentity;
-use crate::shared::{Shared, accept_all};
-use crate::telemetry::Pace;
-use port::Applications;
+use crate::shared::{WorkerContext, accept_all};
+use crate::telemetry::LogThrottle;
+use port::ClientCache;
 use std::collections::HashMap;
 use std::io;
 use std::iter;
@@ -31,44 +31,44 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// An application on the same host is there at once or refuses. Where its backlog is full the kernel drops the first packet, and repeats it
 /// after one second and after three.
-const CONNECT_LIMIT: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Why a peer is refused that names a port of another workload, or of none, than the one that has proved itself to it.
 const ANOTHER_WORKLOAD: &str = "another_workload";
 
 /// What the configuration says of the application's side.
 #[derive(Debug, Clone, Default)]
-pub struct Settings {
+pub struct InboundSettings {
     /// The workload's ports, each with its application's address where that is not the port itself.
     pub applications: HashMap<u16, Option<SocketAddr>>,
     /// By which addresses others reach the workload.
     pub addresses: Vec<IpAddr>,
     /// Where the proxy itself listens: never an application.
-    pub own: Vec<SocketAddr>,
+    pub listen_addresses: Vec<SocketAddr>,
     /// Whether the host has other workloads: then ports that are not this one's are not reached through it.
-    pub several: bool,
+    pub multi_workload: bool,
     /// How the application learns the address of its client.
     pub client_address: ClientAddress,
     /// What the log has named as refused, the same for all workers.
-    pub refused: Arc<Pace<String>>,
+    pub log_throttle: Arc<LogThrottle<String>>,
 }
 
 /// How a connection came to the mesh port.
-enum Way {
+enum InboundKind {
     /// From a peer.
-    Mesh(Ends),
+    Mesh(ConnectionAddrs),
     /// It was going to an application's port.
     Redirected(SocketAddr),
 }
 
 /// Where a connection begins and ends.
 #[derive(Debug, Clone, Copy)]
-struct Ends {
+struct ConnectionAddrs {
     client: SocketAddr,
     /// Where it reached this host.
     local: IpAddr,
 }
 
-impl Ends {
+impl ConnectionAddrs {
     fn new(client: SocketAddr, local: IpAddr) -> Self {
         Self {
             client: SocketAddr::new(client.ip().to_canonical(), client.port()),
@@ -77,37 +77,44 @@ impl Ends {
     }
 }
 
-impl Way {
-    fn of(stream: &TcpStream, client: SocketAddr, own: &[SocketAddr]) -> io::Result<Self> {
+impl InboundKind {
+    fn classify(
+        stream: &TcpStream,
+        client: SocketAddr,
+        listen_addresses: &[SocketAddr],
+    ) -> io::Result<Self> {
         let local = stream.local_addr()?;
         let original = net::original_destination(stream)?;
-        Ok(match local == original || owns(own, original) {
-            true => Self::Mesh(Ends::new(client, local.ip())),
-            false => Self::Redirected(original),
-        })
+        Ok(
+            match local == original || is_proxy_address(listen_addresses, original) {
+                true => Self::Mesh(ConnectionAddrs::new(client, local.ip())),
+                false => Self::Redirected(original),
+            },
+        )
     }
 }
 
 /// Whether the proxy listens there itself.
-fn owns(own: &[SocketAddr], address: SocketAddr) -> bool {
-    own.iter().any(|own| {
-        own.port() == address.port() && (own.ip() == address.ip() || own.ip().is_unspecified())
+fn is_proxy_address(listener: &[SocketAddr], address: SocketAddr) -> bool {
+    listener.iter().any(|listener| {
+        listener.port() == address.port()
+            && (listener.ip() == address.ip() || listener.ip().is_unspecified())
     })
 }
 
 /// The inbound side of one worker.
 #[derive(Debug)]
 pub struct Inbound {
-    shared: Shared,
-    settings: Settings,
-    applications: Applications,
+    shared: WorkerContext,
+    settings: InboundSettings,
+    applications: ClientCache,
 }
 
 impl Inbound {
     /// Serves nothing yet.
-    pub fn new(shared: Shared, settings: Settings) -> Arc<Self> {
+    pub fn new(shared: WorkerContext, settings: InboundSettings) -> Arc<Self> {
         Arc::new(Self {
-            applications: Applications::new(CONNECT_LIMIT, shared.limits, shared.tasks.clone()),
+            applications: ClientCache::new(CONNECT_TIMEOUT, shared.limits, shared.tasks.clone()),
             shared,
             settings,
         })
@@ -116,21 +123,23 @@ impl Inbound {
     /// Serves what `listener` accepts, until the drain begins.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
-        let (inbound, begun) = (self.clone(), drain.begun());
+        let (inbound, draining) = (self.clone(), drain.started());
         let accepting = accept_all(tasks, drain, listener, move |stream, client| {
             inbound.clone().serve(stream, client)
         });
         tokio::select! {
             () = accepting => {}
-            () = begun => {}
+            () = draining => {}
         }
     }
 
     /// One connection, from its first byte to its last.
     pub async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
-        match Way::of(&stream, client, &self.settings.own) {
-            Ok(Way::Mesh(ends)) => mesh::serve(self, stream, ends).await,
-            Ok(Way::Redirected(original)) => self.serve_redirected(stream, client, original).await,
+        match InboundKind::classify(&stream, client, &self.settings.listen_addresses) {
+            Ok(InboundKind::Mesh(addrs)) => mesh::serve(self, stream, addrs).await,
+            Ok(InboundKind::Redirected(original)) => {
+                self.serve_redirected(stream, client, original).await
+            }
             Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
@@ -146,12 +155,12 @@ impl Inbound {
     }
 
     /// Whether peers may reach a port through this workload at all.
-    fn serves(&self, port: u16) -> bool {
-        !self.settings.several || self.settings.applications.contains_key(&port)
+    fn serves_port(&self, port: u16) -> bool {
+        !self.settings.multi_workload || self.settings.applications.contains_key(&port)
     }
 
     /// Whether an application listens at `port` that has another port in the mesh.
-    fn is_behind_another(&self, port: u16) -> bool {
+    fn is_remapped_target(&self, port: u16) -> bool {
         let mut applications = self.settings.applications.values().flatten();
         applications.any(|application| application.port() == port)
     }
@@ -161,10 +170,10 @@ impl Inbound {
     fn application(
         &self,
         port: u16,
-        ends: Ends,
-        of: Option<&PeerIdentity>,
-    ) -> Option<Arc<Application>> {
-        let local = ends.local;
+        addrs: ConnectionAddrs,
+        dedicated_to: Option<&PeerIdentity>,
+    ) -> Option<Arc<HttpClient>> {
+        let local = addrs.local;
         let addresses = match self.settings.applications.get(&port) {
             Some(Some(address)) => vec![*address],
             // An application of the workload may listen on the loopback only. That comes last: many programs trust whoever calls from there. Of any
@@ -182,38 +191,40 @@ impl Inbound {
                     .into()
             }
             // Whoever came by this number would be judged by other rules than those that were written for it.
-            None if self.is_behind_another(port) => Vec::new(),
+            None if self.is_remapped_target(port) => Vec::new(),
             // Peers come by one of the workload's addresses, and a program may listen on those of the other family alone.
             None => {
                 let others = self.settings.addresses.iter().copied();
                 let others = others.filter(|other| other.is_ipv4() != local.is_ipv4());
-                let all = iter::once(local).chain(others);
-                all.map(|address| SocketAddr::new(address, port)).collect()
+                let candidates = iter::once(local).chain(others);
+                candidates
+                    .map(|address| SocketAddr::new(address, port))
+                    .collect()
             }
         };
         let reachable: Vec<_> = addresses
             .into_iter()
-            .filter(|address| !owns(&self.settings.own, *address))
+            .filter(|address| !is_proxy_address(&self.settings.listen_addresses, *address))
             .collect();
         if reachable.is_empty() {
             return None;
         }
         let settings = &self.settings.client_address;
-        let preserves = settings.preserve_ports.contains(&port);
-        let announces = settings.proxy_protocol_ports.contains(&port);
-        if !preserves && !announces {
+        let preserves_source = settings.preserve_ports.contains(&port);
+        let sends_proxy_header = settings.proxy_protocol_ports.contains(&port);
+        if !preserves_source && !sends_proxy_header {
             return Some(
                 self.applications
-                    .get((reachable, of.map(|peer| peer.id.clone()))),
+                    .get((reachable, dedicated_to.map(|peer| peer.id.clone()))),
             );
         }
         // These connections name one client, so no other may use them.
         let mut dialer = Dialer::new(reachable);
-        if preserves {
-            dialer.preserve_source(ends.client.ip());
+        if preserves_source {
+            dialer.preserve_source(addrs.client.ip());
         }
-        if announces {
-            dialer.send_proxy_header(ends.client, SocketAddr::new(local, port));
+        if sends_proxy_header {
+            dialer.send_proxy_header(addrs.client, SocketAddr::new(local, port));
         }
         Some(self.applications.create(dialer))
     }
@@ -225,22 +236,25 @@ mod tests {
     use super::*;
     use crate::snapshot::Protocol;
     use crate::testing::Authority;
-    use crate::testing::pair::{Proxy, listener, served};
+    use crate::testing::pair::{TestProxy, listener, server_snapshot};
     use socket2::{Domain, Socket, Type};
 
     #[tokio::test]
-    async fn an_application_whose_backlog_is_full_for_a_moment_is_only_late() {
-        let proxy = Proxy::new(&Authority::new(), "api", served(Protocol::Tcp));
-        let inbound = Inbound::new(proxy.shared.clone(), Settings::default());
+    async fn briefly_full_backlog_only_delays_the_connection() {
+        let proxy = TestProxy::new(&Authority::new(), "api", server_snapshot(Protocol::Tcp));
+        let inbound = Inbound::new(proxy.shared.clone(), InboundSettings::default());
         let busy = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         busy.bind(&any.into()).unwrap();
         // The kernel keeps one connection for it, and lets the next ones wait.
         busy.listen(0).unwrap();
         let address = busy.local_addr().unwrap().as_socket().unwrap();
-        let _kept = TcpStream::connect(address).await.unwrap();
-        let application =
-            inbound.application(address.port(), Ends::new(address, address.ip()), None);
+        let _queued = TcpStream::connect(address).await.unwrap();
+        let application = inbound.application(
+            address.port(),
+            ConnectionAddrs::new(address, address.ip()),
+            None,
+        );
         let application = application.unwrap();
         // It has time once somebody waits.
         let accepting = async { busy.accept().unwrap() };
@@ -249,17 +263,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_application_of_a_pod_may_listen_on_addresses_of_one_family() {
-        let proxy = Proxy::new(&Authority::new(), "api", served(Protocol::Tcp));
+    async fn application_may_listen_on_only_one_ip_family() {
+        let proxy = TestProxy::new(&Authority::new(), "api", server_snapshot(Protocol::Tcp));
         let listening = listener();
         let application = listening.local_addr().unwrap();
-        let by_v6: IpAddr = std::net::Ipv6Addr::LOCALHOST.into();
-        let settings = Settings {
-            addresses: vec![by_v6, application.ip()],
-            ..Settings::default()
+        let ipv6: IpAddr = std::net::Ipv6Addr::LOCALHOST.into();
+        let settings = InboundSettings {
+            addresses: vec![ipv6, application.ip()],
+            ..InboundSettings::default()
         };
         let inbound = Inbound::new(proxy.shared.clone(), settings);
-        let found = inbound.application(application.port(), Ends::new(application, by_v6), None);
+        let found = inbound.application(
+            application.port(),
+            ConnectionAddrs::new(application, ipv6),
+            None,
+        );
         let found = found.unwrap();
         found.connect().await.unwrap();
         drop(listening);
@@ -267,17 +285,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_application_is_reached_by_its_port_in_the_mesh_alone() {
-        let proxy = Proxy::new(&Authority::new(), "api", served(Protocol::Tcp));
+    async fn application_is_reachable_only_by_its_mesh_port() {
+        let proxy = TestProxy::new(&Authority::new(), "api", server_snapshot(Protocol::Tcp));
         let application: SocketAddr = "127.0.0.1:9000".parse().unwrap();
         let ports = |ports: &[(u16, Option<SocketAddr>)]| {
-            let settings = Settings {
+            let settings = InboundSettings {
                 applications: ports.iter().copied().collect(),
-                ..Settings::default()
+                ..InboundSettings::default()
             };
             let inbound = Inbound::new(proxy.shared.clone(), settings);
-            let found =
-                |port| inbound.application(port, Ends::new(application, application.ip()), None);
+            let found = |port| {
+                inbound.application(
+                    port,
+                    ConnectionAddrs::new(application, application.ip()),
+                    None,
+                )
+            };
             [8080, 9000].map(|port| found(port).is_some())
         };
         assert_eq!(ports(&[(8080, Some(application))]), [true, false]);

@@ -2,8 +2,8 @@
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use maille_proxy::app::{self, Registered};
-use maille_proxy::config::{Hosted, InvalidConfig};
-use maille_proxy::net::Kept;
+use maille_proxy::config::{InvalidConfig, ProxyConfig};
+use maille_proxy::net::FdStore;
 use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ enum Command {
     ///
     /// On SIGTERM or SIGINT, the proxy drains its connections and exits. A second signal makes it
     /// exit immediately.
-    Run(Settings),
+    Run(ConfigArgs),
     /// Run the agent for an Envoy or a proxyless gRPC application.
     ///
     /// The agent does not proxy application traffic. It provides the workload's certificate and
@@ -43,7 +43,7 @@ enum Command {
     /// makes it exit immediately.
     Agent {
         #[command(flatten)]
-        settings: Settings,
+        settings: ConfigArgs,
         /// Address of Envoy's admin interface, whose statistics the agent exports at /metrics.
         #[arg(long, default_value = "127.0.0.1:4792", value_name = "ADDRESS")]
         envoy_admin: SocketAddr,
@@ -51,7 +51,7 @@ enum Command {
     /// Validate a configuration and print it with defaults applied.
     ///
     /// If the configuration is invalid, prints all errors and exits with code 2.
-    CheckConfig(Settings),
+    CheckConfig(ConfigArgs),
     /// Wait until the local sidecar is ready.
     ///
     /// On a host, also waits up to 5 seconds until the workload is registered as healthy, so that
@@ -78,7 +78,7 @@ enum Command {
 /// The source of the configuration.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Settings {
+struct ConfigArgs {
     /// Path of the YAML configuration file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -88,16 +88,16 @@ struct Settings {
     inline: Option<String>,
 }
 
-impl Settings {
-    fn read(&self) -> Result<Hosted, InvalidConfig> {
+impl ConfigArgs {
+    fn read(&self) -> Result<ProxyConfig, InvalidConfig> {
         match (&self.config, &self.inline) {
-            (Some(path), _) => Hosted::load(path),
+            (Some(path), _) => ProxyConfig::load(path),
             (None, text) => text.as_deref().unwrap_or_default().parse(),
         }
     }
 }
 
-impl fmt::Display for Settings {
+impl fmt::Display for ConfigArgs {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.config {
             Some(path) => write!(out, "{}", path.display()),
@@ -111,19 +111,19 @@ fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Run(settings) => {
             // First of all: nobody is to wait for a sidecar whose configuration cannot be used.
-            let kept = Kept::take();
-            with_config(&settings, Ok, |hosted| {
-                ended(app::run_sidecar(hosted, kept))
+            let fd_store = FdStore::from_env();
+            with_config(&settings, Ok, |config| {
+                exit_code(app::run_sidecar(config, fd_store))
             })
         }
         Command::Agent {
             settings,
             envoy_admin,
-        } => with_config(&settings, Hosted::alone, |config| {
-            ended(app::run_agent(config, envoy_admin))
+        } => with_config(&settings, ProxyConfig::into_single, |config| {
+            exit_code(app::run_agent(config, envoy_admin))
         }),
-        Command::CheckConfig(settings) => with_config(&settings, Ok, |hosted| {
-            say(io::stdout(), hosted.resolved());
+        Command::CheckConfig(settings) => with_config(&settings, Ok, |config| {
+            print(io::stdout(), config.to_yaml());
             ExitCode::SUCCESS
         }),
         Command::Await { timeout, address } => match app::wait_until_ready(address, timeout) {
@@ -132,51 +132,51 @@ fn main() -> ExitCode {
                 let warning = "maille-proxy: warning: the sidecar is ready, but its workload is \
                                not registered as healthy yet; check that the application \
                                listens and that a controller is reachable\n";
-                say(io::stderr(), warning);
+                print(io::stderr(), warning);
                 ExitCode::SUCCESS
             }
-            Err(late) => failed(late.into()),
+            Err(error) => report_error(error.into()),
         },
         Command::Man { directory } => {
-            let written = clap_mangen::generate_to(Arguments::command(), directory);
-            written.map_or_else(|error| failed(error.into()), |()| ExitCode::SUCCESS)
+            let result = clap_mangen::generate_to(Arguments::command(), directory);
+            result.map_or_else(|error| report_error(error.into()), |()| ExitCode::SUCCESS)
         }
         Command::Version => {
             let version = concat!("maille-proxy ", env!("CARGO_PKG_VERSION"), "\n");
-            say(io::stdout(), version);
+            print(io::stdout(), version);
             ExitCode::SUCCESS
         }
     }
 }
 
 fn with_config<T>(
-    settings: &Settings,
-    take: impl FnOnce(Hosted) -> Result<T, InvalidConfig>,
-    act: impl FnOnce(T) -> ExitCode,
+    settings: &ConfigArgs,
+    convert: impl FnOnce(ProxyConfig) -> Result<T, InvalidConfig>,
+    run: impl FnOnce(T) -> ExitCode,
 ) -> ExitCode {
-    match settings.read().and_then(take) {
-        Ok(config) => act(config),
+    match settings.read().and_then(convert) {
+        Ok(config) => run(config),
         Err(invalid) => {
             let text = format!("maille-proxy: invalid configuration in {settings}:\n{invalid}\n");
-            say(io::stderr(), text);
+            print(io::stderr(), text);
             ExitCode::from(EXIT_CONFIG)
         }
     }
 }
 
-fn ended(outcome: anyhow::Result<()>) -> ExitCode {
-    outcome.map_or_else(failed, |()| {
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    result.map_or_else(report_error, |()| {
         stderr::flush();
         ExitCode::SUCCESS
     })
 }
 
-fn failed(error: anyhow::Error) -> ExitCode {
+fn report_error(error: anyhow::Error) -> ExitCode {
     stderr::say_last(&format!("maille-proxy: {error:#}\n"));
     ExitCode::FAILURE
 }
 
 /// The exit code holds where nobody reads: `println!` and `eprintln!` would panic.
-fn say(mut out: impl Write, text: impl Display) {
-    let _nobody_to_tell = write!(out, "{text}");
+fn print(mut out: impl Write, text: impl Display) {
+    let _ignored = write!(out, "{text}");
 }

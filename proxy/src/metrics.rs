@@ -7,17 +7,20 @@ mod latency;
 mod loads;
 mod requests;
 
-pub use envoy::{counted_by_envoy, envoy_query};
+pub use envoy::{envoy_stats_path, parse_envoy_stats};
 pub use labels::{
     AuthorizationLabels, ClusterLabels, ConnectionLabels, DetectLabels, Direction, ErrorLabels,
     HandshakeLabels, MirrorLabels, RequestLabels, RetryLabels,
 };
-pub use loads::{ClusterCounts, ClusterLoad, Counts, Flight, Load, Loads, Opened, is_failure};
+pub use loads::{
+    ClusterCounts, ClusterLoad, ConnectionGuard, InFlightGuard, LoadStats, LocalityCounts,
+    LocalityLoad, is_grpc_server_error,
+};
 pub use requests::RequestMetrics;
 
-use bounded::Bounded;
+use bounded::BoundedFamily;
 use labels::{GrpcLabels, LatencyLabels, OverflowLabels, StatusLabels};
-use latency::Latency;
+use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::TypedMetric;
@@ -31,15 +34,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const PREFIX: &str = "maille";
 /// Series of one family. A sidecar of a busy service sees some hundred; past this, labels are folded into `other`,
 /// so that no peer, path or host can make the proxy grow.
-const SERIES: usize = 1_000;
+const MAX_SERIES: usize = 1_000;
 /// Histograms cost twelve times a counter.
-const HISTOGRAMS: usize = 250;
+const MAX_HISTOGRAMS: usize = 250;
 
 /// All of the data path's metrics. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     families: Arc<Families>,
-    loads: Loads,
+    loads: LoadStats,
     /// Whose they are where the host has several workloads.
     workload: Option<Arc<str>>,
 }
@@ -50,20 +53,20 @@ struct Families {
     traffic: Mutex<Registry>,
     /// What other parts of the process count.
     others: Mutex<Registry>,
-    requests: Bounded<StatusLabels, Counter>,
-    grpc: Bounded<GrpcLabels, Counter>,
-    latency: Bounded<LatencyLabels, Latency>,
-    errors: Bounded<ErrorLabels, Counter>,
-    connections: Bounded<ConnectionLabels, Counter>,
-    open: Bounded<ConnectionLabels, Gauge>,
-    read: Bounded<ConnectionLabels, Counter>,
-    written: Bounded<ConnectionLabels, Counter>,
-    retries: Bounded<RetryLabels, Counter>,
-    mirrored: Bounded<MirrorLabels, Counter>,
-    ejections: Bounded<ClusterLabels, Counter>,
-    authorizations: Bounded<AuthorizationLabels, Counter>,
-    handshakes: Bounded<HandshakeLabels, Counter>,
-    detected: Bounded<DetectLabels, Counter>,
+    requests: BoundedFamily<StatusLabels, Counter>,
+    grpc: BoundedFamily<GrpcLabels, Counter>,
+    latency: BoundedFamily<LatencyLabels, LatencyHistogram>,
+    errors: BoundedFamily<ErrorLabels, Counter>,
+    connections: BoundedFamily<ConnectionLabels, Counter>,
+    open: BoundedFamily<ConnectionLabels, Gauge>,
+    read: BoundedFamily<ConnectionLabels, Counter>,
+    written: BoundedFamily<ConnectionLabels, Counter>,
+    retries: BoundedFamily<RetryLabels, Counter>,
+    mirrored: BoundedFamily<MirrorLabels, Counter>,
+    ejections: BoundedFamily<ClusterLabels, Counter>,
+    authorizations: BoundedFamily<AuthorizationLabels, Counter>,
+    handshakes: BoundedFamily<HandshakeLabels, Counter>,
+    detected: BoundedFamily<DetectLabels, Counter>,
 }
 
 /// One connection's counters.
@@ -79,26 +82,29 @@ pub struct ConnectionMetrics {
 /// Bytes of a connection, counted with those of all that have its labels.
 #[derive(Debug, Clone)]
 pub struct ByteCount {
-    all: Arc<Counter>,
+    total: Arc<Counter>,
     /// This connection's alone, where somebody wants to know.
-    own: Option<Counter>,
+    per_connection: Option<Counter>,
 }
 
 impl ByteCount {
-    fn new(all: Arc<Counter>) -> Self {
-        Self { all, own: None }
+    fn new(total: Arc<Counter>) -> Self {
+        Self {
+            total,
+            per_connection: None,
+        }
     }
 
     /// Counts them in `own`, too.
-    pub fn count_in(&mut self, own: &Counter) {
-        self.own = Some(own.clone());
+    pub fn add_counter(&mut self, counter: &Counter) {
+        self.per_connection = Some(counter.clone());
     }
 
     /// So many more.
     pub fn inc_by(&self, count: u64) {
-        self.all.inc_by(count);
-        if let Some(own) = &self.own {
-            own.inc_by(count);
+        self.total.inc_by(count);
+        if let Some(counter) = &self.per_connection {
+            counter.inc_by(count);
         }
     }
 }
@@ -129,64 +135,64 @@ impl Metrics {
         let folded = Family::<OverflowLabels, Counter>::default();
         let help = "Times that label values were replaced by `other` because a metric reached its series limit";
         registry.register("series_folded", help, folded.clone());
-        let mut make = Maker {
+        let mut builder = FamilyBuilder {
             registry: &mut registry,
             folded: &folded,
         };
         let families = Families {
-            requests: make.family("requests", "Completed HTTP requests, by status class"),
-            grpc: make.family("grpc_responses", "Completed gRPC requests, by gRPC status"),
-            latency: make.family_of(
-                HISTOGRAMS,
+            requests: builder.family("requests", "Completed HTTP requests, by status class"),
+            grpc: builder.family("grpc_responses", "Completed gRPC requests, by gRPC status"),
+            latency: builder.family_with_limit(
+                MAX_HISTOGRAMS,
                 "request_duration_seconds",
                 "Request duration in seconds, from the request headers to the end of the response",
             ),
-            errors: make.family(
+            errors: builder.family(
                 "errors",
                 "Requests and connections that the proxy itself failed or rejected, by reason",
             ),
-            connections: make.family("connections", "Connections and opaque streams accepted"),
-            open: make.family(
+            connections: builder.family("connections", "Connections and opaque streams accepted"),
+            open: builder.family(
                 "connections_open",
                 "Connections and opaque streams that are currently open",
             ),
-            read: make.family(
+            read: builder.family(
                 "read_bytes",
                 "Bytes read from the client side of opaque streams",
             ),
-            written: make.family(
+            written: builder.family(
                 "written_bytes",
                 "Bytes written to the client side of opaque streams",
             ),
-            retries: make.family("retries", "Request retries, by outcome"),
-            mirrored: make.family("mirrored", "Mirrored requests, by outcome"),
-            ejections: make.family("ejections", "Endpoints ejected by outlier detection"),
-            authorizations: make.family(
+            retries: builder.family("retries", "Request retries, by outcome"),
+            mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
+            ejections: builder.family("ejections", "Endpoints ejected by outlier detection"),
+            authorizations: builder.family(
                 "authorizations",
                 "Authorization decisions for connections and requests",
             ),
-            handshakes: make.family("tls_handshakes", "TLS handshakes between proxies"),
-            detected: make.family("detected", "Results of protocol detection"),
+            handshakes: builder.family("tls_handshakes", "TLS handshakes between proxies"),
+            detected: builder.family("detected", "Results of protocol detection"),
             others: Mutex::new(Registry::with_prefix(PREFIX)),
             traffic: Mutex::new(registry),
         };
         Self {
             families: Arc::new(families),
-            loads: Loads::default(),
+            loads: LoadStats::default(),
             workload: None,
         }
     }
 
     /// What is counted for load reports.
-    pub fn loads(&self) -> &Loads {
+    pub fn loads(&self) -> &LoadStats {
         &self.loads
     }
 
     /// The same families, for one of several workloads, `<namespace>/<name>`; its load reports are its own.
-    pub fn of_workload(&self, workload: &str) -> Self {
+    pub fn for_workload(&self, workload: &str) -> Self {
         Self {
             families: self.families.clone(),
-            loads: Loads::default(),
+            loads: LoadStats::default(),
             workload: Some(workload.into()),
         }
     }
@@ -296,26 +302,31 @@ fn lock(registry: &Mutex<Registry>) -> MutexGuard<'_, Registry> {
 }
 
 /// Registers families as it makes them.
-struct Maker<'a> {
+struct FamilyBuilder<'a> {
     registry: &'a mut Registry,
     folded: &'a Family<OverflowLabels, Counter>,
 }
 
-impl Maker<'_> {
-    fn family<L, M>(&mut self, name: &'static str, help: &str) -> Bounded<L, M>
+impl FamilyBuilder<'_> {
+    fn family<L, M>(&mut self, name: &'static str, help: &str) -> BoundedFamily<L, M>
     where
         L: labels::Folded,
         M: prometheus_client::registry::Metric + TypedMetric + EncodeMetric + Default + Clone,
     {
-        self.family_of(SERIES, name, help)
+        self.family_with_limit(MAX_SERIES, name, help)
     }
 
-    fn family_of<L, M>(&mut self, limit: usize, name: &'static str, help: &str) -> Bounded<L, M>
+    fn family_with_limit<L, M>(
+        &mut self,
+        limit: usize,
+        name: &'static str,
+        help: &str,
+    ) -> BoundedFamily<L, M>
     where
         L: labels::Folded,
         M: prometheus_client::registry::Metric + TypedMetric + EncodeMetric + Default + Clone,
     {
-        let family = Bounded::new(limit, self.overflow(name));
+        let family = BoundedFamily::new(limit, self.overflow(name));
         self.registry.register(name, help, family.clone());
         family
     }
@@ -331,9 +342,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn series_stay_under_their_limit_and_the_rest_is_counted() {
+    fn series_beyond_the_limit_are_folded_and_counted() {
         let metrics = Metrics::new();
-        for number in 0..SERIES + 500 {
+        for number in 0..MAX_SERIES + 500 {
             metrics.error(Direction::Inbound, &format!("s{number}"), "denied");
         }
         let text = metrics.encode().unwrap();
@@ -341,7 +352,7 @@ mod tests {
             .lines()
             .filter(|line| line.starts_with("maille_errors_total{"))
             .count();
-        assert_eq!(series, SERIES + 1, "the limit and `other`");
+        assert_eq!(series, MAX_SERIES + 1, "the limit and `other`");
         let other =
             r#"maille_errors_total{direction="inbound",service="other",reason="denied"} 500"#;
         assert!(text.contains(other), "{text}");
@@ -352,12 +363,12 @@ mod tests {
     }
 
     #[test]
-    fn several_workloads_are_told_apart_in_one_family() {
+    fn workloads_share_a_family_with_distinct_labels() {
         let metrics = Metrics::new();
         metrics.error(Direction::Inbound, "", "denied");
         for workload in ["shop/web", "shop/api"] {
-            let own = metrics.of_workload(workload);
-            own.error(Direction::Inbound, "", "denied");
+            let scoped = metrics.for_workload(workload);
+            scoped.error(Direction::Inbound, "", "denied");
         }
         let text = metrics.encode().unwrap();
         let series = |labels: &str| {
@@ -372,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exchange_is_counted_by_class_and_time() {
+    fn request_is_counted_by_status_class_and_duration() {
         let metrics = Metrics::new();
         let requests = metrics.requests(RequestLabels {
             direction: Direction::Outbound,

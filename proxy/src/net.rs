@@ -9,11 +9,11 @@ mod redirected;
 mod transparent;
 
 pub use dialer::Dialer;
-pub use fd_store::{Kept, tell_started};
-pub use listening::others_listen;
+pub use fd_store::{FdStore, notify_ready};
+pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
-pub use redirected::{is_redirected, source};
-pub use sock_diag::{Owner, Owners, is_welcome};
+pub use redirected::{is_redirected, source_address};
+pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid};
 pub(crate) use transparent::acquire_capability;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -28,7 +28,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 const BACKLOG: i32 = 4_096;
 /// How long to wait when the process or the machine has no descriptors left. Accepting fails at once until one is
 /// closed, so without a pause the proxy would spin.
-const EXHAUSTED_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// A silent peer is asked after this, so that one whose host is gone does not hold a connection for ever. And so that the kernel does not forget where a
 /// redirected connection was going: once one side has ended its half it does after 60 s of silence (`nf_conntrack_tcp_timeout_close_wait`), and whoever
 /// still waits for an answer gets none.
@@ -39,7 +39,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// an idle connection survives every network pause that a busy one survives.
 const KEEPALIVE_PROBES: u32 = 90;
 /// How addresses begin that stand for one of IPv4 where there is only IPv6 (NAT64): always for a public one (RFC 6052 §3.1).
-const NAT64: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
+const NAT64_PREFIX: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
 /// Why there is no connection.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -54,17 +54,17 @@ pub enum ConnectError {
     },
     /// It was there for a moment.
     #[error("the connection closed immediately: {0}")]
-    Gone(io::ErrorKind),
+    Closed(io::ErrorKind),
     /// There was no address to try.
     #[error("there is no address to connect to")]
-    Nowhere,
+    NoAddress,
     /// Nobody answered in time.
-    #[error("connecting to {address} timed out after {limit:?}")]
+    #[error("connecting to {address} timed out after {timeout:?}")]
     TimedOut {
         /// Who was called.
         address: SocketAddr,
         /// How long it was waited.
-        limit: Duration,
+        timeout: Duration,
     },
 }
 
@@ -78,13 +78,13 @@ pub fn is_public(address: IpAddr) -> bool {
         }
         IpAddr::V6(v6) => {
             let segments = v6.segments();
-            segments[0] & 0xe000 == 0x2000 || segments.starts_with(&NAT64)
+            segments[0] & 0xe000 == 0x2000 || segments.starts_with(&NAT64_PREFIX)
         }
     }
 }
 
 /// Listens. With `shared` several sockets may listen on one address, and the kernel spreads connections over them.
-pub fn listen(address: SocketAddr, shared: bool) -> io::Result<TcpListener> {
+pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
@@ -92,7 +92,7 @@ pub fn listen(address: SocketAddr, shared: bool) -> io::Result<TcpListener> {
     )?;
     socket.set_nonblocking(true)?;
     socket.set_reuse_address(true)?;
-    if shared {
+    if reuse_port {
         socket.set_reuse_port(true)?;
     }
     if address.is_ipv6() {
@@ -108,37 +108,37 @@ pub fn listen(address: SocketAddr, shared: bool) -> io::Result<TcpListener> {
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         let error = match listener.accept().await {
-            Ok((stream, peer)) => match tune(&stream) {
+            Ok((stream, peer)) => match set_socket_options(&stream) {
                 Ok(()) => return (stream, peer),
                 Err(error) => error,
             },
             Err(error) => error,
         };
-        not_accepted(error).await;
+        handle_accept_error(error).await;
     }
 }
 
 /// The same at a Unix socket.
-pub async fn accept_local(listener: &UnixListener) -> UnixStream {
+pub async fn accept_unix(listener: &UnixListener) -> UnixStream {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
-            Err(error) => not_accepted(error).await,
+            Err(error) => handle_accept_error(error).await,
         }
     }
 }
 
-async fn not_accepted(error: io::Error) {
-    if belongs_to_one_connection(&error) {
+async fn handle_accept_error(error: io::Error) {
+    if is_connection_error(&error) {
         tracing::debug!(%error, "connection closed before it was accepted");
     } else {
         tracing::warn!(%error, "cannot accept connections; raise the open file limit if this continues");
-        tokio::time::sleep(EXHAUSTED_PAUSE).await;
+        tokio::time::sleep(ACCEPT_BACKOFF).await;
     }
 }
 
 /// Errors that `accept` reports but that say nothing about the listener.
-fn belongs_to_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
         error.kind(),
@@ -170,29 +170,29 @@ pub fn original_destination(stream: &TcpStream) -> io::Result<SocketAddr> {
 }
 
 /// Connects, within `limit`.
-pub async fn connect(address: SocketAddr, limit: Duration) -> Result<TcpStream, ConnectError> {
-    connect_with(TcpStream::connect(address), address, limit).await
+pub async fn connect(address: SocketAddr, timeout: Duration) -> Result<TcpStream, ConnectError> {
+    connect_with(TcpStream::connect(address), address, timeout).await
 }
 
 async fn connect_with(
     connecting: impl Future<Output = io::Result<TcpStream>>,
     address: SocketAddr,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<TcpStream, ConnectError> {
     let refused = |error: io::Error| ConnectError::Refused {
         address,
         kind: error.kind(),
     };
-    let stream = tokio::time::timeout(limit, connecting)
+    let stream = tokio::time::timeout(timeout, connecting)
         .await
-        .map_err(|_| ConnectError::TimedOut { address, limit })?
+        .map_err(|_| ConnectError::TimedOut { address, timeout })?
         .map_err(refused)?;
-    tune(&stream).map_err(refused)?;
+    set_socket_options(&stream).map_err(refused)?;
     Ok(stream)
 }
 
 /// Small messages leave at once, and a dead peer is found.
-fn tune(stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
@@ -214,10 +214,10 @@ pub fn reset_on_close(stream: &TcpStream) {
 }
 
 /// Returns a future that completes when the kernel has sent all bytes that were written.
-pub fn sent(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
+pub fn wait_until_sent(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
     // With this mark, the socket is writable only while no byte is unsent.
-    let marked = SockRef::from(stream).set_tcp_notsent_lowat(1);
-    let stream = marked.and_then(|()| duplicate(stream));
+    let configured = SockRef::from(stream).set_tcp_notsent_lowat(1);
+    let stream = configured.and_then(|()| duplicate(stream));
     async move {
         if let Ok(stream) = stream {
             stream.writable().await.ok();
@@ -226,7 +226,7 @@ pub fn sent(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
 }
 
 /// Returns a future that completes when the connection breaks.
-pub fn broken(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
+pub fn wait_until_broken(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
     let stream = duplicate(stream);
     async move {
         match stream {
@@ -273,15 +273,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_redirected_connection_is_not_silent_for_as_long_as_the_kernel_remembers_it() {
+    async fn keepalive_probes_precede_the_conntrack_timeout() {
         let (client, server) = pair().await;
         for stream in [client, server] {
             let socket = SockRef::from(&stream);
             assert!(socket.keepalive().unwrap());
             let idle = socket.tcp_keepalive_time().unwrap();
             // One question may be lost.
-            let asked = idle + socket.tcp_keepalive_interval().unwrap();
-            assert!(asked < Duration::from_secs(60), "{asked:?}");
+            let second_probe = idle + socket.tcp_keepalive_interval().unwrap();
+            assert!(second_probe < Duration::from_secs(60), "{second_probe:?}");
         }
     }
 
@@ -291,29 +291,29 @@ mod tests {
         for stream in [client, server] {
             let socket = SockRef::from(&stream);
             let probes = socket.tcp_keepalive_retries().unwrap();
-            let limit = probes * socket.tcp_keepalive_interval().unwrap();
-            assert!(limit >= Duration::from_secs(15 * 60), "{limit:?}");
+            let timeout = probes * socket.tcp_keepalive_interval().unwrap();
+            assert!(timeout >= Duration::from_secs(15 * 60), "{timeout:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_server_that_has_no_time_is_not_asked_at_its_other_addresses() {
+    async fn dialer_does_not_try_other_addresses_after_a_timeout() {
         let busy = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         busy.bind(&any.into()).unwrap();
         // The kernel keeps one connection for it, and lets the next ones wait.
         busy.listen(0).unwrap();
         let address = busy.local_addr().unwrap().as_socket().unwrap();
-        let _kept = connect(address, Duration::from_secs(5)).await.unwrap();
+        let _queued = connect(address, Duration::from_secs(5)).await.unwrap();
         let other = listen(any, false).unwrap();
         let dialer = Dialer::new(vec![address, other.local_addr().unwrap()]);
-        let asked = dialer.connect(Duration::from_millis(100)).await;
-        let error = asked.unwrap_err();
+        let result = dialer.connect(Duration::from_millis(100)).await;
+        let error = result.unwrap_err();
         assert!(matches!(error, ConnectError::TimedOut { .. }), "{error}");
     }
 
     #[tokio::test]
-    async fn a_closed_port_is_refused_by_name() {
+    async fn refused_connection_error_names_the_address() {
         let listener = listen("127.0.0.1:0".parse().unwrap(), false).unwrap();
         let address = listener.local_addr().unwrap();
         drop(listener);

@@ -11,17 +11,17 @@ mod request;
 mod target;
 mod explicit_listeners;
 
-pub use demux::Departures;
-pub use source_workload::Gate;
-pub use uid_map::Claims;
+pub use demux::OutboundDemux;
+pub use source_workload::SourceResolver;
+pub use uid_map::UidMap;
 
 use crate::http::Failure;
 use crate::metrics::Direction;
 use crate::net;
-use crate::shared::{Shared, accept_all};
+use crate::shared::{WorkerContext, accept_all};
 use crate::snapshot::{Locality, Resolution};
-use crate::telemetry::Pace;
-use destination::{Bindings, Bound, Cluster, Tried};
+use crate::telemetry::LogThrottle;
+use destination::{ClusterBalancer, Destination, Destinations, TriedEndpoints};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,42 +31,42 @@ use tokio::time::Instant;
 
 /// How long the control plane may take to say what an unknown destination is, or again who serves a service of which no endpoint can be reached. It
 /// covers the change to another controller: two seconds until a silent one is left, and an election where that led.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// To a destination outside the mesh: the kernel would try for two minutes.
-const EGRESS_CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const EGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the configuration says of calls out.
 #[derive(Debug, Clone, Default)]
-pub struct Settings {
+pub struct OutboundSettings {
     /// Whether destinations outside the mesh may be reached.
     pub egress: bool,
     /// Addresses that exist only inside the mesh: never dialled as they are.
     pub virtual_ranges: Vec<ipnet::IpNet>,
     /// On which ports sidecars tell what they have counted.
-    pub metrics: Vec<u16>,
+    pub metrics_ports: Vec<u16>,
     /// Where this workload stands.
     pub locality: Locality,
     /// By which addresses others reach it.
     pub addresses: watch::Sender<Vec<IpAddr>>,
     /// Where the host has several workloads: what tells their callers apart, and which of them this is.
-    pub gate: Option<(Arc<Gate>, usize)>,
+    pub source_resolver: Option<(Arc<SourceResolver>, usize)>,
     /// Refused destinations, the same for all workers.
-    pub refused: Arc<Pace<String>>,
+    pub log_throttle: Arc<LogThrottle<String>>,
 }
 
 /// The outbound side of one worker.
 #[derive(Debug)]
 pub struct Outbound {
-    shared: Shared,
-    settings: Settings,
-    bindings: Bindings,
+    shared: WorkerContext,
+    settings: OutboundSettings,
+    destinations: Destinations,
 }
 
 impl Outbound {
     /// Serves nothing yet.
-    pub fn new(shared: Shared, settings: Settings) -> Arc<Self> {
+    pub fn new(shared: WorkerContext, settings: OutboundSettings) -> Arc<Self> {
         Arc::new(Self {
-            bindings: Bindings::new(shared.clone(), settings.locality.clone()),
+            destinations: Destinations::new(shared.clone(), settings.locality.clone()),
             shared,
             settings,
         })
@@ -92,37 +92,37 @@ impl Outbound {
 
     /// One connection that was going to `destination`.
     async fn serve_to(self: Arc<Self>, stream: TcpStream, destination: SocketAddr) {
-        if stream.local_addr().is_ok_and(|own| own == destination) {
+        if stream.local_addr().is_ok_and(|local| local == destination) {
             self.shared.metrics.error(Direction::Outbound, "", "loop");
             tracing::warn!(%destination, "rejected a direct connection to the outbound listener, which accepts only redirected connections");
             return net::reset(stream);
         }
         let name = format!("out/{destination}");
         if self.is_scrape(destination) && self.may_scrape(&name).await {
-            return Box::pin(self.pass_by(stream, destination)).await;
+            return Box::pin(self.passthrough(stream, destination)).await;
         }
-        let outside = self.is_outside(destination.ip());
-        let limit = match outside && self.shared.directory.is_alone() {
+        let is_external = self.is_external(destination.ip());
+        let timeout = match is_external && self.shared.resolver.is_disconnected() {
             true => Duration::ZERO,
-            false => ANSWER_LIMIT,
+            false => RESOLVE_TIMEOUT,
         };
-        match self.resolve_within(&name, limit).await {
+        match self.resolve_within(&name, timeout).await {
             Resolution::Found(listener) => {
                 connection::serve(self, stream, listener.name.clone()).await
             }
-            Resolution::Missing => Box::pin(self.leave_mesh(stream, destination)).await,
+            Resolution::Missing => Box::pin(self.egress(stream, destination)).await,
             // Where everything is redirected, calls out of the mesh do not end with the control plane.
-            Resolution::Unavailable if outside => {
-                Box::pin(self.leave_mesh(stream, destination)).await;
+            Resolution::Unavailable if is_external => {
+                Box::pin(self.egress(stream, destination)).await;
             }
-            Resolution::Unavailable => self.unknown(stream, &name),
+            Resolution::Unavailable => self.reject_unknown(stream, &name),
         }
     }
 
     /// One connection to an explicit listener, which leads to `target`.
     async fn serve_explicit(self: Arc<Self>, stream: TcpStream, target: Arc<str>) {
-        if let Some((gate, own)) = &self.settings.gate
-            && !gate.admits(*own, &stream)
+        if let Some((resolver, workload)) = &self.settings.source_resolver
+            && !resolver.allows(*workload, &stream)
         {
             return net::reset(stream);
         }
@@ -130,91 +130,96 @@ impl Outbound {
             Resolution::Found(listener) => {
                 connection::serve(self, stream, listener.name.clone()).await
             }
-            Resolution::Missing | Resolution::Unavailable => self.unknown(stream, &target),
+            Resolution::Missing | Resolution::Unavailable => self.reject_unknown(stream, &target),
         }
     }
 
     async fn resolve(&self, name: &str) -> Resolution {
-        self.resolve_within(name, ANSWER_LIMIT).await
+        self.resolve_within(name, RESOLVE_TIMEOUT).await
     }
 
-    async fn resolve_within(&self, name: &str, limit: Duration) -> Resolution {
-        let directory = &self.shared.directory;
-        directory.resolve(name, Instant::now() + limit).await
+    async fn resolve_within(&self, name: &str, timeout: Duration) -> Resolution {
+        let resolver = &self.shared.resolver;
+        resolver.resolve(name, Instant::now() + timeout).await
     }
 
     /// No endpoint that was tried could be reached. Whether there is another one after all, once the control plane has said again
     /// who is there: what a proxy knows is old where its controller has fallen silent.
-    async fn has_news(&self, bound: &Bound, cluster: &Cluster, tried: &Tried) -> bool {
-        let name = &bound.listener.name;
-        let deadline = Instant::now() + ANSWER_LIMIT;
-        self.shared.directory.settled(name, deadline).await;
+    async fn refresh_endpoints(
+        &self,
+        destination: &Destination,
+        cluster: &ClusterBalancer,
+        tried: &TriedEndpoints,
+    ) -> bool {
+        let name = &destination.listener.name;
+        let deadline = Instant::now() + RESOLVE_TIMEOUT;
+        self.shared.resolver.revalidated(name, deadline).await;
         // Brings the balancers up to date.
-        self.bindings.current(name, None);
+        self.destinations.current(name, None);
         cluster.has_other(tried)
     }
 
     /// There is no such destination, or nobody could say.
-    fn unknown(&self, stream: TcpStream, name: &str) {
+    fn reject_unknown(&self, stream: TcpStream, name: &str) {
         let destination = name.strip_prefix("out/").unwrap_or(name);
-        self.refuse(stream, destination, "no_destination");
+        self.reject(stream, destination, "no_destination");
     }
 
     /// The client sees a reset and nothing else, so the log says where it was going.
-    fn refuse(&self, stream: TcpStream, destination: &str, reason: &'static str) {
+    fn reject(&self, stream: TcpStream, destination: &str, reason: &'static str) {
         self.shared.metrics.error(Direction::Outbound, "", reason);
-        if self.is_news(destination) {
+        if self.should_log(destination) {
             tracing::info!(destination, reason, "rejected an outbound connection");
         }
         net::reset(stream);
     }
 
     /// Whether the log is to say that a destination is refused. Applications try again and again.
-    fn is_news(&self, destination: &str) -> bool {
-        let refused = &self.settings.refused;
-        refused.due(destination.to_owned(), Instant::now())
+    fn should_log(&self, destination: &str) -> bool {
+        let throttle = &self.settings.log_throttle;
+        throttle.should_log(destination.to_owned(), Instant::now())
     }
 
     /// A destination that the mesh does not know: the egress policy decides.
-    async fn leave_mesh(&self, stream: TcpStream, destination: SocketAddr) {
-        let inside = self
+    async fn egress(&self, stream: TcpStream, destination: SocketAddr) {
+        let is_virtual = self
             .settings
             .virtual_ranges
             .iter()
             .any(|range| range.contains(&destination.ip()));
-        if inside || !self.settings.egress {
-            let reason = if inside {
+        if is_virtual || !self.settings.egress {
+            let reason = if is_virtual {
                 "no_destination"
             } else {
                 "egress_denied"
             };
-            return self.refuse(stream, &destination.to_string(), reason);
+            return self.reject(stream, &destination.to_string(), reason);
         }
-        self.pass_by(stream, destination).await;
+        self.passthrough(stream, destination).await;
     }
 
     /// Carries a connection as it is.
-    async fn pass_by(&self, stream: TcpStream, destination: SocketAddr) {
-        match net::connect(destination, EGRESS_CONNECT_LIMIT).await {
-            Ok(upstream) => opaque::pass(&self.shared, stream, upstream).await,
+    async fn passthrough(&self, stream: TcpStream, destination: SocketAddr) {
+        match net::connect(destination, EGRESS_CONNECT_TIMEOUT).await {
+            Ok(upstream) => opaque::passthrough(&self.shared, stream, upstream).await,
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to a destination outside the mesh");
-                self.refuse(stream, &destination.to_string(), Failure::Connect.name());
+                self.reject(stream, &destination.to_string(), Failure::Connect.name());
             }
         }
     }
 
     /// Whether an address is a public one while this workload has a private one: then it is hardly one of the mesh's.
-    fn is_outside(&self, address: IpAddr) -> bool {
-        let own = self.own_like(address);
-        net::is_public(address) && own.is_some_and(|own| !net::is_public(own))
+    fn is_external(&self, address: IpAddr) -> bool {
+        let local = self.local_address_like(address);
+        net::is_public(address) && local.is_some_and(|local| !net::is_public(local))
     }
 
     /// This workload's own address in the family of `other`.
-    fn own_like(&self, other: IpAddr) -> Option<IpAddr> {
+    fn local_address_like(&self, other: IpAddr) -> Option<IpAddr> {
         let addresses = self.settings.addresses.borrow();
-        let mut own = addresses.iter().copied();
-        own.find(|own| own.is_ipv4() == other.is_ipv4())
+        let mut local = addresses.iter().copied();
+        local.find(|local| local.is_ipv4() == other.is_ipv4())
     }
 
     /// Where nothing may leave the mesh, only what is in it is asked.
@@ -225,10 +230,10 @@ impl Outbound {
     /// Whether somebody calls another sidecar for what it has counted. That one tells it in plain text, and no service stands for it. Clouds give pods
     /// public addresses of IPv6.
     fn is_scrape(&self, destination: SocketAddr) -> bool {
-        let is_told = self.settings.metrics.contains(&destination.port());
+        let is_metrics_port = self.settings.metrics_ports.contains(&destination.port());
         let address = destination.ip();
-        let is_like_own = || self.own_like(address).is_some_and(net::is_public);
-        is_told && (!net::is_public(address) || is_like_own())
+        let is_local_public = || self.local_address_like(address).is_some_and(net::is_public);
+        is_metrics_port && (!net::is_public(address) || is_local_public())
     }
 }
 
@@ -236,27 +241,31 @@ impl Outbound {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::pair::{Proxy, called, listener};
-    use crate::testing::{Authority, Log, pair};
+    use crate::testing::pair::{TestProxy, client_snapshot, listener};
+    use crate::testing::{Authority, LogCapture, pair};
     use tracing::Level;
 
     /// What the task of a connection that is silent, or speaks HTTP/1, may take. Ten thousand of them are 25 MB.
-    const TASK: usize = 2_500;
+    const MAX_TASK_SIZE: usize = 2_500;
 
     #[tokio::test]
-    async fn public_addresses_are_outside_where_the_workloads_own_is_private() {
+    async fn public_address_is_external_if_the_workloads_is_private() {
         let authority = Authority::new();
-        let snapshot = called(pair::free(), crate::snapshot::Protocol::Http1, vec![]);
-        let proxy = Proxy::new(&authority, "web", snapshot);
-        let check = |own: &[&str], address: &str, expected: bool| {
-            let own_addresses = own.iter().map(|own| own.parse().unwrap());
-            let settings = Settings {
-                addresses: watch::Sender::new(own_addresses.collect()),
-                ..Settings::default()
+        let snapshot = client_snapshot(
+            pair::free_address(),
+            crate::snapshot::Protocol::Http1,
+            vec![],
+        );
+        let proxy = TestProxy::new(&authority, "web", snapshot);
+        let check = |local: &[&str], address: &str, expected: bool| {
+            let local_addresses = local.iter().map(|local| local.parse().unwrap());
+            let settings = OutboundSettings {
+                addresses: watch::Sender::new(local_addresses.collect()),
+                ..OutboundSettings::default()
             };
             let outbound = Outbound::new(proxy.shared.clone(), settings);
-            let found = outbound.is_outside(address.parse().unwrap());
-            assert_eq!(found, expected, "{address} for {own:?}");
+            let actual = outbound.is_external(address.parse().unwrap());
+            assert_eq!(actual, expected, "{address} for {local:?}");
         };
         let both = ["10.0.0.7", "fd00::7"];
         check(&both, "93.184.216.34", true);
@@ -276,14 +285,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_sidecars_have_counted_is_asked_for_as_it_is() {
+    async fn metrics_scrapes_of_sidecars_are_recognized() {
         let authority = Authority::new();
-        let snapshot = called(pair::free(), crate::snapshot::Protocol::Http1, vec![]);
-        let proxy = Proxy::new(&authority, "prometheus", snapshot);
-        let settings = Settings {
-            metrics: vec![4791],
+        let snapshot = client_snapshot(
+            pair::free_address(),
+            crate::snapshot::Protocol::Http1,
+            vec![],
+        );
+        let proxy = TestProxy::new(&authority, "prometheus", snapshot);
+        let settings = OutboundSettings {
+            metrics_ports: vec![4791],
             addresses: watch::Sender::new(vec!["2600:1f13::7".parse().unwrap()]),
-            ..Settings::default()
+            ..OutboundSettings::default()
         };
         let outbound = Outbound::new(proxy.shared.clone(), settings);
         let is_scrape = |address: &str| outbound.is_scrape(address.parse().unwrap());
@@ -294,24 +307,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_log_names_a_refused_destination_and_does_not_repeat_it() {
+    async fn rejected_destination_is_logged_once() {
         let authority = Authority::new();
-        let snapshot = called(pair::free(), crate::snapshot::Protocol::Http1, vec![]);
-        let proxy = Proxy::new(&authority, "web", snapshot);
-        let outbound = Outbound::new(proxy.shared.clone(), Settings::default());
-        let log = Log::new(Level::INFO);
+        let snapshot = client_snapshot(
+            pair::free_address(),
+            crate::snapshot::Protocol::Http1,
+            vec![],
+        );
+        let proxy = TestProxy::new(&authority, "web", snapshot);
+        let outbound = Outbound::new(proxy.shared.clone(), OutboundSettings::default());
+        let log = LogCapture::new(Level::INFO);
         let accepting = listener();
         let address = accepting.local_addr().unwrap();
-        let binding = outbound.bindings.current(&pair::OUT.into(), None).unwrap();
+        let binding = outbound
+            .destinations
+            .current(&pair::OUT.into(), None)
+            .unwrap();
         for _ in 0..2 {
             let stream = TcpStream::connect(address).await.unwrap();
             let destination = "203.0.113.7:5432".parse().unwrap();
-            outbound.leave_mesh(stream, destination).await;
+            outbound.egress(stream, destination).await;
             let stream = TcpStream::connect(address).await.unwrap();
             let error = target::OpaqueError::Unavailable("nobody is there");
-            opaque::refuse(
+            opaque::reject(
                 &outbound,
-                &binding.bound,
+                &binding.destination,
                 crate::tcp::Stream::new(stream),
                 &error,
             );
@@ -326,28 +346,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_not_reached_outside_the_mesh_is_counted() {
+    async fn failed_egress_connection_is_counted() {
         let authority = Authority::new();
-        let snapshot = called(pair::free(), crate::snapshot::Protocol::Http1, vec![]);
-        let proxy = Proxy::new(&authority, "web", snapshot);
-        let outbound = Outbound::new(proxy.shared.clone(), Settings::default());
+        let snapshot = client_snapshot(
+            pair::free_address(),
+            crate::snapshot::Protocol::Http1,
+            vec![],
+        );
+        let proxy = TestProxy::new(&authority, "web", snapshot);
+        let outbound = Outbound::new(proxy.shared.clone(), OutboundSettings::default());
         let accepting = listener();
         let stream = TcpStream::connect(accepting.local_addr().unwrap()).await;
-        outbound.pass_by(stream.unwrap(), pair::free()).await;
+        outbound
+            .passthrough(stream.unwrap(), pair::free_address())
+            .await;
         assert_eq!(proxy.count("maille_errors_total", &["connect"]), 1.0);
     }
 
     #[tokio::test]
     async fn a_connections_task_is_small() {
         let authority = Authority::new();
-        let snapshot = called(pair::free(), crate::snapshot::Protocol::Http1, vec![]);
-        let proxy = Proxy::new(&authority, "web", snapshot);
-        let outbound = Outbound::new(proxy.shared.clone(), Settings::default());
+        let snapshot = client_snapshot(
+            pair::free_address(),
+            crate::snapshot::Protocol::Http1,
+            vec![],
+        );
+        let proxy = TestProxy::new(&authority, "web", snapshot);
+        let outbound = Outbound::new(proxy.shared.clone(), OutboundSettings::default());
         let accepting = listener();
         let stream = TcpStream::connect(accepting.local_addr().unwrap())
             .await
             .unwrap();
         let size = std::mem::size_of_val(&outbound.serve(stream));
-        assert!(size <= TASK, "{size} bytes");
+        assert!(size <= MAX_TASK_SIZE, "{size} bytes");
     }
 }

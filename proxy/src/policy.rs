@@ -3,9 +3,9 @@
 
 mod path;
 
-pub use path::{Path, before_host};
+pub use path::{RequestPath, leading_slashes};
 
-use crate::snapshot::{Action, InboundPort, Mtls, Rule};
+use crate::snapshot::{InboundPort, MtlsMode, Rule, RuleAction};
 use std::sync::Arc;
 
 /// A verified peer.
@@ -21,11 +21,11 @@ pub struct PeerIdentity {
 
 /// What of a request the rules look at.
 #[derive(Debug)]
-pub struct RequestFacts<'a> {
+pub struct RequestAttributes<'a> {
     /// The method.
     pub method: &'a str,
     /// The path, without its query.
-    pub path: Path<'a>,
+    pub path: RequestPath<'a>,
 }
 
 /// What was decided, and by which rule.
@@ -58,7 +58,7 @@ impl<'a> Verdict<'a> {
     }
 
     /// Whether it goes on.
-    pub fn lets_in(self) -> bool {
+    pub fn is_allowed(self) -> bool {
         !matches!(self, Self::Deny(_))
     }
 }
@@ -86,81 +86,92 @@ impl<'a> Denial<'a> {
 }
 
 /// Judges a request (`request` is given), or a connection whose content is not looked at.
-pub fn judge<'a>(
+pub fn authorize<'a>(
     port: &'a InboundPort,
     peer: Option<&PeerIdentity>,
-    request: Option<RequestFacts<'_>>,
+    request: Option<RequestAttributes<'_>>,
 ) -> Verdict<'a> {
-    if peer.is_none() && port.mtls == Mtls::Strict {
+    if peer.is_none() && port.mtls == MtlsMode::Strict {
         return Verdict::Deny(Denial::Plaintext);
     }
     let request = request.as_ref();
-    let rules = |action: Action| port.rules.iter().filter(move |rule| rule.action == action);
+    let rules = |action: RuleAction| port.rules.iter().filter(move |rule| rule.action == action);
     let denied_by = |action| rules(action).find(|rule| denies(rule, peer, request));
     let allowed_by = |action| rules(action).find(|rule| allows(rule, peer, request));
-    if let Some(rule) = denied_by(Action::Deny) {
+    if let Some(rule) = denied_by(RuleAction::Deny) {
         return Verdict::Deny(Denial::Denied(&rule.policy));
     }
-    let allowance = allowed_by(Action::Allow);
-    let must_match = port.default_deny || rules(Action::Allow).next().is_some();
-    if must_match && allowance.is_none() {
+    let allow_rule = allowed_by(RuleAction::Allow);
+    let must_match = port.default_deny || rules(RuleAction::Allow).next().is_some();
+    if must_match && allow_rule.is_none() {
         return Verdict::Deny(Denial::NotAllowed);
     }
-    if let Some(rule) = denied_by(Action::WouldDeny) {
+    if let Some(rule) = denied_by(RuleAction::WouldDeny) {
         return Verdict::Audit(&rule.policy);
     }
     match &port.audited_by {
-        Some(policy) if allowance.is_none() && allowed_by(Action::WouldAllow).is_none() => {
+        Some(policy) if allow_rule.is_none() && allowed_by(RuleAction::WouldAllow).is_none() => {
             Verdict::Audit(policy)
         }
-        _ => Verdict::Allow(allowance.map(|rule| &*rule.policy)),
+        _ => Verdict::Allow(allow_rule.map(|rule| &*rule.policy)),
     }
 }
 
 /// Whether some requests of a peer may be let in, whatever holds for its opaque connections.
-pub fn may_let_in_requests(port: &InboundPort, peer: Option<&PeerIdentity>) -> bool {
-    if peer.is_none() && port.mtls == Mtls::Strict {
+pub fn may_allow_requests(port: &InboundPort, peer: Option<&PeerIdentity>) -> bool {
+    if peer.is_none() && port.mtls == MtlsMode::Strict {
         return false;
     }
-    let concerned = |action: Action| {
+    let peer_rules = |action: RuleAction| {
         let rules = port.rules.iter();
         rules.filter(move |rule| rule.action == action && matches_peer(rule, peer))
     };
-    let must_match =
-        port.default_deny || port.rules.iter().any(|rule| rule.action == Action::Allow);
-    concerned(Action::Deny).all(about_requests)
-        && (!must_match || concerned(Action::Allow).next().is_some())
+    let must_match = port.default_deny
+        || port
+            .rules
+            .iter()
+            .any(|rule| rule.action == RuleAction::Allow);
+    peer_rules(RuleAction::Deny).all(has_request_conditions)
+        && (!must_match || peer_rules(RuleAction::Allow).next().is_some())
 }
 
 /// Whether somebody is allowed some paths and not others.
-pub fn allows_paths(port: &InboundPort) -> bool {
+pub fn has_path_allow_rules(port: &InboundPort) -> bool {
     let mut rules = port.rules.iter();
-    rules.any(|rule| rule.action == Action::Allow && !rule.paths.is_empty())
+    rules.any(|rule| rule.action == RuleAction::Allow && !rule.paths.is_empty())
 }
 
 /// On an opaque connection nobody can tell the method or the path, so a denial of some denies all. A CONNECT begins one, and a server that answers
 /// any method with 200 takes what follows for requests. Some servers take `delete` for DELETE.
-fn denies(rule: &Rule, peer: Option<&PeerIdentity>, request: Option<&RequestFacts<'_>>) -> bool {
+fn denies(
+    rule: &Rule,
+    peer: Option<&PeerIdentity>,
+    request: Option<&RequestAttributes<'_>>,
+) -> bool {
     matches_peer(rule, peer)
         && request.is_none_or(|request| {
             let method = |method: &Arc<str>| method.eq_ignore_ascii_case(request.method);
             request.method == "CONNECT"
                 || (rule.methods.is_empty() || rule.methods.iter().any(method))
-                    && (rule.paths.is_empty() || request.path.may_be(&rule.paths))
+                    && (rule.paths.is_empty() || request.path.may_match(&rule.paths))
         })
 }
 
 /// And an allowance of some allows none.
-fn allows(rule: &Rule, peer: Option<&PeerIdentity>, request: Option<&RequestFacts<'_>>) -> bool {
+fn allows(
+    rule: &Rule,
+    peer: Option<&PeerIdentity>,
+    request: Option<&RequestAttributes<'_>>,
+) -> bool {
     matches_peer(rule, peer)
-        && request.map_or(!about_requests(rule), |request| {
+        && request.map_or(!has_request_conditions(rule), |request| {
             let method = |method: &Arc<str>| **method == *request.method;
             (rule.methods.is_empty() || rule.methods.iter().any(method))
-                && (rule.paths.is_empty() || request.path.is(&rule.paths))
+                && (rule.paths.is_empty() || request.path.always_matches(&rule.paths))
         })
 }
 
-fn about_requests(rule: &Rule) -> bool {
+fn has_request_conditions(rule: &Rule) -> bool {
     !rule.methods.is_empty() || !rule.paths.is_empty()
 }
 

@@ -6,5 +6,5 @@ mod advertise;
 #[cfg(test)]
 mod tests;
 
-pub use instance::instance;
-pub use lease::{Registration, Settings, Standing, start};
+pub use instance::build_instance;
+pub use lease::{Registration, RegistrationSettings, RegistrationState, start};

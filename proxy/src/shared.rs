@@ -5,10 +5,10 @@ use crate::config::HttpLimits;
 use crate::drain::Drain;
 use crate::http::{self, Handler, SharedSlots};
 use crate::metrics::Metrics;
-use crate::snapshot::{Directory, Snapshot};
+use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
-use crate::tls::Mesh;
+use crate::tls::TlsContext;
 use crate::transport;
 use futures_util::FutureExt;
 use std::net::SocketAddr;
@@ -18,11 +18,11 @@ use tokio::sync::watch;
 
 /// Cheap to clone; one set a worker.
 #[derive(Debug, Clone)]
-pub struct Shared {
+pub struct WorkerContext {
     /// What is known of the mesh.
-    pub directory: Arc<dyn Directory>,
+    pub resolver: Arc<dyn DestinationResolver>,
     /// This workload's certificate, once there is one.
-    pub mesh: watch::Receiver<Option<Arc<Mesh>>>,
+    pub tls_context: watch::Receiver<Option<Arc<TlsContext>>>,
     /// What is counted.
     pub metrics: Metrics,
     /// What is written of whatever comes in.
@@ -39,7 +39,7 @@ pub struct Shared {
 
 /// What the process has once, whichever workload a connection is for.
 #[derive(Debug, Clone)]
-pub struct Process {
+pub struct ProcessContext {
     /// What is counted of connections that are no workload's.
     pub metrics: Metrics,
     /// Where connections' tasks are started.
@@ -48,20 +48,20 @@ pub struct Process {
     pub drain: Drain,
 }
 
-impl Shared {
+impl WorkerContext {
     /// Looks at the snapshot that holds now. Do not hold on to what it gives.
-    pub fn snapshot<T>(&self, look: impl FnOnce(&Arc<Snapshot>) -> T) -> T {
-        look(&self.directory.snapshots().borrow())
+    pub fn snapshot<T>(&self, read: impl FnOnce(&Arc<Snapshot>) -> T) -> T {
+        read(&self.resolver.snapshots().borrow())
     }
 
     /// Serves an HTTP/1 connection. After `ending` has completed, it takes no new request.
     pub fn serve_http1<E: Future<Output = ()>, H: Handler>(
         &self,
         stream: Stream,
-        ending: E,
+        shutdown: E,
         handler: H,
     ) -> impl Future<Output = ()> + use<E, H> {
-        http::serve_http1(stream, self.limits, self.drain.work(), ending, handler)
+        http::serve_http1(stream, self.limits, self.drain.guard(), shutdown, handler)
     }
 
     /// Serves an HTTP/2 connection in the same way. The future is boxed, so that the tasks of other
@@ -69,14 +69,14 @@ impl Shared {
     pub fn serve_http2<E: Future<Output = ()>, H: Handler>(
         &self,
         stream: Stream,
-        client: transport::Client,
-        ending: E,
+        client: transport::ClientKind,
+        shutdown: E,
         handler: H,
     ) -> impl Future<Output = ()> + use<E, H> {
-        let (capacity, work) = ((self.limits, self.slots.clone()), self.drain.work());
+        let (capacity, work) = ((self.limits, self.slots.clone()), self.drain.guard());
         let io = stream.into_io();
         Box::pin(http::serve_http2(
-            io, client, capacity, work, ending, handler,
+            io, client, capacity, work, shutdown, handler,
         ))
     }
 }
@@ -93,8 +93,8 @@ pub async fn accept_all<F>(
 {
     loop {
         let (stream, client) = crate::net::accept(&listener).await;
-        let held = drain.work();
+        let work = drain.guard();
         // Not an async block around it: that would take the room of the connection's whole life twice.
-        tasks.spawn(serve(stream, client).map(move |()| drop(held)));
+        tasks.spawn(serve(stream, client).map(move |()| drop(work)));
     }
 }

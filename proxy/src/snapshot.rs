@@ -8,23 +8,26 @@ mod route;
 mod upstreams;
 
 pub use cluster::{
-    Balancing, Cluster, Endpoint, Endpoints, HashKey, Health, Limits, Locality, MeshAddress,
-    MeshForm, Outlier, RetryBudget,
+    Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
+    MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
 };
-pub use inbound::{Action, Inbound, InboundPort, LogForm, Mtls, Pattern, Rule, Upstream};
-pub use listener::{Host, Listener, Protocol, Revoked, Roots, Servers};
-pub use resolver::{Directory, InUse, Resolution, ResolveFuture, SettleFuture};
+pub use inbound::{
+    AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Rule,
+    RuleAction,
+};
+pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
+pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
 pub use route::{
-    Backend, Backends, Cors, DirectResponse, Forward, HeaderChange, HeaderChanges, HeaderMatch,
-    HeaderTest, Mirror, PathMatch, PathRewrite, QueryMatch, Redirect, RedirectPath, RetryOn,
-    RetryPolicy, Route, RouteAction, RouteMatch, Routes, TextTest,
+    Backend, Backends, Cors, DirectResponse, Forward, HeaderChange, HeaderChanges, HeaderCondition,
+    HeaderMatch, Mirror, PathMatch, PathRewrite, QueryMatch, Redirect, RedirectPath, RetryOn,
+    RetryPolicy, Route, RouteAction, RouteMatch, Routes, StringMatch,
 };
-pub use upstreams::{Upstreams, Worker};
+pub use upstreams::{UpstreamWorker, Upstreams};
 
 use std::sync::Arc;
 
 /// One resource kind's values by resource name. A copy shares its parts, so that a change costs what it changes.
-pub type Named<T> = imbl::HashMap<Arc<str>, Arc<T>>;
+pub type ResourceMap<T> = imbl::HashMap<Arc<str>, Arc<T>>;
 
 /// Everything known at one mesh index. A change makes a new value that shares what did not change, so that a
 /// reader sees by pointer what it has to look at again.
@@ -35,17 +38,17 @@ pub struct Snapshot {
     /// The mesh index that all of this was made from, or a later one at which nothing here had changed.
     pub index: u64,
     /// `in/<namespace>/<workload>`. None: nothing has been told, so nothing is accepted.
-    pub inbound: Option<Arc<Inbound>>,
+    pub inbound: Option<Arc<InboundResource>>,
     /// `out/…`: each since everything that it reached was here.
-    pub listeners: Named<Listener>,
+    pub listeners: ResourceMap<Listener>,
     /// Routes of `<namespace>/<service>:<port>`.
-    pub routes: Named<Routes>,
+    pub routes: ResourceMap<Routes>,
     /// How `<namespace>/<service>:<port>` is reached.
-    pub clusters: Named<Cluster>,
+    pub clusters: ResourceMap<Cluster>,
     /// Who serves `<namespace>/<service>:<port>`.
-    pub endpoints: Named<Endpoints>,
+    pub endpoints: ResourceMap<Endpoints>,
     /// `host/<service>.<namespace>`: what DNS answers.
-    pub hosts: Named<Host>,
+    pub hosts: ResourceMap<Host>,
     /// Trust roots by trust domain.
-    pub roots: Named<Roots>,
+    pub roots: ResourceMap<Roots>,
 }

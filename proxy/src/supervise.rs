@@ -2,7 +2,7 @@
 
 mod readiness;
 
-pub use readiness::{Pending, Readiness};
+pub use readiness::{Readiness, ReadinessGuard};
 
 use futures_util::{FutureExt, TryFutureExt};
 use std::error::Error;
@@ -15,12 +15,12 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, error, error_span, warn};
 
 /// How long tasks may take to end once told to. What they still hold is on disk or not worth waiting for.
-const STOP_LIMIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A vital task that ended although nobody had asked it to.
 #[derive(Debug, thiserror::Error)]
 #[error("the vital task `{task}` exited; the proxy cannot continue without it")]
-pub struct VitalTaskEnded {
+pub struct VitalTaskExited {
     /// Its name.
     pub task: &'static str,
     /// Why, where it could say.
@@ -28,7 +28,7 @@ pub struct VitalTaskEnded {
 }
 
 /// The work of a vital task, whichever it is.
-type Vital = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send>>;
+type VitalFuture = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send>>;
 
 /// Starts tasks. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -36,36 +36,36 @@ pub struct Tasks {
     vital: TaskTracker,
     ordinary: TaskTracker,
     stopping: CancellationToken,
-    ended: mpsc::UnboundedSender<VitalTaskEnded>,
+    exits: mpsc::UnboundedSender<VitalTaskExited>,
     /// In which they are started.
     span: Span,
 }
 
 /// Tells of vital tasks that ended.
 #[derive(Debug)]
-pub struct Endings {
-    endings: mpsc::UnboundedReceiver<VitalTaskEnded>,
+pub struct TaskExits {
+    exits: mpsc::UnboundedReceiver<VitalTaskExited>,
 }
 
 /// A process's tasks, and where their untimely ends are told.
-pub fn tasks() -> (Tasks, Endings) {
+pub fn tasks() -> (Tasks, TaskExits) {
     // Unbounded is bounded here: a vital task sends once, when it ends.
-    let (ended, endings) = mpsc::unbounded_channel();
+    let (sender, exits) = mpsc::unbounded_channel();
     let tasks = Tasks {
         vital: TaskTracker::new(),
         ordinary: TaskTracker::new(),
         stopping: CancellationToken::new(),
-        ended,
+        exits: sender,
         span: Span::none(),
     };
-    (tasks, Endings { endings })
+    (tasks, TaskExits { exits })
 }
 
-impl Endings {
+impl TaskExits {
     /// Waits until a vital task ends on its own.
-    pub async fn next(&mut self) -> VitalTaskEnded {
-        match self.endings.recv().await {
-            Some(ended) => ended,
+    pub async fn next(&mut self) -> VitalTaskExited {
+        match self.exits.recv().await {
+            Some(exit) => exit,
             // Every `Tasks` is gone, so no task is left that could end.
             None => std::future::pending().await,
         }
@@ -74,7 +74,7 @@ impl Endings {
 
 impl Tasks {
     /// The same process's, for one of several workloads: what its tasks log carries its name.
-    pub fn of_workload(&self, workload: &str) -> Self {
+    pub fn for_workload(&self, workload: &str) -> Self {
         Self {
             // Whatever the log's level, a line must not lose whose it is.
             span: error_span!("workload", name = workload),
@@ -83,33 +83,37 @@ impl Tasks {
     }
 
     /// Starts a task that must live as long as the process.
-    pub fn vital(&self, task: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        self.start_vital(task, Box::pin(work.map(Ok)));
+    pub fn spawn_vital(
+        &self,
+        task: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn_boxed(task, Box::pin(future.map(Ok)));
     }
 
     /// Starts a task that must live as long as the process and can say why it does not.
-    pub fn vital_or<E>(
+    pub fn spawn_vital_fallible<E>(
         &self,
         task: &'static str,
-        work: impl Future<Output = Result<(), E>> + Send + 'static,
+        future: impl Future<Output = Result<(), E>> + Send + 'static,
     ) where
         E: Error + Send + Sync + 'static,
     {
-        self.start_vital(task, Box::pin(work.err_into()));
+        self.spawn_boxed(task, Box::pin(future.err_into()));
     }
 
     /// Boxed, so that a task's machinery is in the program once and not for each of them.
-    fn start_vital(&self, task: &'static str, work: Vital) {
-        let guard = Guard {
+    fn spawn_boxed(&self, task: &'static str, future: VitalFuture) {
+        let guard = ExitGuard {
             task,
             source: None,
             stopping: self.stopping.clone(),
-            ended: self.ended.clone(),
+            exits: self.exits.clone(),
         };
         let guarded = async move {
             // All of it moves in, so that it is dropped with the task, whatever way that ends.
             let mut guard = guard;
-            guard.source = work.await.err();
+            guard.source = future.await.err();
         };
         self.vital.spawn(guarded.instrument(self.span.clone()));
         debug!(task, "started");
@@ -117,8 +121,8 @@ impl Tasks {
 
     /// Starts a task that may end when its work is done: one connection, one question. Nobody waits for it at the end: what
     /// must be finished is held by the drain.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.ordinary.spawn(work.instrument(self.span.clone()));
+    pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        self.ordinary.spawn(future.instrument(self.span.clone()));
     }
 
     /// Is cancelled once the tasks are to end. A task watches it and returns.
@@ -135,8 +139,8 @@ impl Tasks {
     pub async fn stop(&self) {
         self.stopping.cancel();
         self.vital.close();
-        let ended = tokio::time::timeout(STOP_LIMIT, self.vital.wait()).await;
-        if ended.is_err() {
+        let result = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.vital.wait()).await;
+        if result.is_err() {
             let tasks = self.vital.len();
             warn!(
                 tasks,
@@ -147,14 +151,14 @@ impl Tasks {
 }
 
 /// Tells of the end of a vital task, by return or by panic.
-struct Guard {
+struct ExitGuard {
     task: &'static str,
     source: Option<Box<dyn Error + Send + Sync>>,
     stopping: CancellationToken,
-    ended: mpsc::UnboundedSender<VitalTaskEnded>,
+    exits: mpsc::UnboundedSender<VitalTaskExited>,
 }
 
-impl Drop for Guard {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         if self.stopping.is_cancelled() {
             return;
@@ -162,7 +166,7 @@ impl Drop for Guard {
         error!(task = self.task, "a vital task exited");
         // Nobody listens once the process is already ending.
         let (task, source) = (self.task, self.source.take());
-        self.ended.send(VitalTaskEnded { task, source }).ok();
+        self.exits.send(VitalTaskExited { task, source }).ok();
     }
 }
 
@@ -172,37 +176,37 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_vital_task_that_ends_is_told_of_and_an_ordinary_one_is_not() {
-        let (tasks, mut endings) = tasks();
+    async fn only_the_exit_of_a_vital_task_is_reported() {
+        let (tasks, mut exits) = tasks();
         tasks.spawn(async {});
-        tasks.vital("dns", async {});
-        assert_eq!(endings.next().await.task, "dns");
+        tasks.spawn_vital("dns", async {});
+        assert_eq!(exits.next().await.task, "dns");
     }
 
     #[tokio::test]
-    async fn a_vital_task_that_fails_says_why() {
-        let (tasks, mut endings) = tasks();
-        tasks.vital_or("identity", async { Err(std::io::Error::other("no token")) });
-        let ended = endings.next().await;
+    async fn a_failed_vital_task_reports_its_error() {
+        let (tasks, mut exits) = tasks();
+        tasks.spawn_vital_fallible("identity", async { Err(std::io::Error::other("no token")) });
+        let ended = exits.next().await;
         assert_eq!(ended.source.unwrap().to_string(), "no token");
     }
 
     #[tokio::test]
-    async fn a_vital_task_that_panics_is_told_of() {
-        let (tasks, mut endings) = tasks();
-        tasks.vital("xds", async { panic!("on purpose") });
-        assert_eq!(endings.next().await.task, "xds");
+    async fn a_panic_in_a_vital_task_is_reported() {
+        let (tasks, mut exits) = tasks();
+        tasks.spawn_vital("xds", async { panic!("on purpose") });
+        assert_eq!(exits.next().await.task, "xds");
     }
 
     #[tokio::test]
-    async fn a_task_that_was_told_to_end_is_not_told_of() {
-        let (tasks, mut endings) = tasks();
+    async fn an_exit_during_shutdown_is_not_reported() {
+        let (tasks, mut exits) = tasks();
         let stopping = tasks.stopping();
-        tasks.vital("admin", async move { stopping.cancelled().await });
+        tasks.spawn_vital("admin", async move { stopping.cancelled().await });
         tasks.stop().await;
         assert_eq!(tasks.count(), 0);
         drop(tasks);
-        let silence = tokio::time::timeout(Duration::from_millis(1), endings.next());
+        let silence = tokio::time::timeout(Duration::from_millis(1), exits.next());
         assert!(silence.await.is_err());
     }
 }

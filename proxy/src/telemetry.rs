@@ -2,7 +2,7 @@
 
 mod log_throttle;
 
-pub use log_throttle::Pace;
+pub use log_throttle::LogThrottle;
 
 use crate::config::LogFormat;
 use std::io::IsTerminal;
@@ -139,20 +139,20 @@ mod tests {
 
     #[derive(Debug, thiserror::Error)]
     #[error("{text}")]
-    struct Failed {
+    struct TestError {
         text: &'static str,
         source: Option<Box<Self>>,
     }
 
     #[test]
-    fn every_cause_is_told_once() {
-        let failed = |text, source: Option<Failed>| Failed {
+    fn each_cause_is_printed_once() {
+        let chain = |text, source: Option<TestError>| TestError {
             text,
             source: source.map(Box::new),
         };
-        let refused = failed("it was refused", None);
-        let told = failed("no connection: it was refused", Some(refused));
-        let error = failed("nothing is sent", Some(told));
+        let cause = chain("it was refused", None);
+        let connect = chain("no connection: it was refused", Some(cause));
+        let error = chain("nothing is sent", Some(connect));
         assert_eq!(
             describe(&error),
             "nothing is sent: no connection: it was refused"
@@ -160,10 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_level_is_refused_with_an_example() {
-        for wrong in ["info,=,", "info,[span"] {
-            let refused = parse(wrong).unwrap_err().to_string();
-            assert!(refused.contains("a filter such as"), "{refused}");
+    fn an_invalid_level_is_rejected_with_an_example() {
+        for invalid in ["info,=,", "info,[span"] {
+            let cause = parse(invalid).unwrap_err().to_string();
+            assert!(cause.contains("a filter such as"), "{cause}");
         }
     }
 }

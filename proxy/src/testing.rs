@@ -5,7 +5,7 @@ pub(crate) mod apps;
 pub(crate) mod frames;
 pub(crate) mod pair;
 
-use crate::tls::Mesh;
+use crate::tls::TlsContext;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType,
 };
@@ -29,21 +29,21 @@ pub(crate) fn released_data_directory() -> &'static std::path::Path {
 }
 
 /// What this thread writes to the log while this lives.
-pub(crate) struct Log {
+pub(crate) struct LogCapture {
     file: NamedTempFile,
-    _another: Dispatch,
-    _logging: DefaultGuard,
+    _second_dispatch: Dispatch,
+    _guard: DefaultGuard,
 }
 
-impl Log {
+impl LogCapture {
     pub(crate) fn new(level: Level) -> Self {
         let file = NamedTempFile::new().unwrap();
         let lines = tracing_subscriber::fmt().with_writer(Arc::new(file.reopen().unwrap()));
         let lines = lines.with_max_level(level).with_ansi(false);
         Self {
             // Where there is one subscriber alone, an event is off for all threads once another test's, which has none, was the first to come to it.
-            _another: Dispatch::new(NoSubscriber::new()),
-            _logging: tracing::subscriber::set_default(lines.finish()),
+            _second_dispatch: Dispatch::new(NoSubscriber::new()),
+            _guard: tracing::subscriber::set_default(lines.finish()),
             file,
         }
     }
@@ -54,7 +54,7 @@ impl Log {
 }
 
 /// Makes a socket another user's, whom no host has by name. False: only root can give one away.
-pub(crate) fn give_away(socket: impl AsFd) -> bool {
+pub(crate) fn chown_socket(socket: impl AsFd) -> bool {
     fchown(socket, Some(61_003), None).is_ok()
 }
 
@@ -76,28 +76,38 @@ impl Authority {
     }
 
     /// A workload's certificate, trusting this authority.
-    pub(crate) fn mesh(&self, namespace: &str, account: &str) -> Mesh {
-        self.mesh_trusting(namespace, account, &[self])
+    pub(crate) fn tls_context(&self, namespace: &str, account: &str) -> TlsContext {
+        self.tls_context_trusting(namespace, account, &[self])
     }
 
-    pub(crate) fn mesh_trusting(&self, namespace: &str, account: &str, trusted: &[&Self]) -> Mesh {
-        self.make(CertificateParams::default(), namespace, account, trusted)
+    pub(crate) fn tls_context_trusting(
+        &self,
+        namespace: &str,
+        account: &str,
+        trusted: &[&Self],
+    ) -> TlsContext {
+        self.issue(CertificateParams::default(), namespace, account, trusted)
     }
 
     /// The same, with a certificate that soon ends.
-    pub(crate) fn brief_mesh(&self, namespace: &str, account: &str, lasts: Duration) -> Mesh {
+    pub(crate) fn short_lived_tls_context(
+        &self,
+        namespace: &str,
+        account: &str,
+        lifetime: Duration,
+    ) -> TlsContext {
         let mut params = CertificateParams::default();
-        params.not_after = (SystemTime::now() + lasts).into();
-        self.make(params, namespace, account, &[self])
+        params.not_after = (SystemTime::now() + lifetime).into();
+        self.issue(params, namespace, account, &[self])
     }
 
-    fn make(
+    fn issue(
         &self,
         mut params: CertificateParams,
         namespace: &str,
         account: &str,
         trusted: &[&Self],
-    ) -> Mesh {
+    ) -> TlsContext {
         let id = format!("spiffe://mesh.test/ns/{namespace}/sa/{account}");
         params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
         let key = KeyPair::generate().unwrap();
@@ -107,18 +117,18 @@ impl Authority {
             roots.add(authority.issuer.der().clone()).unwrap();
         }
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        Mesh::new(vec![leaf.der().clone()], &key, roots, Arc::default()).unwrap()
+        TlsContext::new(vec![leaf.der().clone()], &key, roots, Arc::default()).unwrap()
     }
 }
 
 /// Returns true, and says so, if a test that needs root must be skipped. In CI, it fails instead.
 pub(crate) fn skip_unless_root() -> bool {
     use std::io::Write;
-    let skips = !rustix::process::geteuid().is_root();
-    if skips {
+    let skip = !rustix::process::geteuid().is_root();
+    if skip {
         assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "needs root");
         // The test harness hides what `eprintln!` prints in a test that passes.
         writeln!(std::io::stderr(), "SKIPPED: needs root").ok();
     }
-    skips
+    skip
 }

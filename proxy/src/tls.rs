@@ -5,10 +5,10 @@ mod socket;
 mod verify;
 
 pub use deny::DenyList;
-pub use socket::Socket;
+pub use socket::AbortableSocket;
 pub use verify::peer_identity;
 
-use crate::identity::ExpectIdentity;
+use crate::identity::SpiffeVerifier;
 use crate::policy::PeerIdentity;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -25,7 +25,7 @@ use verify::ClientVerifier;
 
 /// What is spoken over a connection, as ALPN names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum Alpn {
     /// `maille/1`: native to native.
     Native,
     /// Plain HTTP/2 of an Envoy or a gRPC program. The target port stands in SNI.
@@ -49,7 +49,7 @@ impl Revision {
     const CURRENT_ALPN: &[u8] = b"maille/1.1";
 
     /// Returns the revision of a connection between two sidecars.
-    pub fn of(state: &CommonState) -> Self {
+    pub fn negotiated(state: &CommonState) -> Self {
         if state.alpn_protocol() == Some(Self::CURRENT_ALPN) {
             Self::Current
         } else {
@@ -58,12 +58,12 @@ impl Revision {
     }
 }
 
-impl Form {
+impl Alpn {
     /// Every form, the best first.
     const ALL: [Self; 4] = [Self::Native, Self::Http2, Self::Http1, Self::Opaque];
 
     /// Returns the ALPN identifiers, the best first.
-    fn alpn(self) -> &'static [&'static [u8]] {
+    fn ids(self) -> &'static [&'static [u8]] {
         match self {
             Self::Native => &[Revision::CURRENT_ALPN, b"maille/1"],
             Self::Http2 => &[b"h2"],
@@ -73,23 +73,23 @@ impl Form {
     }
 
     fn offer(self) -> impl Iterator<Item = Vec<u8>> {
-        self.alpn().iter().map(|name| name.to_vec())
+        self.ids().iter().map(|name| name.to_vec())
     }
 
-    fn of(state: &CommonState) -> Option<Self> {
-        let agreed = state.alpn_protocol()?;
+    fn negotiated(state: &CommonState) -> Option<Self> {
+        let protocol = state.alpn_protocol()?;
         Self::ALL
             .into_iter()
-            .find(|form| form.alpn().contains(&agreed))
+            .find(|alpn| alpn.ids().contains(&protocol))
     }
 }
 
 /// What SNI ends with; before it stands the target port.
-const SNI: &str = ".maille";
+const SNI_SUFFIX: &str = ".maille";
 /// What a handshake may take at the accepting side. A busy machine and a slow link take a second, nobody takes ten.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sessions kept for one endpoint: tickets are used once, and few connections are opened to one endpoint.
-const SESSIONS: usize = 4;
+const SESSION_CACHE_SIZE: usize = 4;
 /// A connection carries many streams, so a record holds as much as TLS allows.
 const TLS_BUFFER: usize = 64 * 1024;
 
@@ -115,20 +115,20 @@ pub enum TlsError {
 
 /// An accepted connection.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AcceptedTls {
     /// What it runs on.
-    pub tls: tokio_rustls::server::TlsStream<Socket>,
+    pub tls: tokio_rustls::server::TlsStream<AbortableSocket>,
     /// Who called.
     pub peer: PeerIdentity,
     /// What is spoken.
-    pub form: Form,
+    pub alpn: Alpn,
     /// The target port that SNI names. None: it names none; then only the native form can say.
     pub port: Option<u16>,
 }
 
 /// This workload's certificate and what it trusts, ready for handshakes. Made anew when either changes.
 #[derive(Debug)]
-pub struct Mesh {
+pub struct TlsContext {
     identity: PeerIdentity,
     server: Arc<ServerConfig>,
     certificate: Arc<SingleCertAndKey>,
@@ -137,7 +137,7 @@ pub struct Mesh {
     provider: Arc<CryptoProvider>,
 }
 
-impl Mesh {
+impl TlsContext {
     /// `chain`: the leaf first. `roots`: those of this workload's trust domain. `deny`: whom to refuse all the same; the same list before and after a renewal.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
@@ -162,7 +162,7 @@ impl Mesh {
             .map_err(TlsError::Certificate)?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(certificate.clone());
-        server.alpn_protocols = Form::ALL.into_iter().flat_map(Form::offer).collect();
+        server.alpn_protocols = Alpn::ALL.into_iter().flat_map(Alpn::offer).collect();
         server.ticketer = ticketer()?;
         Ok(Self {
             identity,
@@ -185,65 +185,75 @@ impl Mesh {
     }
 
     /// A configuration for one endpoint: it demands `expected`, speaks `form` alone, and keeps that endpoint's sessions.
-    pub fn client(&self, expected: &Arc<str>, form: Form) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn client_config(
+        &self,
+        expected: &Arc<str>,
+        alpn: Alpn,
+    ) -> Result<Arc<ClientConfig>, TlsError> {
         let (roots, expected) = (self.roots.clone(), expected.clone());
-        let verifier = ExpectIdentity::new(roots, expected, &self.provider);
+        let verifier = SpiffeVerifier::new(roots, expected, &self.provider);
         let mut client = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Certificate)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(self.certificate.clone());
-        client.alpn_protocols = form.offer().collect();
-        client.resumption = Resumption::in_memory_sessions(SESSIONS);
+        client.alpn_protocols = alpn.offer().collect();
+        client.resumption = Resumption::in_memory_sessions(SESSION_CACHE_SIZE);
         Ok(Arc::new(client))
     }
 
     /// The accepting side of a handshake: who called, for which port, and how it speaks.
-    pub async fn accept(&self, stream: TcpStream) -> Result<Accepted, TlsError> {
+    pub async fn accept(&self, stream: TcpStream) -> Result<AcceptedTls, TlsError> {
         let acceptor = tokio_rustls::TlsAcceptor::from(self.server.clone());
-        let handshake = acceptor.accept_with(Socket::new(stream), |state| {
+        let handshake = acceptor.accept_with(AbortableSocket::new(stream), |state| {
             state.set_buffer_limit(Some(TLS_BUFFER))
         });
-        accepted(within(HANDSHAKE_LIMIT, handshake).await?, &self.deny)
+        verify_accepted(
+            with_timeout(HANDSHAKE_TIMEOUT, handshake).await?,
+            &self.deny,
+        )
     }
 
     /// The same for a peer whose first words have been read.
-    pub async fn answer(&self, greeting: Greeting) -> Result<Accepted, TlsError> {
+    pub async fn finish_accept(&self, pending: PendingHandshake) -> Result<AcceptedTls, TlsError> {
         let config = self.server.clone();
-        let handshake = greeting
+        let handshake = pending
             .start
             .into_stream_with(config, |state| state.set_buffer_limit(Some(TLS_BUFFER)));
-        accepted(within(HANDSHAKE_LIMIT, handshake).await?, &self.deny)
+        verify_accepted(
+            with_timeout(HANDSHAKE_TIMEOUT, handshake).await?,
+            &self.deny,
+        )
     }
 }
 
-fn accepted(
-    tls: tokio_rustls::server::TlsStream<Socket>,
+fn verify_accepted(
+    tls: tokio_rustls::server::TlsStream<AbortableSocket>,
     deny: &DenyList,
-) -> Result<Accepted, TlsError> {
+) -> Result<AcceptedTls, TlsError> {
     let (socket, state) = tls.get_ref();
-    let form = Form::of(state).ok_or(TlsError::Protocol)?;
+    let alpn = Alpn::negotiated(state).ok_or(TlsError::Protocol)?;
     let (peer, port) = (
-        checked(state, socket, deny)?,
-        state.server_name().and_then(target),
+        verify_peer(state, socket, deny)?,
+        state.server_name().and_then(sni_port),
     );
-    Ok(Accepted {
+    Ok(AcceptedTls {
         tls,
         peer,
-        form,
+        alpn,
         port,
     })
 }
 
 /// What a peer has said before it was answered: for which port it comes, so that the certificate can be chosen.
-pub struct Greeting {
-    start: StartHandshake<Socket>,
+pub struct PendingHandshake {
+    start: StartHandshake<AbortableSocket>,
     /// The target port that SNI names.
     pub port: Option<u16>,
 }
 
-impl std::fmt::Debug for Greeting {
+impl std::fmt::Debug for PendingHandshake {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Greeting")
             .field("port", &self.port)
@@ -252,16 +262,16 @@ impl std::fmt::Debug for Greeting {
 }
 
 /// Reads what a peer says first.
-pub async fn greeted(stream: TcpStream) -> Result<Greeting, TlsError> {
-    let reading = LazyConfigAcceptor::new(Acceptor::default(), Socket::new(stream));
-    let start = within(HANDSHAKE_LIMIT, reading).await?;
-    let port = start.client_hello().server_name().and_then(target);
-    Ok(Greeting { start, port })
+pub async fn read_client_hello(stream: TcpStream) -> Result<PendingHandshake, TlsError> {
+    let reading = LazyConfigAcceptor::new(Acceptor::default(), AbortableSocket::new(stream));
+    let start = with_timeout(HANDSHAKE_TIMEOUT, reading).await?;
+    let port = start.client_hello().server_name().and_then(sni_port);
+    Ok(PendingHandshake { start, port })
 }
 
 /// The port in `8080.maille`.
-fn target(name: &str) -> Option<u16> {
-    let port: u16 = name.strip_suffix(SNI)?.parse().ok()?;
+fn sni_port(name: &str) -> Option<u16> {
+    let port: u16 = name.strip_suffix(SNI_SUFFIX)?.parse().ok()?;
     (port > 0).then_some(port)
 }
 
@@ -276,35 +286,35 @@ pub async fn connect(
     client: Arc<ClientConfig>,
     port: u16,
     stream: TcpStream,
-    limit: Duration,
-) -> Result<tokio_rustls::client::TlsStream<Socket>, TlsError> {
-    let name = ServerName::try_from(format!("{port}{SNI}"))
+    timeout: Duration,
+) -> Result<tokio_rustls::client::TlsStream<AbortableSocket>, TlsError> {
+    let name = ServerName::try_from(format!("{port}{SNI_SUFFIX}"))
         .expect("a number and `.maille` are a valid host name");
-    let asked = client.alpn_protocols.clone();
+    let offered = client.alpn_protocols.clone();
     let connector = tokio_rustls::TlsConnector::from(client);
-    let handshake = connector.connect_with(name, Socket::new(stream), |state| {
+    let handshake = connector.connect_with(name, AbortableSocket::new(stream), |state| {
         state.set_buffer_limit(Some(TLS_BUFFER))
     });
-    let tls = within(limit, handshake).await?;
+    let tls = with_timeout(timeout, handshake).await?;
     let (socket, state) = tls.get_ref();
     // A server that knows no ALPN agrees to nothing, and would be spoken to in a form that nobody has named.
-    if !asked
+    if !offered
         .iter()
-        .any(|asked| state.alpn_protocol() == Some(asked))
+        .any(|offered| state.alpn_protocol() == Some(offered))
     {
         return Err(TlsError::Protocol);
     }
-    checked(state, socket, deny)?;
+    verify_peer(state, socket, deny)?;
     Ok(tls)
 }
 
 /// Waits for the first bytes of a server that sends first. In TLS 1.3, a client completes its
 /// handshake before the server has verified it, and learns of a rejection only when it reads.
 pub async fn confirm(
-    tls: &mut tokio_rustls::client::TlsStream<Socket>,
-    limit: Duration,
+    tls: &mut tokio_rustls::client::TlsStream<AbortableSocket>,
+    timeout: Duration,
 ) -> Result<(), TlsError> {
-    if within(limit, tls.fill_buf()).await?.is_empty() {
+    if with_timeout(timeout, tls.fill_buf()).await?.is_empty() {
         return Err(TlsError::Handshake("the peer closed the connection".into()));
     }
     Ok(())
@@ -337,16 +347,16 @@ pub fn resumed(state: &CommonState) -> bool {
 pub fn valid_for(state: &CommonState) -> Duration {
     let leaf = state.peer_certificates().and_then(<[_]>::first);
     leaf.map_or(Duration::ZERO, |leaf| {
-        verify::rest_of_life(leaf, UnixTime::now())
+        verify::remaining_validity(leaf, UnixTime::now())
     })
 }
 
-async fn within<T>(
-    limit: Duration,
+async fn with_timeout<T>(
+    timeout: Duration,
     handshake: impl Future<Output = std::io::Result<T>>,
 ) -> Result<T, TlsError> {
-    match tokio::time::timeout(limit, handshake).await {
-        Err(_) => Err(TlsError::TimedOut(limit)),
+    match tokio::time::timeout(timeout, handshake).await {
+        Err(_) => Err(TlsError::TimedOut(timeout)),
         Ok(Err(error)) => Err(TlsError::Handshake(error.to_string())),
         Ok(Ok(stream)) => Ok(stream),
     }
@@ -354,15 +364,15 @@ async fn within<T>(
 
 /// What holds for full and resumed sessions alike: the peer, and that its certificate has neither ended nor been revoked. A
 /// resumed session is not verified again by TLS itself.
-fn checked(
+fn verify_peer(
     state: &CommonState,
-    socket: &Socket,
+    socket: &AbortableSocket,
     deny: &DenyList,
 ) -> Result<PeerIdentity, TlsError> {
     let leaf = state.peer_certificates().and_then(<[_]>::first);
     let leaf = leaf.ok_or_else(|| TlsError::Peer("the peer sent no certificate".to_owned()))?;
     if resumed(state) {
-        verify::not_ended(leaf, UnixTime::now()).map_err(TlsError::Peer)?;
+        verify::check_not_expired(leaf, UnixTime::now()).map_err(TlsError::Peer)?;
     }
     let peer = peer_identity(leaf).map_err(|error| TlsError::Peer(error.to_string()))?;
     deny.admit(leaf, &peer.id, socket)?;

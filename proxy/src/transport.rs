@@ -26,14 +26,14 @@ mod server;
 mod tunnel;
 mod flow_control;
 
-pub use connection::{Connection, Server, StreamLease};
-pub use connector::Secured;
-pub use flow_control::Unread;
+pub use connection::{Connection, ServerKind, StreamLease};
+pub use connector::MtlsConnector;
+pub use flow_control::UnreadBytes;
 pub use keepalive::{ClientPings, PingScanner};
-pub use pool::{DialError, Peer};
-pub use receive::Receive;
-pub use send::{Send, SendError};
-pub use server::{Client, Stream, serve};
+pub use pool::{DialError, Http2Pool};
+pub use receive::RecvBody;
+pub use send::{SendBody, SendBodyError};
+pub use server::{ClientKind, ServerStream, serve};
 pub use tunnel::Tunnel;
 
 use crate::config::HttpLimits;
@@ -41,7 +41,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
 
 /// How all that proxies say to each other begins.
-const OWN: &str = "maille-";
+const HEADER_PREFIX: &str = "maille-";
 /// The target port.
 pub const PORT: HeaderName = HeaderName::from_static("maille-port");
 /// What the stream stands for.
@@ -63,42 +63,44 @@ pub const HTTP_10: HeaderValue = HeaderValue::from_static("http/1.0");
 
 /// The reason of a reset: the application ended its connection before it had looked at the request. To whoever does not know it, it
 /// is an error like another (RFC 9113 §7).
-pub const UNSEEN: u32 = u32::from_be_bytes(*b"mail");
+pub const UNPROCESSED: u32 = u32::from_be_bytes(*b"mail");
 
 /// Removes from a request what only proxies say to each other, whatever later versions of them say, too: who has written it before would speak for this one.
-pub fn forget_own(headers: &mut HeaderMap) {
-    let own = headers.keys().filter(|name| name.as_str().starts_with(OWN));
-    let own: Vec<HeaderName> = own.cloned().collect();
-    for name in own {
+pub fn strip_mesh_headers(headers: &mut HeaderMap) {
+    let names = headers
+        .keys()
+        .filter(|name| name.as_str().starts_with(HEADER_PREFIX));
+    let names: Vec<HeaderName> = names.cloned().collect();
+    for name in names {
         headers.remove(name);
     }
 }
 
 /// Streams on one connection; past it another is opened. One connection's TLS and framing are one task's work, so more
 /// streams on it would wait for each other, and fewer would cost handshakes.
-const STREAMS: u32 = 256;
+const MAX_STREAMS: u32 = 256;
 /// The limit that a sidecar advertises to another. It leaves room for streams that the client has
 /// finished and the server has not.
-const PEER_STREAMS: u32 = 4 * STREAMS;
+const MAX_PEER_STREAMS: u32 = 4 * MAX_STREAMS;
 /// What may be under way to one stream: enough for 1 GB/s at 1 ms.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// The same on a connection on which much lies unread: a slow reader then costs little, and a fast one still gets 128 MB/s at 1 ms.
-const NARROW_WINDOW: u32 = 128 * 1024;
+const REDUCED_WINDOW: u32 = 128 * 1024;
 /// What may be under way on one connection, beside what lies unread on it.
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 /// What may lie unread in the whole process beyond its connections' own windows: some 120 readers that have stopped.
-const UNREAD: u32 = 16 * 1024 * 1024;
+const WINDOW_BUDGET: u32 = 16 * 1024 * 1024;
 /// Of one DATA frame: four TLS records, so that bulk takes few frames and others still get between.
-const FRAME: u32 = 64 * 1024;
+const MAX_FRAME_SIZE: u32 = 64 * 1024;
 /// Streams that were given up before anybody had looked at them: after a stall all come at once whose callers have stopped waiting.
-const GIVEN_UP: usize = 4 * STREAMS as usize;
+const MAX_PENDING_RESETS: usize = 4 * MAX_STREAMS as usize;
 /// What frames of less than 256 bytes may take beside their content while they lie unread: 130,000 of them. A tunnel of small
 /// messages comes to that where its reader pauses.
-const SMALL_FRAMES: usize = 32 * 1024 * 1024;
+const SMALL_FRAME_BUDGET: usize = 32 * 1024 * 1024;
 /// What a stream may keep that its window does not yet take.
 const SEND_BUFFER: usize = 256 * 1024;
 /// A connection without streams is closed after this: a little longer than clients keep their own.
-const IDLE: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The size that HTTP/2 adds to each field of a header list (RFC 9113 §6.5.2).
 const FIELD_OVERHEAD: usize = 32;
 

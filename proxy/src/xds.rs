@@ -18,7 +18,7 @@ pub(crate) mod tests;
 mod translate;
 mod workload;
 
-pub use client::{Settings, start};
-pub use lrs::report;
-pub use resolver::{Answer, Status, Xds};
-pub use workload::Workload;
+pub use client::{XdsSettings, start};
+pub use lrs::start_load_reports;
+pub use resolver::{XdsHandle, XdsLookup, XdsStatus};
+pub use workload::WorkloadInfo;

@@ -8,17 +8,17 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::repository;
-use maille_tests::kubernetes::{Definitions, Image, Kubernetes, server_pod};
+use maille_tests::kubernetes::{Crds, Image, Kubernetes, server_pod};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
 /// What `tests/peers/fetch conformance` has built.
-const PEER: &str = "target/peers/conformance";
+const SUITE_DIR: &str = "target/peers/conformance";
 /// The image that the suite's manifests name.
-const ECHO: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
+const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
 /// Where the suite awaits pods that only its manifests for gateways bring.
-const GATEWAYS: [&str; 2] = [
+const GATEWAY_NAMESPACES: [&str; 2] = [
     "gateway-conformance-app-backend",
     "gateway-conformance-web-backend",
 ];
@@ -56,9 +56,9 @@ const ARGUMENTS: [&str; 9] = [
 
 fn main() -> anyhow::Result<()> {
     println!("Brings up a Kubernetes of one node; nothing of it is seen outside its namespaces.");
-    Kubernetes::until(interrupted(), async |cluster| {
+    Kubernetes::run_until(interrupted(), async |cluster| {
         prepare(cluster).await?;
-        judge(cluster).await
+        run_suite(cluster).await
     })
 }
 
@@ -70,12 +70,14 @@ async fn interrupted() -> std::io::Result<()> {
 
 async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
-    cluster.load(&echo(cluster.directory())?).await?;
-    cluster.define(Definitions::GatewayApi).await?;
+    cluster
+        .load_image(&echo_archive(cluster.directory())?)
+        .await?;
+    cluster.install_crds(Crds::GatewayApi).await?;
     let manifests = cluster.maille(&["install", VALUES]).await?;
     cluster.apply(&manifests).await?;
     cluster.maille(&["check"]).await?;
-    for namespace in GATEWAYS {
+    for namespace in GATEWAY_NAMESPACES {
         cluster.kubectl(&["create", "namespace", namespace]).await?;
         let pod = vec![server_pod("idle")];
         cluster.apply_in(namespace, pod).await?;
@@ -84,9 +86,9 @@ async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// The archive of the suite's application, which is Istio's.
-fn echo(directory: &Path) -> anyhow::Result<PathBuf> {
-    let peer = repository(PEER);
-    Image::new(ECHO, &["/usr/bin/server"])
+fn echo_archive(directory: &Path) -> anyhow::Result<PathBuf> {
+    let peer = repository(SUITE_DIR);
+    Image::new(ECHO_IMAGE, &["/usr/bin/server"])
         .file(&peer.join("server"), "usr/bin/server")
         .file(&peer.join("client"), "usr/bin/client")
         .file(&peer.join("cert.crt"), "cert.crt")
@@ -95,17 +97,17 @@ fn echo(directory: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Runs the suite. It is on the node, as whatever is started here.
-async fn judge(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn run_suite(cluster: &Kubernetes) -> anyhow::Result<()> {
     let (report, log) = (
         repository("target/conformance.yaml"),
         repository("target/conformance.log"),
     );
-    let mut kept = File::create(&log)?;
+    let mut log_file = File::create(&log)?;
     // A suite that breaks off writes none, and an earlier one would be taken for it.
     if report.exists() {
         std::fs::remove_file(&report)?;
     }
-    let mut suite = Command::new(repository(PEER).join("suite"))
+    let mut suite = Command::new(repository(SUITE_DIR).join("suite"))
         .args(ARGUMENTS)
         .arg(format!("--supported-features={}", FEATURES.join(",")))
         .arg(format!("--report-output={}", report.display()))
@@ -116,21 +118,21 @@ async fn judge(cluster: &Kubernetes) -> anyhow::Result<()> {
         .kill_on_drop(true)
         .spawn()
         .context("starting the suite")?;
-    let said = suite.stdout.take().context("its output is piped")?;
-    let mut lines = BufReader::new(said).split(b'\n');
+    let stdout = suite.stdout.take().context("its output is piped")?;
+    let mut lines = BufReader::new(stdout).split(b'\n');
     while let Some(line) = lines.next_segment().await? {
-        kept.write_all(&line)?;
-        kept.write_all(b"\n")?;
-        if let Some((how, test)) = outcome(&String::from_utf8_lossy(&line)) {
-            println!("{how} {test}");
+        log_file.write_all(&line)?;
+        log_file.write_all(b"\n")?;
+        if let Some((result, test)) = parse_result(&String::from_utf8_lossy(&line)) {
+            println!("{result} {test}");
         }
     }
-    let ended = suite.wait().await?;
+    let status = suite.wait().await?;
     if report.exists() {
         println!("The report is {}.", report.display());
     }
     ensure!(
-        ended.success(),
+        status.success(),
         "not all of it passes; {} says why",
         log.display()
     );
@@ -138,9 +140,9 @@ async fn judge(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// How a test of meshes has ended, or one of its cases that has failed.
-fn outcome(line: &str) -> Option<(&str, &str)> {
-    let (_, told) = line.split_once("\u{16}--- ")?;
-    let (how, test) = told.split_once(": TestConformance/")?;
-    let is_told = test.starts_with("Mesh") && (how == "FAIL" || !test.contains('/'));
-    is_told.then_some((how, test))
+fn parse_result(line: &str) -> Option<(&str, &str)> {
+    let (_, rest) = line.split_once("\u{16}--- ")?;
+    let (result, test) = rest.split_once(": TestConformance/")?;
+    let is_reported = test.starts_with("Mesh") && (result == "FAIL" || !test.contains('/'));
+    is_reported.then_some((result, test))
 }

@@ -11,13 +11,13 @@ const SHOP: &str = "shop";
 /// A trial: nothing is pulled, and nothing kept.
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
 /// Between two pictures.
-const PICTURE_EVERY: Duration = Duration::from_secs(2);
-const COUNT_LIMIT: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const TALLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> anyhow::Result<()> {
     println!("Brings up a Kubernetes of one node; nothing of it is seen outside its namespaces.");
     let interrupted = tokio::signal::ctrl_c();
-    Kubernetes::until(interrupted, async |cluster| show(cluster).await)?;
+    Kubernetes::run_until(interrupted, async |cluster| show(cluster).await)?;
     println!("All of it is gone.");
     Ok(())
 }
@@ -35,7 +35,7 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
     shop.extend(caller("web", "api.shop:80", 50.0, false));
     shop.extend(caller("batch", "api.shop:80", 5.0, true));
     cluster.apply_in(SHOP, shop).await?;
-    roll(cluster).await?;
+    await_rollouts(cluster).await?;
     println!(
         "$ kubectl label namespace {SHOP} maille.dev/inject=enabled; kubectl -n {SHOP} rollout restart deployment"
     );
@@ -43,9 +43,9 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&label).await?;
     let restart = ["-n", SHOP, "rollout", "restart", "deployment"];
     cluster.kubectl(&restart).await?;
-    roll(cluster).await?;
+    await_rollouts(cluster).await?;
 
-    let node = format!("nsenter --target {} --net --mount", cluster.holder());
+    let node = format!("nsenter --target {} --net --mount", cluster.holder_pid());
     let kubeconfig = cluster.kubeconfig();
     println!(
         "\nTo look around, as root:\n  {node} -- env KUBECONFIG={} $SHELL\n",
@@ -58,8 +58,8 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
         );
         for name in ["web", "batch"] {
             // A caller that has just started may have said nothing yet.
-            let tally = wait::patiently("a caller's counts", COUNT_LIMIT, async || {
-                cluster.counted(SHOP, name).await
+            let tally = wait::until_slow("a caller's counts", TALLY_TIMEOUT, async || {
+                cluster.client_tally(SHOP, name).await
             });
             let tally = tally.await?;
             let (sent, failed) = (&tally["sent"], &tally["failed"]);
@@ -69,13 +69,13 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
             );
         }
         println!("Ctrl-C ends it.\n");
-        tokio::time::sleep(PICTURE_EVERY).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }
 
-async fn roll(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn await_rollouts(cluster: &Kubernetes) -> anyhow::Result<()> {
     for workload in ["deployment/api", "deployment/web", "deployment/batch"] {
-        cluster.rolled_out(SHOP, workload).await?;
+        cluster.await_rollout(SHOP, workload).await?;
     }
     Ok(())
 }

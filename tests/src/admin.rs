@@ -22,28 +22,28 @@ use xds_api::generated::maille::v1::admin_client::AdminClient;
 /// The name in every controller's certificate.
 const SERVER_NAME: &str = "maille-controller";
 /// On one machine a connect takes milliseconds; under load of other tests it may take a second.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call that takes longer hangs.
-const CALL_LIMIT: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A whole snapshot part or mesh.
-const LARGEST_ANSWER: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// What the tests call.
 pub type Client = AdminClient<Channel>;
 
 /// An administrator's certificate and the CA of the controllers.
 #[derive(Debug, Clone)]
-pub struct Credentials {
+pub struct AdminCredentials {
     tls: Arc<ClientConfig>,
     directory: PathBuf,
 }
 
-impl Credentials {
+impl AdminCredentials {
     /// Reads the directory that `maille-controller init` wrote.
     ///
     /// # Errors
     /// A file is missing or damaged.
-    pub fn load(directory: &Path) -> anyhow::Result<Credentials> {
+    pub fn load(directory: &Path) -> anyhow::Result<AdminCredentials> {
         let read = |name: &str| {
             std::fs::read(directory.join(name)).with_context(|| format!("reading {name}"))
         };
@@ -57,7 +57,7 @@ impl Credentials {
             .with_root_certificates(roots)
             .with_client_auth_cert(certificates(&read("client.crt")?)?, key)?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Credentials {
+        Ok(AdminCredentials {
             tls: Arc::new(tls),
             directory: directory.to_owned(),
         })
@@ -74,7 +74,7 @@ impl Credentials {
     /// It cannot be reached, or the handshake fails.
     pub async fn connect(&self, address: std::net::SocketAddr) -> anyhow::Result<Client> {
         let channel = self.channel(address).await?;
-        Ok(AdminClient::new(channel).max_decoding_message_size(LARGEST_ANSWER))
+        Ok(AdminClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
     }
 
     /// A connection to one controller's admin port, for whatever it serves.
@@ -82,13 +82,13 @@ impl Credentials {
     /// # Errors
     /// As [`Credentials::connect`].
     pub async fn channel(&self, address: std::net::SocketAddr) -> anyhow::Result<Channel> {
-        let connector = Connector {
+        let connector = AdminConnector {
             tls: Arc::clone(&self.tls),
             address,
         };
         Channel::builder(Uri::from_static("http://maille-controller"))
-            .connect_timeout(CONNECT_LIMIT)
-            .timeout(CALL_LIMIT)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(CALL_TIMEOUT)
             .connect_with_connector(connector)
             .await
             .with_context(|| format!("connecting to the admin port {address}"))
@@ -106,13 +106,13 @@ pub async fn acknowledged(
 ) -> anyhow::Result<()> {
     let proxies = client.proxies(api::ProxiesRequest {}).await?;
     let proxies = proxies.into_inner().proxies;
-    let is_own = |proxy: &&api::Proxy| proxy.node == node && proxy.kind.starts_with(kind);
-    let own = proxies.iter().find(is_own);
-    let own = own.with_context(|| format!("not among {} proxies", proxies.len()))?;
-    let (through, nack) = (own.clean_through, &own.last_nack);
+    let is_target = |proxy: &&api::Proxy| proxy.node == node && proxy.kind.starts_with(kind);
+    let proxy = proxies.iter().find(is_target);
+    let proxy = proxy.with_context(|| format!("not among {} proxies", proxies.len()))?;
+    let (acked, nack) = (proxy.clean_through, &proxy.last_nack);
     ensure!(
-        through >= index,
-        "it is at {through}; its last refusal: `{nack}`"
+        acked >= index,
+        "it is at {acked}; its last refusal: `{nack}`"
     );
     Ok(())
 }
@@ -122,12 +122,12 @@ fn certificates(pem: &[u8]) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     Ok(found?)
 }
 
-struct Connector {
+struct AdminConnector {
     tls: Arc<ClientConfig>,
     address: std::net::SocketAddr,
 }
 
-impl tower_service::Service<Uri> for Connector {
+impl tower_service::Service<Uri> for AdminConnector {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = std::io::Error;
     type Future = Pin<Box<dyn Future<Output = std::io::Result<Self::Response>> + Send>>;

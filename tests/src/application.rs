@@ -20,11 +20,11 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-type Body = BoxBody<Bytes, Broken>;
+type Body = BoxBody<Bytes, AbortReason>;
 
 /// Why an answer breaks off.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum AbortReason {
     #[error("the request told the application to close the connection")]
     Closed,
     #[error("the request told the application to refuse the stream")]
@@ -34,10 +34,10 @@ enum Broken {
 }
 
 #[derive(Debug, Default)]
-struct Counters {
+struct AppState {
     requests: AtomicU64,
     fails: AtomicBool,
-    holds: watch::Sender<bool>,
+    holding: watch::Sender<bool>,
     attempts: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -45,7 +45,7 @@ struct Counters {
 #[derive(Debug)]
 pub struct Application {
     address: SocketAddr,
-    counters: Arc<Counters>,
+    state: Arc<AppState>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -64,11 +64,11 @@ impl Application {
     /// It cannot listen.
     pub async fn start_at(name: &str, address: SocketAddr) -> std::io::Result<Application> {
         let listener = TcpListener::bind(address).await?;
-        let counters = Arc::new(Counters::default());
-        let task = tokio::spawn(accept(listener, name.into(), Arc::clone(&counters)));
+        let state = Arc::new(AppState::default());
+        let task = tokio::spawn(accept(listener, name.into(), Arc::clone(&state)));
         Ok(Application {
             address,
-            counters,
+            state,
             task,
         })
     }
@@ -80,7 +80,7 @@ impl Application {
 
     /// How many requests have reached it.
     pub fn requests(&self) -> u64 {
-        self.counters.requests.load(Ordering::Relaxed)
+        self.state.requests.load(Ordering::Relaxed)
     }
 
     /// How many requests with this `x-key` have reached it.
@@ -88,7 +88,7 @@ impl Application {
     /// # Panics
     /// Never: no holder of the lock panics.
     pub fn attempts(&self, key: &str) -> u64 {
-        let attempts = self.counters.attempts.lock().expect("no holder panics");
+        let attempts = self.state.attempts.lock().expect("no holder panics");
         attempts.get(key).copied().unwrap_or_default()
     }
 }
@@ -96,12 +96,12 @@ impl Application {
 impl Application {
     /// Whether it answers everything with 500 from now on.
     pub fn fail(&self, fails: bool) {
-        self.counters.fails.store(fails, Ordering::Relaxed);
+        self.state.fails.store(fails, Ordering::Relaxed);
     }
 
     /// Whether it keeps its answers back from now on. Those that it has kept go out when it does not any more.
-    pub fn hold(&self, holds: bool) {
-        self.counters.holds.send_replace(holds);
+    pub fn hold(&self, holding: bool) {
+        self.state.holding.send_replace(holding);
     }
 }
 
@@ -111,14 +111,14 @@ impl Drop for Application {
     }
 }
 
-async fn accept(listener: TcpListener, name: Arc<str>, counters: Arc<Counters>) {
+async fn accept(listener: TcpListener, name: Arc<str>, state: Arc<AppState>) {
     let mut connections = JoinSet::new();
     while let Ok((socket, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let (name, counters) = (Arc::clone(&name), Arc::clone(&counters));
+        let (name, state) = (Arc::clone(&name), Arc::clone(&state));
         connections.spawn(async move {
             let service = hyper::service::service_fn(move |request| {
-                answer(request, Arc::clone(&name), Arc::clone(&counters))
+                handle(request, Arc::clone(&name), Arc::clone(&state))
             });
             // A client that goes away, or that was told to be cut off, is no error of the application's.
             auto::Builder::new(TokioExecutor::new())
@@ -130,7 +130,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, counters: Arc<Counters>) 
 }
 
 /// What the headers ask for.
-struct Orders {
+struct Directives {
     status: u16,
     delay: Duration,
     close: bool,
@@ -138,16 +138,16 @@ struct Orders {
     grpc_status: String,
 }
 
-impl Orders {
-    fn read(headers: &HeaderMap, attempt: u64) -> Orders {
+impl Directives {
+    fn from_headers(headers: &HeaderMap, attempt: u64) -> Directives {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let number = |name: &str| text(name).and_then(|text| text.parse::<u64>().ok());
-        let trouble = number("x-fail-first").is_none_or(|first| attempt <= first);
+        let is_faulty = number("x-fail-first").is_none_or(|first| attempt <= first);
         let status = number("x-reply-status").and_then(|status| u16::try_from(status).ok());
         let delay = Duration::from_millis(number("x-reply-delay").unwrap_or_default());
-        if trouble {
+        if is_faulty {
             let grpc_status = text("x-reply-grpc-status").unwrap_or("0").to_owned();
-            Orders {
+            Directives {
                 status: status.unwrap_or(200),
                 delay,
                 close: text("x-reply-close").is_some(),
@@ -155,7 +155,7 @@ impl Orders {
                 grpc_status,
             }
         } else {
-            Orders {
+            Directives {
                 status: 200,
                 delay: Duration::ZERO,
                 close: false,
@@ -166,17 +166,17 @@ impl Orders {
     }
 }
 
-async fn answer(
+async fn handle(
     request: Request<Incoming>,
     name: Arc<str>,
-    counters: Arc<Counters>,
-) -> Result<Response<Body>, Broken> {
-    counters.requests.fetch_add(1, Ordering::Relaxed);
+    state: Arc<AppState>,
+) -> Result<Response<Body>, AbortReason> {
+    state.requests.fetch_add(1, Ordering::Relaxed);
     let (head, body) = request.into_parts();
     let body = body
         .collect()
         .await
-        .map_err(|_| Broken::Invalid)?
+        .map_err(|_| AbortReason::Invalid)?
         .to_bytes();
     let key = head
         .headers
@@ -184,31 +184,31 @@ async fn answer(
         .and_then(|key| key.to_str().ok())
         .unwrap_or_default();
     let attempt = {
-        let mut attempts = counters.attempts.lock().expect("no holder panics");
+        let mut attempts = state.attempts.lock().expect("no holder panics");
         let entry = attempts.entry(key.to_owned()).or_default();
         *entry += 1;
         *entry
     };
-    let mut orders = Orders::read(&head.headers, attempt);
-    if counters.fails.load(Ordering::Relaxed) {
-        orders.status = 500;
+    let mut directives = Directives::from_headers(&head.headers, attempt);
+    if state.fails.load(Ordering::Relaxed) {
+        directives.status = 500;
     }
-    let mut held = counters.holds.subscribe();
-    held.wait_for(|holds| !holds).await.ok();
-    tokio::time::sleep(orders.delay).await;
-    if orders.close {
-        return Err(Broken::Closed);
+    let mut hold_rx = state.holding.subscribe();
+    hold_rx.wait_for(|holding| !holding).await.ok();
+    tokio::time::sleep(directives.delay).await;
+    if directives.close {
+        return Err(AbortReason::Closed);
     }
-    if orders.refuse {
+    if directives.refuse {
         // The server resets the stream with the reason of the error below it.
-        return Err(Broken::Refused(h2::Reason::REFUSED_STREAM.into()));
+        return Err(AbortReason::Refused(h2::Reason::REFUSED_STREAM.into()));
     }
     let grpc = head
         .headers
         .get("content-type")
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
     if grpc {
-        return Ok(grpc_answer(body, &orders));
+        return Ok(grpc_response(body, &directives));
     }
     let headers: Vec<_> = head
         .headers
@@ -231,13 +231,13 @@ async fn answer(
             .boxed(),
     );
     *response.status_mut() =
-        hyper::StatusCode::from_u16(orders.status).map_err(|_| Broken::Invalid)?;
+        hyper::StatusCode::from_u16(directives.status).map_err(|_| AbortReason::Invalid)?;
     for value in head.headers.get_all("x-reply-header") {
         if let Some((name, value)) = value.to_str().ok().and_then(|text| text.split_once('=')) {
-            let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| Broken::Invalid)?;
+            let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| AbortReason::Invalid)?;
             response.headers_mut().append(
                 name,
-                HeaderValue::from_str(value).map_err(|_| Broken::Invalid)?,
+                HeaderValue::from_str(value).map_err(|_| AbortReason::Invalid)?,
             );
         }
     }
@@ -245,13 +245,13 @@ async fn answer(
 }
 
 /// The message back, and the status as a trailer; a call that fails has no message.
-fn grpc_answer(body: Bytes, orders: &Orders) -> Response<Body> {
+fn grpc_response(body: Bytes, directives: &Directives) -> Response<Body> {
     let status =
-        HeaderValue::from_str(&orders.grpc_status).unwrap_or(HeaderValue::from_static("2"));
+        HeaderValue::from_str(&directives.grpc_status).unwrap_or(HeaderValue::from_static("2"));
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", status.clone());
     let frames = [Ok(Frame::data(body)), Ok(Frame::trailers(trailers))];
-    let failed = orders.grpc_status != "0";
+    let failed = directives.grpc_status != "0";
     let body = if failed {
         Full::default().map_err(|never| match never {}).boxed()
     } else {

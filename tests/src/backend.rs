@@ -68,7 +68,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, requests: Arc<AtomicU64>)
         connections.spawn(async move {
             let service = hyper::service::service_fn(move |request| {
                 requests.fetch_add(1, Ordering::Relaxed);
-                answer(request, Arc::clone(&name))
+                handle(request, Arc::clone(&name))
             });
             let server = auto::Builder::new(TokioExecutor::new());
             // A client that goes away in the middle is no error of the application's.
@@ -81,7 +81,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, requests: Arc<AtomicU64>)
 }
 
 /// gRPC requests get their message back with a status trailer; others a JSON description of the request.
-async fn answer(
+async fn handle(
     request: Request<Incoming>,
     name: Arc<str>,
 ) -> Result<Response<Body>, hyper::Error> {

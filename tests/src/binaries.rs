@@ -81,20 +81,20 @@ impl Binaries {
     ///
     /// # Panics
     /// Where it is not there: no test of it can go on.
-    pub fn grpc(&self, library: Grpc) -> (PathBuf, Vec<OsString>) {
+    pub fn grpc(&self, library: GrpcLibrary) -> (PathBuf, Vec<OsString>) {
         match library {
-            Grpc::C => {
+            GrpcLibrary::C => {
                 let script = repository("tests/peers/grpc/peer.py");
                 (peer("grpc", "grpc-venv/bin/python"), vec![script.into()])
             }
-            Grpc::Go => (peer("grpc-go", "grpc-go"), Vec::new()),
+            GrpcLibrary::Go => (peer("grpc-go", "grpc-go"), Vec::new()),
         }
     }
 }
 
 /// A library of gRPC's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Grpc {
+pub enum GrpcLibrary {
     /// The C core, from Python.
     C,
     /// grpc-go.
@@ -124,9 +124,9 @@ pub fn peer(name: &str, file: &str) -> PathBuf {
 
 /// Builds the binaries in the profile of the running test, and returns their directory.
 fn build() -> PathBuf {
-    let own = std::env::current_exe().expect("a running program has a path");
+    let exe = std::env::current_exe().expect("a running program has a path");
     // target/<triple>/<profile>/deps/<test>, or `examples` in place of `deps`.
-    let directory = own.ancestors().nth(2);
+    let directory = exe.ancestors().nth(2);
     let directory = directory.expect("cargo puts tests two levels below the profile's directory");
     // The same selection as in the Makefile, so that features unify alike and nothing is rebuilt.
     let selection = if directory.ends_with("release") {

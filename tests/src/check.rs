@@ -17,9 +17,9 @@ use crate::{process, wait};
 
 /// The slowest faults show when a one-minute certificate expires, or when a pod has started on a
 /// busy machine.
-const RESULT_LIMIT: Duration = Duration::from_secs(240);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(240);
 /// One run, in which several calls may time out.
-const RUN_LIMIT: Duration = Duration::from_secs(120);
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A `maille check` command line.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ pub struct Checker {
 
 /// The output of one run.
 #[derive(Debug, Deserialize)]
-pub struct Report {
+pub struct CheckReport {
     /// Whether no check failed.
     pub passed: bool,
     /// One entry for each check.
@@ -49,27 +49,27 @@ pub struct Finding {
 
 impl Checker {
     /// Reaches the mesh by one flag, such as `--socket`.
-    pub fn by(flag: &str, path: &Path) -> Checker {
+    pub fn new(flag: &str, path: &Path) -> Checker {
         Checker {
             arguments: vec!["check".into(), "-ojson".into(), flag.into(), path.into()],
         }
     }
 
     /// Checks controllers on this host, as their administrator.
-    pub fn of(cluster: &Cluster) -> Checker {
-        Checker::by("--admin", cluster.credentials.directory())
+    pub fn for_hosts(cluster: &Cluster) -> Checker {
+        Checker::new("--admin", cluster.credentials.directory())
     }
 
     /// Checks a Kubernetes cluster, as its administrator.
-    pub fn on(cluster: &Kubernetes) -> Checker {
-        Checker::by("--kubeconfig", &cluster.kubeconfig())
+    pub fn for_kubernetes(cluster: &Kubernetes) -> Checker {
+        Checker::new("--kubeconfig", &cluster.kubeconfig())
     }
 
     /// Returns the same command line with more arguments.
     #[must_use]
-    pub fn with(&self, more: &[&str]) -> Checker {
+    pub fn with_args(&self, extra: &[&str]) -> Checker {
         let mut arguments = self.arguments.clone();
-        arguments.extend(more.iter().map(OsString::from));
+        arguments.extend(extra.iter().map(OsString::from));
         Checker { arguments }
     }
 
@@ -77,13 +77,13 @@ impl Checker {
     ///
     /// # Errors
     /// It prints no report, or its exit code contradicts the report.
-    pub async fn run(&self) -> anyhow::Result<Report> {
-        let done = process::run(&Binaries::get().cli(), &self.arguments, RUN_LIMIT).await?;
-        let report: Report =
-            serde_json::from_str(&done.out).with_context(|| format!("{done:?}"))?;
+    pub async fn run(&self) -> anyhow::Result<CheckReport> {
+        let output = process::run(&Binaries::get().cli(), &self.arguments, RUN_TIMEOUT).await?;
+        let report: CheckReport =
+            serde_json::from_str(&output.stdout).with_context(|| format!("{output:?}"))?;
         let failed = report.checks.iter().any(|one| one.result == "failed");
-        let is_consistent = report.passed != failed && done.code == Some(failed.into());
-        ensure!(is_consistent, "{done:?}");
+        let is_consistent = report.passed != failed && output.code == Some(failed.into());
+        ensure!(is_consistent, "{output:?}");
         Ok(report)
     }
 
@@ -91,7 +91,7 @@ impl Checker {
     ///
     /// # Errors
     /// The time limit passes.
-    pub async fn passes(&self, name: &str) -> anyhow::Result<Report> {
+    pub async fn passes(&self, name: &str) -> anyhow::Result<CheckReport> {
         self.until(name, "ok", &[]).await
     }
 
@@ -99,7 +99,7 @@ impl Checker {
     ///
     /// # Errors
     /// The time limit passes.
-    pub async fn fails(&self, name: &str, words: &[&str]) -> anyhow::Result<Report> {
+    pub async fn fails(&self, name: &str, words: &[&str]) -> anyhow::Result<CheckReport> {
         self.until(name, "failed", words).await
     }
 
@@ -107,13 +107,13 @@ impl Checker {
     ///
     /// # Errors
     /// The time limit passes.
-    pub async fn warns(&self, name: &str, words: &[&str]) -> anyhow::Result<Report> {
+    pub async fn warns(&self, name: &str, words: &[&str]) -> anyhow::Result<CheckReport> {
         self.until(name, "warning", words).await
     }
 
-    async fn until(&self, name: &str, result: &str, words: &[&str]) -> anyhow::Result<Report> {
+    async fn until(&self, name: &str, result: &str, words: &[&str]) -> anyhow::Result<CheckReport> {
         let what = format!("the check {name} reports `{result}`");
-        wait::patiently(&what, RESULT_LIMIT, async || {
+        wait::until_slow(&what, RESULT_TIMEOUT, async || {
             let report = self.run().await?;
             report.expect(name, result, words)?;
             anyhow::Ok(report)
@@ -122,7 +122,7 @@ impl Checker {
     }
 }
 
-impl Report {
+impl CheckReport {
     /// Asserts the result of one check, and that its detail has all of `words`.
     ///
     /// # Errors

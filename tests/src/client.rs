@@ -13,11 +13,11 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 /// Far above every timeout that a test sets.
-const LIMIT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An answer, read to its end.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
     /// The headers.
@@ -28,7 +28,7 @@ pub struct Answer {
     pub trailers: HeaderMap,
 }
 
-impl Answer {
+impl HttpResponse {
     /// A header's value, empty where there is none. Several values are joined by commas.
     pub fn header(&self, name: &str) -> String {
         let values = self.headers.get_all(name).iter();
@@ -50,9 +50,9 @@ impl Answer {
     ///
     /// # Errors
     /// The answer is not the application's.
-    pub fn seen(&self) -> anyhow::Result<Seen> {
+    pub fn echoed(&self) -> anyhow::Result<EchoedRequest> {
         let json = serde_json::from_str(&self.body);
-        json.map(Seen).with_context(|| {
+        json.map(EchoedRequest).with_context(|| {
             format!(
                 "not the application's answer: {} {}",
                 self.status, self.body
@@ -63,9 +63,9 @@ impl Answer {
 
 /// A request as the application saw it.
 #[derive(Debug, Clone)]
-pub struct Seen(pub Value);
+pub struct EchoedRequest(pub Value);
 
-impl Seen {
+impl EchoedRequest {
     /// A field of the application's answer as text: `server`, `method`, `path`, `version`, `attempt`, `body`.
     pub fn field(&self, name: &str) -> String {
         match &self.0[name] {
@@ -76,11 +76,11 @@ impl Seen {
 
     /// A header as the application saw it, empty where there was none. Several values are joined by commas.
     pub fn header(&self, name: &str) -> String {
-        let all = self.0["headers"]
+        let pairs = self.0["headers"]
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
-        let values = all
+        let values = pairs
             .iter()
             .filter(|pair| pair[0] == name)
             .filter_map(|pair| pair[1].as_str());
@@ -92,7 +92,7 @@ impl Seen {
 ///
 /// # Errors
 /// There is no answer.
-pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Answer> {
+pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<HttpResponse> {
     let request = Request::get(path).header("host", address.to_string());
     send(address, request.body(Full::default())?).await
 }
@@ -101,14 +101,17 @@ pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Answer> {
 ///
 /// # Errors
 /// There is no answer.
-pub async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> anyhow::Result<Answer> {
-    limited(async {
+pub async fn send(
+    address: SocketAddr,
+    request: Request<Full<Bytes>>,
+) -> anyhow::Result<HttpResponse> {
+    with_timeout(async {
         let io = TokioIo::new(TcpStream::connect(address).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
         let driver = tokio::spawn(connection);
-        let answer = read(sender.send_request(request).await?).await;
+        let response = read(sender.send_request(request).await?).await;
         driver.abort();
-        answer
+        response
     })
     .await
 }
@@ -117,15 +120,18 @@ pub async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> anyhow:
 ///
 /// # Errors
 /// There is no answer.
-pub async fn send_h2(address: SocketAddr, request: Request<Full<Bytes>>) -> anyhow::Result<Answer> {
-    limited(async {
+pub async fn send_h2(
+    address: SocketAddr,
+    request: Request<Full<Bytes>>,
+) -> anyhow::Result<HttpResponse> {
+    with_timeout(async {
         let io = TokioIo::new(TcpStream::connect(address).await?);
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await?;
         let driver = tokio::spawn(connection);
-        let answer = read(sender.send_request(request).await?).await;
+        let response = read(sender.send_request(request).await?).await;
         driver.abort();
-        answer
+        response
     })
     .await
 }
@@ -134,7 +140,7 @@ pub async fn send_h2(address: SocketAddr, request: Request<Full<Bytes>>) -> anyh
 ///
 /// # Errors
 /// There is no answer.
-pub async fn call(address: SocketAddr, line: &str) -> anyhow::Result<Answer> {
+pub async fn call_grpc(address: SocketAddr, line: &str) -> anyhow::Result<HttpResponse> {
     let mut words = line.split_whitespace();
     let path = words.next().unwrap_or_default();
     let mut request = Request::post(format!("http://service.test{path}"))
@@ -147,12 +153,12 @@ pub async fn call(address: SocketAddr, line: &str) -> anyhow::Result<Answer> {
     send_h2(address, request.body(body)?).await
 }
 
-async fn read(response: Response<Incoming>) -> anyhow::Result<Answer> {
+async fn read(response: Response<Incoming>) -> anyhow::Result<HttpResponse> {
     let (head, body) = response.into_parts();
     let body = body.collect().await.context("the answer broke off")?;
     let trailers = body.trailers().cloned().unwrap_or_default();
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-    Ok(Answer {
+    Ok(HttpResponse {
         status: head.status.as_u16(),
         headers: head.headers,
         body,
@@ -160,8 +166,10 @@ async fn read(response: Response<Incoming>) -> anyhow::Result<Answer> {
     })
 }
 
-async fn limited(work: impl Future<Output = anyhow::Result<Answer>>) -> anyhow::Result<Answer> {
-    tokio::time::timeout(LIMIT, work)
+async fn with_timeout(
+    work: impl Future<Output = anyhow::Result<HttpResponse>>,
+) -> anyhow::Result<HttpResponse> {
+    tokio::time::timeout(TIMEOUT, work)
         .await
-        .with_context(|| format!("no answer within {LIMIT:?}"))?
+        .with_context(|| format!("no answer within {TIMEOUT:?}"))?
 }

@@ -12,23 +12,23 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use xds_api::generated::maille::v1 as api;
 
-use crate::admin::{Client, Credentials};
+use crate::admin::{AdminCredentials, Client};
 use crate::binaries::Binaries;
 use crate::client;
 use crate::ports;
 use crate::process::{self, Process};
 use crate::wait;
 
-pub use writes::{apply, apply_as, delete, writer};
+pub use writes::{apply, apply_as, delete, new_writer_id};
 
 /// The trust domain of every test's mesh.
 pub const TRUST_DOMAIN: &str = "mesh.test";
 /// Founding takes about a second; other tests may hold both cores.
-pub const FOUNDING_LIMIT: Duration = Duration::from_secs(30);
+pub const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Ending by SIGTERM hands leadership over and flushes.
-const STOP_LIMIT: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// `init` makes three keys.
-const INIT_LIMIT: Duration = Duration::from_secs(20);
+const INIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One controller.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Controller {
     ///
     /// # Panics
     /// Where the configuration has none.
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.config["dataDir"]
             .as_str()
             .expect("the data directory is written out")
@@ -71,7 +71,7 @@ pub struct Cluster {
     /// The controllers, running or not.
     pub controllers: Vec<Controller>,
     /// The administrator.
-    pub credentials: Credentials,
+    pub credentials: AdminCredentials,
     directory: Arc<TempDir>,
 }
 
@@ -80,43 +80,43 @@ impl Cluster {
     ///
     /// # Errors
     /// `maille-controller init` fails.
-    pub async fn prepare(size: usize, change: impl Fn(&mut Value)) -> anyhow::Result<Cluster> {
-        Cluster::prepare_with(size, change, &[]).await
+    pub async fn prepare(size: usize, customize: impl Fn(&mut Value)) -> anyhow::Result<Cluster> {
+        Cluster::prepare_with(size, customize, &[]).await
     }
 
     /// The same for a cluster that a snapshot is restored into: with the key-encryption key of the old secrets.
     ///
     /// # Errors
     /// `maille-controller init` fails.
-    pub async fn prepare_keeping(size: usize, secrets: &Path) -> anyhow::Result<Cluster> {
-        let more = [
+    pub async fn prepare_for_restore(size: usize, secrets: &Path) -> anyhow::Result<Cluster> {
+        let extra_args = [
             "--keep-kek-of".to_owned(),
             secrets.to_string_lossy().into_owned(),
         ];
-        Cluster::prepare_with(size, |_| (), &more).await
+        Cluster::prepare_with(size, |_| (), &extra_args).await
     }
 
     async fn prepare_with(
         size: usize,
-        change: impl Fn(&mut Value),
-        more: &[String],
+        customize: impl Fn(&mut Value),
+        extra_args: &[String],
     ) -> anyhow::Result<Cluster> {
         let directory = tempfile::Builder::new().prefix("maille-test-").tempdir()?;
         let ports: Vec<[SocketAddr; 4]> =
             (0..size).map(|_| [(); 4].map(|()| ports::free())).collect();
         let endpoints: Vec<String> = ports.iter().map(|ports| ports[2].to_string()).collect();
-        init(directory.path(), &endpoints, more).await?;
+        init(directory.path(), &endpoints, extra_args).await?;
         let peers: Vec<String> = ports.iter().map(|ports| ports[1].to_string()).collect();
         let mut cluster = Cluster {
             controllers: Vec::new(),
-            credentials: Credentials::load(&directory.path().join("admin"))?,
+            credentials: AdminCredentials::load(&directory.path().join("admin"))?,
             directory: Arc::new(directory),
         };
         for (index, ports) in ports.iter().enumerate() {
             let mut config = cluster.config(&format!("c{}", index + 1), ports);
             config["peers"] = json!(peers);
             config["bootstrapExpect"] = json!(size);
-            change(&mut config);
+            customize(&mut config);
             cluster.add(config)?;
         }
         Ok(cluster)
@@ -126,16 +126,19 @@ impl Cluster {
     ///
     /// # Errors
     /// It does not come about.
-    pub async fn found(size: usize) -> anyhow::Result<Cluster> {
-        Cluster::found_with(size, |_| ()).await
+    pub async fn bootstrap(size: usize) -> anyhow::Result<Cluster> {
+        Cluster::bootstrap_with(size, |_| ()).await
     }
 
     /// Founds a cluster of `size`.
     ///
     /// # Errors
     /// It does not come about.
-    pub async fn found_with(size: usize, change: impl Fn(&mut Value)) -> anyhow::Result<Cluster> {
-        let mut cluster = Cluster::prepare(size, change).await?;
+    pub async fn bootstrap_with(
+        size: usize,
+        customize: impl Fn(&mut Value),
+    ) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::prepare(size, customize).await?;
         for index in 0..size {
             cluster.start(index)?;
         }
@@ -181,7 +184,7 @@ impl Cluster {
             ..Default::default()
         };
         let token = self
-            .any()
+            .any_admin()
             .await?
             .create_token(request)
             .await?
@@ -221,14 +224,14 @@ impl Cluster {
     /// # Errors
     /// The binary cannot be started.
     pub fn start(&mut self, index: usize) -> anyhow::Result<()> {
-        self.start_as(index, &Binaries::get().controller())
+        self.start_binary(index, &Binaries::get().controller())
     }
 
     /// Starts one with another binary.
     ///
     /// # Errors
     /// The binary cannot be started.
-    pub fn start_as(&mut self, index: usize, binary: &Path) -> anyhow::Result<()> {
+    pub fn start_binary(&mut self, index: usize, binary: &Path) -> anyhow::Result<()> {
         let name = self.controllers[index].name.clone();
         let arguments = ["run".into(), "--config".into(), self.config_file(&name)];
         let process = Process::start(&name, self.directory.path(), binary, &arguments)?;
@@ -240,7 +243,7 @@ impl Cluster {
     ///
     /// # Errors
     /// It cannot be started.
-    pub fn start_dumping(&mut self, index: usize) -> anyhow::Result<()> {
+    pub fn start_with_core_dump(&mut self, index: usize) -> anyhow::Result<()> {
         let name = self.controllers[index].name.clone();
         let script = "cd \"$1\" && ulimit -c unlimited && exec \"$2\" run --config \"$3\"";
         let binary = Binaries::get().controller();
@@ -275,7 +278,7 @@ impl Cluster {
         let process = self.controllers[index].process.take();
         let status = process
             .context("the controller does not run")?
-            .stop(STOP_LIMIT)
+            .stop(STOP_TIMEOUT)
             .await?;
         ensure!(
             status.success(),
@@ -297,15 +300,15 @@ impl Cluster {
 
     /// The indices of those that run.
     pub fn running(&self) -> Vec<usize> {
-        let runs = |index: &usize| self.controllers[*index].process.is_some();
-        (0..self.controllers.len()).filter(runs).collect()
+        let is_running = |index: &usize| self.controllers[*index].process.is_some();
+        (0..self.controllers.len()).filter(is_running).collect()
     }
 
     /// A client of the first that runs and answers.
     ///
     /// # Errors
     /// None can be reached.
-    pub async fn any(&self) -> anyhow::Result<Client> {
+    pub async fn any_admin(&self) -> anyhow::Result<Client> {
         for index in self.running() {
             if let Ok(client) = self.admin(index).await {
                 return Ok(client);
@@ -328,14 +331,14 @@ impl Cluster {
     /// # Errors
     /// One cannot be reached, or has ended.
     pub async fn statuses(&mut self) -> anyhow::Result<Vec<api::StatusResponse>> {
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         for index in self.running() {
             if let Some(process) = &mut self.controllers[index].process {
-                process.alive()?;
+                process.ensure_alive()?;
             }
-            all.push(self.status(index).await?);
+            statuses.push(self.status(index).await?);
         }
-        Ok(all)
+        Ok(statuses)
     }
 
     /// Waits until all that run follow one leader, are unsealed and have applied everything. Answers the leader's index.
@@ -344,27 +347,27 @@ impl Cluster {
     /// It does not come about, or one ends.
     pub async fn ready(&mut self) -> anyhow::Result<usize> {
         let what = "every controller follows one leader and has applied all";
-        let limit = FOUNDING_LIMIT;
+        let limit = BOOTSTRAP_TIMEOUT;
         wait::until(what, limit, async || {
-            let all = self.statuses().await?;
-            let committed = all
+            let statuses = self.statuses().await?;
+            let committed = statuses
                 .iter()
                 .map(|status| status.committed)
                 .max()
                 .unwrap_or_default();
-            let leader = all
+            let leader = statuses
                 .first()
                 .map(|status| status.leader.clone())
                 .unwrap_or_default();
-            let settled = |status: &api::StatusResponse| {
+            let is_caught_up = |status: &api::StatusResponse| {
                 status.leader == leader && status.applied >= committed && !status.sealed
             };
-            let good = committed > 0 && !leader.is_empty() && all.iter().all(settled);
-            ensure!(good, "{}", brief(&all));
+            let is_ready = committed > 0 && !leader.is_empty() && statuses.iter().all(is_caught_up);
+            ensure!(is_ready, "{}", summarize(&statuses));
             for index in self.running() {
                 let health = self.controllers[index].address("health");
-                let answer = client::get(health, "/ready").await?;
-                ensure!(answer.status == 200, "/ready answers: {}", answer.body);
+                let response = client::get(health, "/ready").await?;
+                ensure!(response.status == 200, "/ready answers: {}", response.body);
             }
             // A founding leader is reported by its node ID until its name has been applied.
             let index = self.controllers.iter().position(|one| one.name == leader);
@@ -377,10 +380,10 @@ impl Cluster {
     ///
     /// # Errors
     /// It does not come about.
-    pub async fn agreed(&mut self) -> anyhow::Result<String> {
+    pub async fn converged(&mut self) -> anyhow::Result<String> {
         let what = "every controller has the same mesh";
-        wait::until(what, FOUNDING_LIMIT, async || {
-            let all = self.statuses().await?;
+        wait::until(what, BOOTSTRAP_TIMEOUT, async || {
+            let statuses = self.statuses().await?;
             let view = |status: &api::StatusResponse| {
                 let index = status
                     .state
@@ -392,11 +395,11 @@ impl Cluster {
                     status.resource_hashes.clone(),
                 )
             };
-            let first = all.first().map(view).context("none runs")?;
+            let first = statuses.first().map(view).context("none runs")?;
             ensure!(
-                all.iter().all(|status| view(status) == first),
+                statuses.iter().all(|status| view(status) == first),
                 "{}",
-                brief(&all)
+                summarize(&statuses)
             );
             Ok::<_, anyhow::Error>(first.1)
         })
@@ -407,14 +410,14 @@ impl Cluster {
     ///
     /// # Errors
     /// It cannot be started, or hangs.
-    pub async fn cli(&self, arguments: &[&str]) -> anyhow::Result<process::Finished> {
+    pub async fn cli(&self, arguments: &[&str]) -> anyhow::Result<process::ProcessOutput> {
         let directory = self.credentials.directory().to_string_lossy().into_owned();
-        let all: Vec<&str> = ["--admin", &directory]
+        let args: Vec<&str> = ["--admin", &directory]
             .iter()
             .chain(arguments)
             .copied()
             .collect();
-        process::run(&Binaries::get().cli(), &all, Duration::from_secs(60)).await
+        process::run(&Binaries::get().cli(), &args, Duration::from_secs(60)).await
     }
 }
 
@@ -422,7 +425,11 @@ impl Cluster {
 ///
 /// # Errors
 /// `maille-controller init` refuses.
-pub async fn init(directory: &Path, endpoints: &[String], more: &[String]) -> anyhow::Result<()> {
+pub async fn init(
+    directory: &Path,
+    endpoints: &[String],
+    extra_args: &[String],
+) -> anyhow::Result<()> {
     let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let mut arguments = vec![
         "init".to_owned(),
@@ -440,19 +447,19 @@ pub async fn init(directory: &Path, endpoints: &[String], more: &[String]) -> an
             .iter()
             .flat_map(|endpoint| ["--endpoint".into(), endpoint.clone()]),
     );
-    arguments.extend_from_slice(more);
-    let done = process::run(&Binaries::get().controller(), &arguments, INIT_LIMIT).await?;
+    arguments.extend_from_slice(extra_args);
+    let output = process::run(&Binaries::get().controller(), &arguments, INIT_TIMEOUT).await?;
     ensure!(
-        done.code == Some(0),
+        output.code == Some(0),
         "init failed: {}{}",
-        done.out,
-        done.err
+        output.stdout,
+        output.stderr
     );
     Ok(())
 }
 
-fn brief(all: &[api::StatusResponse]) -> String {
-    let one = |status: &api::StatusResponse| {
+fn summarize(statuses: &[api::StatusResponse]) -> String {
+    let describe = |status: &api::StatusResponse| {
         let state = status.state.clone().unwrap_or_default();
         format!(
             "{}: leader `{}` term {} log {} committed {} applied {} index {} hash {:.8}{}",
@@ -467,5 +474,5 @@ fn brief(all: &[api::StatusResponse]) -> String {
             if status.sealed { " sealed" } else { "" },
         )
     };
-    all.iter().map(one).collect::<Vec<_>>().join("; ")
+    statuses.iter().map(describe).collect::<Vec<_>>().join("; ")
 }

@@ -7,25 +7,25 @@ use anyhow::{Context, ensure};
 use tokio::net::UdpSocket;
 
 /// An answer takes as long as the sidecar asks its controller.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// `A` and `AAAA` (RFC 1035 §3.2.2, RFC 3596 §2.1).
 const TYPES: [u16; 2] = [1, 28];
 
 /// A socket of its own.
 #[derive(Debug)]
-pub struct Resolver {
+pub struct DnsClient {
     socket: UdpSocket,
 }
 
-impl Resolver {
+impl DnsClient {
     /// Asks the listener at `server`.
     ///
     /// # Errors
     /// There is no socket.
-    pub async fn new(server: SocketAddr) -> std::io::Result<Resolver> {
+    pub async fn new(server: SocketAddr) -> std::io::Result<DnsClient> {
         let socket = UdpSocket::bind("127.0.0.1:0").await?;
         socket.connect(server).await?;
-        Ok(Resolver { socket })
+        Ok(DnsClient { socket })
     }
 
     /// The first IPv4 address of a name, and its time to live in seconds.
@@ -33,7 +33,7 @@ impl Resolver {
     /// # Errors
     /// No answer, or no address in it.
     pub async fn v4(&self, name: &str) -> anyhow::Result<(IpAddr, u32)> {
-        self.ask(name, TYPES[0]).await
+        self.query(name, TYPES[0]).await
     }
 
     /// The first IPv6 address of a name, and its time to live in seconds.
@@ -41,34 +41,35 @@ impl Resolver {
     /// # Errors
     /// No answer, or no address in it.
     pub async fn v6(&self, name: &str) -> anyhow::Result<(IpAddr, u32)> {
-        self.ask(name, TYPES[1]).await
+        self.query(name, TYPES[1]).await
     }
 
-    async fn ask(&self, name: &str, kind: u16) -> anyhow::Result<(IpAddr, u32)> {
+    async fn query(&self, name: &str, kind: u16) -> anyhow::Result<(IpAddr, u32)> {
         let id = rand::random::<u16>();
-        let question = question(id, name, kind)?;
-        self.socket.send(&question).await?;
-        let mut answer = [0; 512];
+        let packet = encode_query(id, name, kind)?;
+        self.socket.send(&packet).await?;
+        let mut response = [0; 512];
         let length = loop {
-            let receive = self.socket.recv(&mut answer);
-            let length = tokio::time::timeout(LIMIT, receive)
+            let receive = self.socket.recv(&mut response);
+            let length = tokio::time::timeout(TIMEOUT, receive)
                 .await
                 .with_context(|| format!("no answer about {name}"))??;
             // An answer to an earlier question, which was given up, is passed over.
-            if answer[..2] == id.to_be_bytes() {
+            if response[..2] == id.to_be_bytes() {
                 break length;
             }
         };
-        let code = answer[3] & 15;
+        let code = response[3] & 15;
         ensure!(
-            code == 0 && answer[6..8] != [0, 0],
+            code == 0 && response[6..8] != [0, 0],
             "{name}: no address, code {code}"
         );
-        record(&answer[question.len()..length]).with_context(|| format!("{name}: cannot be read"))
+        parse_record(&response[packet.len()..length])
+            .with_context(|| format!("{name}: cannot be read"))
     }
 }
 
-fn question(id: u16, name: &str, kind: u16) -> anyhow::Result<Vec<u8>> {
+fn encode_query(id: u16, name: &str, kind: u16) -> anyhow::Result<Vec<u8>> {
     let mut packet = id.to_be_bytes().to_vec();
     packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.') {
@@ -82,7 +83,7 @@ fn question(id: u16, name: &str, kind: u16) -> anyhow::Result<Vec<u8>> {
 }
 
 /// The first record behind the question.
-fn record(mut bytes: &[u8]) -> Option<(IpAddr, u32)> {
+fn parse_record(mut bytes: &[u8]) -> Option<(IpAddr, u32)> {
     // The name: labels up to an empty one, or a pointer back to the question.
     loop {
         match *bytes.first()? {

@@ -16,15 +16,15 @@ use crate::cluster::Cluster;
 use crate::identity;
 
 /// Between two tries to reach a controller, as any client backs off.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a stream may take to open before another controller is tried.
-const OPEN_LIMIT: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The service account of all of them.
 const ACCOUNT: &str = "fleet";
 
 /// One resource that came, or a name that went.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Came {
+pub struct ResourceUpdate {
     /// Its type.
     pub kind: TypeUrl,
     /// Its name.
@@ -33,13 +33,13 @@ pub struct Came {
     pub body: Option<Vec<u8>>,
 }
 
-type Notes = Arc<Mutex<Vec<Came>>>;
+type UpdateLog = Arc<Mutex<Vec<ResourceUpdate>>>;
 
 /// Clients `<namespace>/fleet-<number>`. Their streams end when it is dropped.
 #[derive(Debug)]
 pub struct Fleet {
     namespace: String,
-    notes: Vec<Notes>,
+    updates: Vec<UpdateLog>,
     switches: Vec<Arc<Notify>>,
     tasks: JoinSet<()>,
 }
@@ -55,10 +55,10 @@ impl Fleet {
         namespace: &str,
         count: usize,
         listener: &'static str,
-        refused: &'static str,
+        reject_text: &'static str,
     ) -> anyhow::Result<Fleet> {
-        let places = (0..count).map(|number| number % cluster.controllers.len());
-        Fleet::start_at(cluster, namespace, places, listener, refused).await
+        let indexes = (0..count).map(|number| number % cluster.controllers.len());
+        Fleet::start_at(cluster, namespace, indexes, listener, reject_text).await
     }
 
     /// The same with a client at each of these controllers, by their places.
@@ -68,41 +68,41 @@ impl Fleet {
     pub async fn start_at(
         cluster: &Cluster,
         namespace: &str,
-        places: impl IntoIterator<Item = usize>,
+        indexes: impl IntoIterator<Item = usize>,
         listener: &'static str,
-        refused: &'static str,
+        reject_text: &'static str,
     ) -> anyhow::Result<Fleet> {
-        Fleet::reading(u32::MAX, cluster, namespace, places, listener, refused).await
+        Fleet::start_with_level(u32::MAX, cluster, namespace, indexes, listener, reject_text).await
     }
 
     /// The same of clients that read the messages of a feature level and of those before it, and no later ones.
     ///
     /// # Errors
     /// As [`Fleet::start`].
-    pub async fn reading(
+    pub async fn start_with_level(
         level: u32,
         cluster: &Cluster,
         namespace: &str,
-        places: impl IntoIterator<Item = usize>,
+        indexes: impl IntoIterator<Item = usize>,
         listener: &'static str,
-        refused: &'static str,
+        reject_text: &'static str,
     ) -> anyhow::Result<Fleet> {
-        let own = identity::obtain(cluster, namespace, ACCOUNT).await?;
+        let caller = identity::obtain(cluster, namespace, ACCOUNT).await?;
         let mut fleet = Fleet {
             namespace: namespace.to_owned(),
-            notes: Vec::new(),
+            updates: Vec::new(),
             switches: Vec::new(),
             tasks: JoinSet::new(),
         };
-        for (number, place) in places.into_iter().enumerate() {
+        for (number, index) in indexes.into_iter().enumerate() {
             let controllers = cluster.controllers.iter();
-            let mut way = Way {
-                tls: own.tls(b"h2")?,
+            let mut dialer = Dialer {
+                tls: caller.tls(b"h2")?,
                 controllers: controllers.map(|one| one.address("xds")).collect(),
                 switch: Arc::default(),
             };
-            way.controllers.rotate_left(place);
-            let channel = identity::channel(Arc::clone(&way.tls), way.controllers[0]).await?;
+            dialer.controllers.rotate_left(index);
+            let channel = identity::channel(Arc::clone(&dialer.tls), dialer.controllers[0]).await?;
             let claim = Claim {
                 namespace: namespace.to_owned(),
                 workload: format!("{ACCOUNT}-{number}"),
@@ -119,10 +119,12 @@ impl Fleet {
             client.reconnect(channel).await?;
             let first = client.take_until(|state| !state.held(TypeUrl::Route).is_empty());
             first.await.context("the first responses")?;
-            let notes = Notes::default();
-            fleet.notes.push(Arc::clone(&notes));
-            fleet.switches.push(Arc::clone(&way.switch));
-            fleet.tasks.spawn(serve(client, way, notes, refused));
+            let updates = UpdateLog::default();
+            fleet.updates.push(Arc::clone(&updates));
+            fleet.switches.push(Arc::clone(&dialer.switch));
+            fleet
+                .tasks
+                .spawn(serve(client, dialer, updates, reject_text));
         }
         Ok(fleet)
     }
@@ -133,11 +135,11 @@ impl Fleet {
     }
 
     /// All that a client was sent since the last look, refused or not.
-    pub fn taken(&self, number: usize) -> Vec<Came> {
-        let mut notes = self.notes[number]
+    pub fn take_updates(&self, number: usize) -> Vec<ResourceUpdate> {
+        let mut updates = self.updates[number]
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut notes)
+        std::mem::take(&mut updates)
     }
 
     /// Lets a client go to the next controller, whatever it is in the middle of.
@@ -147,21 +149,21 @@ impl Fleet {
 
     /// How many there are.
     pub fn count(&self) -> usize {
-        self.notes.len()
+        self.updates.len()
     }
 }
 
 /// How a client comes to a controller.
 #[derive(Debug)]
-struct Way {
+struct Dialer {
     tls: Arc<ClientConfig>,
     controllers: Vec<SocketAddr>,
     switch: Arc<Notify>,
 }
 
-impl Way {
+impl Dialer {
     /// Opens a stream at the next controller that answers, with all that the client holds.
-    async fn again(&mut self, client: &mut FakeClient) {
+    async fn reconnect(&mut self, client: &mut FakeClient) {
         loop {
             self.controllers.rotate_left(1);
             let opened = async {
@@ -169,21 +171,26 @@ impl Way {
                 Ok::<_, anyhow::Error>(client.reconnect(channel).await?)
             };
             // A controller that is stopped takes connections and answers nothing.
-            if let Ok(Ok(())) = tokio::time::timeout(OPEN_LIMIT, opened).await {
+            if let Ok(Ok(())) = tokio::time::timeout(OPEN_TIMEOUT, opened).await {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RECONNECT_BACKOFF).await;
         }
     }
 }
 
 /// Answers until it is stopped; when a stream ends, at the next controller.
-async fn serve(mut client: FakeClient, mut way: Way, notes: Notes, refused: &'static str) {
+async fn serve(
+    mut client: FakeClient,
+    mut dialer: Dialer,
+    updates: UpdateLog,
+    reject_text: &'static str,
+) {
     loop {
         let received = tokio::select! {
             received = client.receive() => received,
-            () = way.switch.notified() => {
-                way.again(&mut client).await;
+            () = dialer.switch.notified() => {
+                dialer.reconnect(&mut client).await;
                 continue;
             }
         };
@@ -191,39 +198,39 @@ async fn serve(mut client: FakeClient, mut way: Way, notes: Notes, refused: &'st
             Ok(received) => received,
             Err(status) if status.code() == tonic::Code::DeadlineExceeded => continue,
             Err(_) => {
-                way.again(&mut client).await;
+                dialer.reconnect(&mut client).await;
                 continue;
             }
         };
-        let came = received.resources.iter().map(|one| Came {
+        let changed = received.resources.iter().map(|one| ResourceUpdate {
             kind: received.kind,
             name: one.name.to_string(),
             body: Some(one.body.to_vec()),
         });
-        let gone = received.removed.iter().map(|name| Came {
+        let removed = received.removed.iter().map(|name| ResourceUpdate {
             kind: received.kind,
             name: name.to_string(),
             body: None,
         });
-        let all: Vec<Came> = came.chain(gone).collect();
-        let bad = all.iter().any(|one| one.holds(refused));
-        notes
+        let batch: Vec<ResourceUpdate> = changed.chain(removed).collect();
+        let should_nack = batch.iter().any(|one| one.contains(reject_text));
+        updates
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .extend(all);
-        let answered = match bad {
+            .extend(batch);
+        let result = match should_nack {
             true => client.reject(received, "this client refuses it").await,
             false => client.accept(received).await.map(drop),
         };
-        if answered.is_err() {
-            way.again(&mut client).await;
+        if result.is_err() {
+            dialer.reconnect(&mut client).await;
         }
     }
 }
 
-impl Came {
+impl ResourceUpdate {
     /// Whether a text stands in it.
-    pub fn holds(&self, text: &str) -> bool {
+    pub fn contains(&self, text: &str) -> bool {
         let body = self.body.as_deref().unwrap_or_default();
         !text.is_empty() && body.windows(text.len()).any(|one| one == text.as_bytes())
     }

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::binaries::{Binaries, Grpc};
+use crate::binaries::{Binaries, GrpcLibrary};
 use crate::cluster::Cluster;
 use crate::mesh::{NAMESPACE, object};
 use crate::ports;
 use crate::process::{Process, run};
-use crate::sidecar::{Kind, Plan, Sidecar};
+use crate::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use crate::wait;
 use anyhow::{Context, ensure};
 use rustix::process::Signal;
@@ -19,9 +19,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 /// A program's start and its calls' own limits.
-const CALL_LIMIT: Duration = Duration::from_secs(60);
+const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Registration, a health check, two pushes, and a program's start for every look.
-const REACHABLE_LIMIT: Duration = Duration::from_secs(60);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What came of a program's calls.
 #[derive(Debug, Deserialize)]
@@ -40,7 +40,7 @@ pub struct Tally {
 
 impl Tally {
     /// Whether no call succeeded, and the first error says this.
-    pub fn says(&self, text: &str) -> bool {
+    pub fn failed_with(&self, text: &str) -> bool {
         self.ok == 0
             && self
                 .errors
@@ -50,8 +50,8 @@ impl Tally {
 
     /// What share of the answers one server gave.
     pub fn share(&self, server: &str) -> f64 {
-        let given = self.servers.get(server).copied().unwrap_or_default();
-        given as f64 / self.ok.max(1) as f64
+        let served = self.servers.get(server).copied().unwrap_or_default();
+        served as f64 / self.ok.max(1) as f64
     }
 
     /// When the first error came.
@@ -64,66 +64,67 @@ impl Tally {
 
 /// A program that makes calls.
 #[derive(Debug, Clone)]
-pub struct Call {
-    library: Grpc,
+pub struct GrpcCall {
+    library: GrpcLibrary,
     bootstrap: Option<PathBuf>,
     target: String,
-    more: Vec<String>,
+    extra_args: Vec<String>,
 }
 
-impl Call {
+impl GrpcCall {
     /// By xDS, beside an agent.
-    pub fn of(library: Grpc, agent: &Sidecar, target: &str) -> Call {
-        Call {
+    pub fn xds(library: GrpcLibrary, agent: &Sidecar, target: &str) -> GrpcCall {
+        GrpcCall {
             library,
             bootstrap: Some(agent.grpc_bootstrap()),
             target: target.to_owned(),
-            more: Vec::new(),
+            extra_args: Vec::new(),
         }
     }
 
     /// Without xDS, of an address.
-    pub fn plain(library: Grpc, listen: SocketAddr) -> Call {
-        Call {
+    pub fn plain(library: GrpcLibrary, listen: SocketAddr) -> GrpcCall {
+        GrpcCall {
             library,
             bootstrap: None,
             target: listen.to_string(),
-            more: Vec::new(),
+            extra_args: Vec::new(),
         }
     }
 
     /// With more arguments, as a line.
-    pub fn with(mut self, line: &str) -> Call {
-        self.more.extend(line.split_whitespace().map(str::to_owned));
+    pub fn with_args(mut self, line: &str) -> GrpcCall {
+        self.extra_args
+            .extend(line.split_whitespace().map(str::to_owned));
         self
     }
 
     /// Runs the program once.
-    pub async fn make(&self) -> anyhow::Result<Tally> {
+    pub async fn execute(&self) -> anyhow::Result<Tally> {
         #[derive(Deserialize)]
-        struct Line {
+        struct OutputLine {
             tally: Tally,
         }
         let mut role = vec!["call".to_owned(), "--target".into(), self.target.clone()];
-        role.extend(self.more.iter().cloned());
+        role.extend(self.extra_args.iter().cloned());
         let (program, arguments) = command(self.library, self.bootstrap.as_deref(), &role);
-        let finished = run(&program, &arguments, CALL_LIMIT).await?;
-        let line: Line =
-            serde_json::from_str(&finished.out).with_context(|| format!("{finished:?}"))?;
+        let finished = run(&program, &arguments, RUN_TIMEOUT).await?;
+        let line: OutputLine =
+            serde_json::from_str(&finished.stdout).with_context(|| format!("{finished:?}"))?;
         Ok(line.tally)
     }
 }
 
 /// Makes calls until what came of them is as it should be.
-pub async fn until(
-    call: &Call,
+pub async fn call_until(
+    call: &GrpcCall,
     what: &str,
-    good: impl Fn(&Tally) -> bool,
+    condition: impl Fn(&Tally) -> bool,
 ) -> anyhow::Result<Tally> {
     let what = format!("a call of {} {what}", call.target);
-    wait::patiently(&what, REACHABLE_LIMIT, async || {
-        let tally = call.make().await?;
-        ensure!(good(&tally), "{tally:?}");
+    wait::until_slow(&what, REACHABLE_TIMEOUT, async || {
+        let tally = call.execute().await?;
+        ensure!(condition(&tally), "{tally:?}");
         Ok::<_, anyhow::Error>(tally)
     })
     .await
@@ -135,12 +136,12 @@ pub fn target(service: &str) -> String {
 }
 
 /// A workload that serves gRPC.
-pub fn plan(name: &str, kind: Kind) -> Plan {
-    let at = ports::free();
-    let mut plan = Plan::server(NAMESPACE, name, "grpc", at).of(kind);
-    if kind == Kind::Grpc {
+pub fn plan(name: &str, kind: SidecarKind) -> SidecarSpec {
+    let address = ports::free();
+    let mut plan = SidecarSpec::server(NAMESPACE, name, "grpc", address).with_kind(kind);
+    if kind == SidecarKind::Grpc {
         // Nothing stands before it: the mesh knows it by its own port.
-        plan.ports[0].1 = at.port();
+        plan.ports[0].1 = address.port();
     }
     plan
 }
@@ -157,18 +158,22 @@ pub fn service(name: &str, (key, value): (&str, &str)) -> String {
 
 /// A server, what stands before it, and itself.
 #[derive(Debug)]
-pub struct Server {
+pub struct GrpcServer {
     sidecar: Sidecar,
     _program: Process,
 }
 
-impl Server {
+impl GrpcServer {
     /// One with a service of the same name, whose port 80 it serves.
-    pub async fn start(cluster: &Cluster, plan: Plan, library: Grpc) -> anyhow::Result<Server> {
-        let (name, kind, at) = (plan.name.clone(), plan.kind, plan.ports[0].3.to_string());
+    pub async fn start(
+        cluster: &Cluster,
+        plan: SidecarSpec,
+        library: GrpcLibrary,
+    ) -> anyhow::Result<GrpcServer> {
+        let (name, kind, address) = (plan.name.clone(), plan.kind, plan.ports[0].3.to_string());
         let sidecar = Sidecar::start(cluster, plan).await?;
-        let bootstrap = (kind == Kind::Grpc).then(|| sidecar.grpc_bootstrap());
-        let role = ["serve", "--listen", &at, "--name", &name].map(str::to_owned);
+        let bootstrap = (kind == SidecarKind::Grpc).then(|| sidecar.grpc_bootstrap());
+        let role = ["serve", "--listen", &address, "--name", &name].map(str::to_owned);
         let (program, arguments) = command(library, bootstrap.as_deref(), &role);
         let program = Process::start(
             &format!("program-{name}"),
@@ -177,7 +182,7 @@ impl Server {
             &arguments,
         )?;
         cluster.apply(&service(&name, ("app", &name))).await?;
-        Ok(Server {
+        Ok(GrpcServer {
             sidecar,
             _program: program,
         })
@@ -200,30 +205,30 @@ impl Server {
 
 /// A program that notes every change of the digits behind a mark in what it was told by xDS.
 #[derive(Debug)]
-pub struct Watcher {
+pub struct XdsWatcher {
     pub agent: Sidecar,
     process: Process,
     /// How much of what it printed has been taken.
-    taken: usize,
+    consumed: usize,
 }
 
-impl Watcher {
+impl XdsWatcher {
     /// One beside an agent of its own.
     pub async fn start(
         cluster: &Cluster,
         name: &str,
-        library: Grpc,
+        library: GrpcLibrary,
         (target, mark): (&str, &str),
-    ) -> anyhow::Result<Watcher> {
-        let plan = Plan::caller(NAMESPACE, name).of(Kind::Grpc);
+    ) -> anyhow::Result<XdsWatcher> {
+        let plan = SidecarSpec::client(NAMESPACE, name).with_kind(SidecarKind::Grpc);
         let agent = Sidecar::start(cluster, plan).await?;
         let role = ["watch", "--target", target, "--mark", mark].map(str::to_owned);
         let (program, arguments) = command(library, Some(&agent.grpc_bootstrap()), &role);
         let process = Process::start(name, cluster.path(), &program, &arguments)?;
-        Ok(Watcher {
+        Ok(XdsWatcher {
             agent,
             process,
-            taken: 0,
+            consumed: 0,
         })
     }
 
@@ -233,19 +238,23 @@ impl Watcher {
     }
 
     /// What it has noted since the last look.
-    pub fn marks(&mut self) -> anyhow::Result<Vec<u64>> {
-        self.process.alive()?;
+    pub fn take_marks(&mut self) -> anyhow::Result<Vec<u64>> {
+        self.process.ensure_alive()?;
         let log = self.process.log();
         let end = log.rfind('\n').map_or(0, |at| at + 1);
-        let new = log.get(self.taken..end).unwrap_or_default();
+        let new = log.get(self.consumed..end).unwrap_or_default();
         let digits = new.lines().filter_map(|line| line.strip_prefix("mark "));
         let marks = digits.map(str::parse).collect::<Result<_, _>>()?;
-        self.taken = end;
+        self.consumed = end;
         Ok(marks)
     }
 }
 
-fn command(library: Grpc, bootstrap: Option<&Path>, role: &[String]) -> (PathBuf, Vec<OsString>) {
+fn command(
+    library: GrpcLibrary,
+    bootstrap: Option<&Path>,
+    role: &[String],
+) -> (PathBuf, Vec<OsString>) {
     let (program, mut arguments) = Binaries::get().grpc(library);
     if let Some(file) = bootstrap {
         arguments.extend(["--bootstrap".into(), file.into()]);

@@ -20,22 +20,22 @@ impl Help {
     /// # Errors
     /// A `--help` fails.
     pub fn tree(binary: &Path) -> anyhow::Result<Vec<Help>> {
-        let mut all = Vec::new();
+        let mut helps = Vec::new();
         let mut pending = vec![Vec::new()];
         while let Some(path) = pending.pop() {
-            let help = Help::of(binary, &path)?;
+            let help = Help::read(binary, &path)?;
             let child = |name: &&str| [path.as_slice(), &[(*name).to_owned()]].concat();
             pending.extend(help.subcommands().iter().rev().map(child));
-            all.push(help);
+            helps.push(help);
         }
-        Ok(all)
+        Ok(helps)
     }
 
     /// Reads the help of one subcommand of `binary`.
     ///
     /// # Errors
     /// There is no such subcommand.
-    pub fn of(binary: &Path, path: &[String]) -> anyhow::Result<Help> {
+    pub fn read(binary: &Path, path: &[String]) -> anyhow::Result<Help> {
         let name = binary.file_name().context("a binary has a name")?;
         let command = [&[name.to_string_lossy().into_owned()], path]
             .concat()

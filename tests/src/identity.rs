@@ -30,7 +30,7 @@ use crate::cluster::Cluster;
 
 /// Somebody with a certificate and without a sidecar.
 #[derive(Debug)]
-pub struct Caller {
+pub struct TestIdentity {
     /// Its service account.
     pub account: String,
     chain: Vec<CertificateDer<'static>>,
@@ -39,13 +39,13 @@ pub struct Caller {
 
 /// A caller's file.
 #[derive(Deserialize)]
-struct Kept {
+struct StoredIdentity {
     account: String,
     chain: Vec<String>,
     key: String,
 }
 
-impl Caller {
+impl TestIdentity {
     /// A TLS connection with its certificate. The server's is not looked at: the test started it.
     ///
     /// # Errors
@@ -56,7 +56,7 @@ impl Caller {
         name: &str,
         alpn: &[u8],
     ) -> anyhow::Result<TlsStream<TcpStream>> {
-        secure(server, self.tls(alpn)?, name.to_owned())
+        connect_tls(server, self.tls(alpn)?, name.to_owned())
             .await
             .with_context(|| format!("{} calls {server}", self.account))
     }
@@ -69,23 +69,23 @@ impl Caller {
         let der = |one: &CertificateDer<'static>| BASE64_STANDARD.encode(one);
         let chain: Vec<String> = self.chain.iter().map(der).collect();
         let key = BASE64_STANDARD.encode(self.key.secret_der());
-        let kept = json!({"account": self.account, "chain": chain, "key": key});
-        std::fs::write(file, kept.to_string()).context("keeping a certificate")
+        let stored = json!({"account": self.account, "chain": chain, "key": key});
+        std::fs::write(file, stored.to_string()).context("keeping a certificate")
     }
 
     /// Takes them from there.
     ///
     /// # Errors
     /// It is no such file.
-    pub fn load(file: &Path) -> anyhow::Result<Caller> {
-        let kept: Kept = serde_json::from_slice(&std::fs::read(file)?)?;
-        let chain = kept.chain.iter().map(|one| {
+    pub fn load(file: &Path) -> anyhow::Result<TestIdentity> {
+        let stored: StoredIdentity = serde_json::from_slice(&std::fs::read(file)?)?;
+        let chain = stored.chain.iter().map(|one| {
             let der = BASE64_STANDARD.decode(one)?;
             anyhow::Ok(CertificateDer::from(der))
         });
-        let key = BASE64_STANDARD.decode(kept.key)?;
-        Ok(Caller {
-            account: kept.account,
+        let key = BASE64_STANDARD.decode(stored.key)?;
+        Ok(TestIdentity {
+            account: stored.account,
             chain: chain.collect::<anyhow::Result<_>>()?,
             key: PrivateKeyDer::try_from(key).map_err(anyhow::Error::msg)?,
         })
@@ -104,7 +104,11 @@ impl Caller {
 ///
 /// # Errors
 /// The cluster refuses it.
-pub async fn obtain(cluster: &Cluster, namespace: &str, account: &str) -> anyhow::Result<Caller> {
+pub async fn obtain(
+    cluster: &Cluster,
+    namespace: &str,
+    account: &str,
+) -> anyhow::Result<TestIdentity> {
     let join_token = cluster.token(namespace, account).await?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::default().serialize_request(&key)?;
@@ -115,9 +119,9 @@ pub async fn obtain(cluster: &Cluster, namespace: &str, account: &str) -> anyhow
         workload: format!("{namespace}/{account}"),
         ..CertifyRequest::default()
     };
-    let answer = certify(server, request).await?.context("certifying")?;
-    let chain = answer.chain.into_iter();
-    Ok(Caller {
+    let response = certify(server, request).await?.context("certifying")?;
+    let chain = response.chain.into_iter();
+    Ok(TestIdentity {
         account: account.to_owned(),
         chain: chain
             .map(|der| CertificateDer::from(der.to_vec()))
@@ -130,12 +134,12 @@ pub async fn obtain(cluster: &Cluster, namespace: &str, account: &str) -> anyhow
 ///
 /// # Errors
 /// A name is not ASCII.
-pub fn request_naming(identity: &str, host: &str) -> anyhow::Result<Vec<u8>> {
+pub fn csr_with_sans(identity: &str, host: &str) -> anyhow::Result<Vec<u8>> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut wanted = CertificateParams::new(vec![host.to_owned()])?;
+    let mut params = CertificateParams::new(vec![host.to_owned()])?;
     let identity = SanType::URI(identity.try_into()?);
-    wanted.subject_alt_names.push(identity);
-    Ok(wanted.serialize_request(&key)?.der().to_vec())
+    params.subject_alt_names.push(identity);
+    Ok(params.serialize_request(&key)?.der().to_vec())
 }
 
 /// What a controller answers to a request for a certificate, or why it refuses.
@@ -147,8 +151,8 @@ pub async fn certify(
     request: CertifyRequest,
 ) -> anyhow::Result<Result<CertifyResponse, Status>> {
     let channel = channel(config(None, b"h2")?, server).await?;
-    let answer = IdentityClient::new(channel).certify(request).await;
-    Ok(answer.map(tonic::Response::into_inner))
+    let response = IdentityClient::new(channel).certify(request).await;
+    Ok(response.map(tonic::Response::into_inner))
 }
 
 /// The mesh's trust roots as PEM, as a controller serves them.
@@ -170,18 +174,18 @@ pub async fn roots(server: SocketAddr) -> anyhow::Result<String> {
 /// It cannot be reached, or refuses.
 pub async fn channel(tls: Arc<ClientConfig>, server: SocketAddr) -> anyhow::Result<Channel> {
     Endpoint::from_static("http://maille-controller")
-        .connect_with_connector(Connector { tls, server })
+        .connect_with_connector(ControllerConnector { tls, server })
         .await
         .with_context(|| format!("connecting to {server}"))
 }
 
-type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type ClientCert = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn config(own: Option<Own>, alpn: &[u8]) -> anyhow::Result<Arc<ClientConfig>> {
+fn config(client_cert: Option<ClientCert>, alpn: &[u8]) -> anyhow::Result<Arc<ClientConfig>> {
     let builder = ClientConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyServer));
-    let mut config = match own {
+        .with_custom_certificate_verifier(Arc::new(NoServerVerification));
+    let mut config = match client_cert {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     };
@@ -194,7 +198,7 @@ fn config(own: Option<Own>, alpn: &[u8]) -> anyhow::Result<Arc<ClientConfig>> {
 ///
 /// # Errors
 /// It cannot be reached, or refuses.
-pub async fn secure(
+pub async fn connect_tls(
     server: SocketAddr,
     tls: Arc<ClientConfig>,
     name: String,
@@ -205,12 +209,12 @@ pub async fn secure(
     TlsConnector::from(tls).connect(name, tcp).await
 }
 
-struct Connector {
+struct ControllerConnector {
     tls: Arc<ClientConfig>,
     server: SocketAddr,
 }
 
-impl tower_service::Service<Uri> for Connector {
+impl tower_service::Service<Uri> for ControllerConnector {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = std::io::Error;
     type Future = Pin<Box<dyn Future<Output = std::io::Result<Self::Response>> + Send>>;
@@ -220,20 +224,20 @@ impl tower_service::Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let secured = secure(
+        let handshake = connect_tls(
             self.server,
             Arc::clone(&self.tls),
             "maille-controller".to_owned(),
         );
-        Box::pin(async move { secured.await.map(TokioIo::new) })
+        Box::pin(async move { handshake.await.map(TokioIo::new) })
     }
 }
 
 /// Who the server is, is not what these tests ask; and a bench's thousand verifications would only take CPU from it.
 #[derive(Debug)]
-struct AnyServer;
+struct NoServerVerification;
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for NoServerVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -33,35 +33,35 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::process::{self, Finished, Process};
+use crate::process::{self, Process, ProcessOutput};
 use crate::wait;
 
-pub use applications::{caller, placed, server, server_pod};
-pub use crds::Definitions;
+pub use applications::{caller, namespaced_list, server, server_pod};
+pub use crds::Crds;
 pub use image::Image;
-pub use pod_watch::{Pod, Pods};
-pub use pods::{connect_from, program};
+pub use pod_watch::{PodWatcher, WatchedPod};
+pub use pods::{connect_from, find_process};
 pub use product::{chart, helm};
 pub use settings::NODE_ADDRESS;
 
-use binaries::Kubernetes as Programs;
+use binaries::KubeBinaries as Programs;
 use pki::Pki;
-use sandbox::Ground;
+use sandbox::Sandbox;
 
 /// One call of a program. None waits longer by itself: `maille check` does for five minutes where controllers are starting.
-const CALL_LIMIT: Duration = Duration::from_secs(330);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(330);
 /// From the start of one part to its being ready.
-const PART_LIMIT: Duration = Duration::from_secs(120);
+const COMPONENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whoever reads it runs beside others that do, as many as there are threads for tests; whoever writes it runs alone.
-static ROOM: RwLock<()> = RwLock::new(());
+static CLUSTER_LOCK: RwLock<()> = RwLock::new(());
 
 /// The cluster. Everything ends when it is dropped.
 #[derive(Debug)]
 pub struct Kubernetes {
     /// By name, so that a test can stop one of them.
-    parts: Vec<Process>,
-    ground: Ground,
+    components: Vec<Process>,
+    sandbox: Sandbox,
     programs: Programs,
     pki: Pki,
 }
@@ -72,41 +72,41 @@ impl Kubernetes {
     ///
     /// # Errors
     /// A part of the cluster does not become ready, or the test fails.
-    pub fn with<F>(test: F) -> anyhow::Result<()>
+    pub fn exclusive<F>(test: F) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
     {
-        let _alone = ROOM.write().unwrap_or_else(PoisonError::into_inner);
-        Kubernetes::until(pending(), test)
+        let _guard = CLUSTER_LOCK.write().unwrap_or_else(PoisonError::into_inner);
+        Kubernetes::run_until(pending(), test)
     }
 
     /// The same beside other clusters.
     ///
     /// # Errors
     /// As [`Kubernetes::with`].
-    pub fn beside<F>(test: F) -> anyhow::Result<()>
+    pub fn shared<F>(test: F) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
     {
-        let _room = Kubernetes::room();
-        Kubernetes::until(pending(), test)
+        let _guard = Kubernetes::lock_shared();
+        Kubernetes::run_until(pending(), test)
     }
 
     /// The same without a kubelet and all that pods need: for tests that have no pod run.
     ///
     /// # Errors
     /// As [`Kubernetes::with`].
-    pub fn bare<F>(test: F) -> anyhow::Result<()>
+    pub fn control_plane_only<F>(test: F) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
     {
-        let _room = Kubernetes::room();
+        let _guard = Kubernetes::lock_shared();
         Kubernetes::run(false, pending(), test)
     }
 
     /// Room for a cluster that another process brings up, beside those of this one, for as long as it is held.
-    pub fn room() -> RwLockReadGuard<'static, ()> {
-        ROOM.read().unwrap_or_else(PoisonError::into_inner)
+    pub fn lock_shared() -> RwLockReadGuard<'static, ()> {
+        CLUSTER_LOCK.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Brings a cluster up, whoever else has one, and runs a test on its node until `end` comes. That may be while it is still brought up, and is no
@@ -114,27 +114,27 @@ impl Kubernetes {
     ///
     /// # Errors
     /// As [`Kubernetes::with`], or `end` fails.
-    pub fn until<F>(
-        end: impl Future<Output = std::io::Result<()>> + Send,
+    pub fn run_until<F>(
+        stop: impl Future<Output = std::io::Result<()>> + Send,
         test: F,
     ) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
     {
-        Kubernetes::run(true, end, test)
+        Kubernetes::run(true, stop, test)
     }
 
     fn run<F>(
         has_pods: bool,
-        end: impl Future<Output = std::io::Result<()>> + Send,
+        stop: impl Future<Output = std::io::Result<()>> + Send,
         test: F,
     ) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
     {
         let programs = Programs::find()?;
-        let ground = Ground::make()?;
-        let network = ground.network()?;
+        let sandbox = Sandbox::create()?;
+        let network = sandbox.network()?;
         let run = || {
             network.enter()?;
             let entered = network.try_clone()?;
@@ -142,16 +142,16 @@ impl Kubernetes {
                 .enable_all()
                 .on_thread_start(move || entered.enter().expect("the namespace is held open"))
                 .build()?;
-            let life = async {
-                let mut cluster = Kubernetes::start(programs, ground, has_pods).await?;
+            let session = async {
+                let mut cluster = Kubernetes::start(programs, sandbox, has_pods).await?;
                 test(&mut cluster).await
             };
             runtime.block_on(async {
                 tokio::select! {
                     // Ctrl-C ends the cluster's processes, too: it is to be noticed before their end.
                     biased;
-                    ended = end => ended.map_err(anyhow::Error::from),
-                    ended = life => ended,
+                    result = stop => result.map_err(anyhow::Error::from),
+                    result = session => result,
                 }
             })
         };
@@ -163,39 +163,45 @@ impl Kubernetes {
     /// Brings it up: control plane and, where it has pods, node, service addresses, names.
     async fn start(
         programs: Programs,
-        ground: Ground,
+        sandbox: Sandbox,
         has_pods: bool,
     ) -> anyhow::Result<Kubernetes> {
-        let pki = Pki::make(&ground.directory().join("pki"))?;
+        let pki = Pki::generate(&sandbox.directory().join("pki"))?;
         let mut cluster = Kubernetes {
-            parts: Vec::new(),
-            ground,
+            components: Vec::new(),
+            sandbox,
             programs,
             pki,
         };
         // The API server takes longest: the images are made and unpacked meanwhile.
-        cluster.start_store()?;
+        cluster.start_etcd()?;
         cluster.start_api_server()?;
         if has_pods {
-            cluster.start_containers().await?;
+            cluster.start_containerd().await?;
         }
         cluster.start_control_plane().await?;
         match has_pods {
             true => cluster.start_node().await?,
-            false => cluster.await_accounts().await?,
+            false => cluster.await_default_account().await?,
         }
         Ok(cluster)
     }
 
     /// Starts a part of it inside its namespaces.
-    fn part(&mut self, name: &str, program: &Path, arguments: &[String]) -> anyhow::Result<()> {
-        let (enter, mut all) = self.ground.entered(Path::new("env"));
+    fn spawn_component(
+        &mut self,
+        name: &str,
+        program: &Path,
+        arguments: &[String],
+    ) -> anyhow::Result<()> {
+        let (nsenter, mut args) = self.sandbox.nsenter_command(Path::new("env"));
         // All of them are Go's. Memory is there, and processors are what tests wait for: it is collected half as often.
-        all.push("GOGC=200".into());
-        all.push(program.into());
-        all.extend(arguments.iter().map(Into::into));
-        let logs = self.ground.directory().join("log");
-        self.parts.push(Process::start(name, &logs, &enter, &all)?);
+        args.push("GOGC=200".into());
+        args.push(program.into());
+        args.extend(arguments.iter().map(Into::into));
+        let logs = self.sandbox.directory().join("log");
+        self.components
+            .push(Process::start(name, &logs, &nsenter, &args)?);
         Ok(())
     }
 
@@ -203,14 +209,19 @@ impl Kubernetes {
     async fn ready(
         &mut self,
         what: &str,
-        mut look: impl AsyncFnMut(&Kubernetes) -> anyhow::Result<()>,
+        mut probe: impl AsyncFnMut(&Kubernetes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let waited = wait::until(what, PART_LIMIT, async || look(self).await).await;
-        for part in &mut self.parts {
-            part.alive()?;
+        let result = wait::until(what, COMPONENT_TIMEOUT, async || probe(self).await).await;
+        for component in &mut self.components {
+            component.ensure_alive()?;
         }
-        let tails = || self.parts.iter().map(Process::tail).collect::<Vec<_>>();
-        waited.with_context(|| tails().join("\n"))
+        let tails = || {
+            self.components
+                .iter()
+                .map(Process::tail)
+                .collect::<Vec<_>>()
+        };
+        result.with_context(|| tails().join("\n"))
     }
 
     /// A part of the cluster, by its program's name: `etcd`, `kube-apiserver`, `kubelet` …
@@ -218,18 +229,21 @@ impl Kubernetes {
     /// # Errors
     /// There is none of the name.
     pub fn process(&self, name: &str) -> anyhow::Result<&Process> {
-        let found = self.parts.iter().find(|part| part.name() == name);
+        let found = self
+            .components
+            .iter()
+            .find(|component| component.name() == name);
         found.with_context(|| format!("no part of the cluster is called {name}"))
     }
 
     /// The process in whose namespaces it is: `nsenter` leads there.
-    pub fn holder(&self) -> u32 {
-        self.ground.holder()
+    pub fn holder_pid(&self) -> u32 {
+        self.sandbox.holder_pid()
     }
 
     /// Where it keeps all that it keeps; gone with the cluster.
     pub fn directory(&self) -> &Path {
-        self.ground.directory()
+        self.sandbox.directory()
     }
 
     /// The administrator's kubeconfig.
@@ -241,10 +255,14 @@ impl Kubernetes {
     ///
     /// # Errors
     /// It cannot be started, or hangs.
-    pub async fn on_node(&self, program: &Path, arguments: &[&str]) -> anyhow::Result<Finished> {
-        let (enter, mut all) = self.ground.entered(program);
-        all.extend(arguments.iter().map(Into::into));
-        process::run(&enter, &all, CALL_LIMIT).await
+    pub async fn on_node(
+        &self,
+        program: &Path,
+        arguments: &[&str],
+    ) -> anyhow::Result<ProcessOutput> {
+        let (nsenter, mut args) = self.sandbox.nsenter_command(program);
+        args.extend(arguments.iter().map(Into::into));
+        process::run(&nsenter, &args, COMMAND_TIMEOUT).await
     }
 
     /// Runs kubectl as the administrator; answers what it printed.
@@ -254,18 +272,18 @@ impl Kubernetes {
     pub async fn kubectl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
         // It remembers by address which kinds a cluster has, and all of these have the same one.
-        let memory = self.directory().join("kubectl");
-        let memory = format!("--cache-dir={}", memory.display());
-        let mut all = vec![kubeconfig.as_str(), &memory];
-        all.extend(arguments);
-        let done = self.on_node(&self.programs.kubectl, &all).await?;
+        let cache = self.directory().join("kubectl");
+        let cache = format!("--cache-dir={}", cache.display());
+        let mut args = vec![kubeconfig.as_str(), &cache];
+        args.extend(arguments);
+        let output = self.on_node(&self.programs.kubectl, &args).await?;
         ensure!(
-            done.code == Some(0),
+            output.code == Some(0),
             "kubectl {}: {}",
             arguments.join(" "),
-            done.err
+            output.stderr
         );
-        Ok(done.out)
+        Ok(output.stdout)
     }
 
     /// A client of its API, as the administrator.
@@ -293,7 +311,7 @@ impl Kubernetes {
     ///
     /// # Errors
     /// The container runtime refuses it.
-    pub async fn load(&self, archive: &Path) -> anyhow::Result<()> {
+    pub async fn load_image(&self, archive: &Path) -> anyhow::Result<()> {
         let archive = archive.to_string_lossy();
         let arguments = [
             "-a",
@@ -304,8 +322,12 @@ impl Kubernetes {
             "import",
             &archive,
         ];
-        let done = self.on_node(&self.programs.ctr, &arguments).await?;
-        ensure!(done.code == Some(0), "importing {archive}: {}", done.err);
+        let output = self.on_node(&self.programs.ctr, &arguments).await?;
+        ensure!(
+            output.code == Some(0),
+            "importing {archive}: {}",
+            output.stderr
+        );
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 /// What is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum LoadProtocol {
     /// One connection a worker, one request at a time on each.
     Http1,
     /// All workers are streams of one HTTP/2 connection; unary calls that end with trailers.
@@ -24,11 +24,11 @@ pub enum Kind {
 #[derive(Debug, Clone)]
 pub struct Load {
     /// What is sent.
-    pub kind: Kind,
+    pub kind: LoadProtocol,
     /// Connections (HTTP/1) or streams (gRPC).
     pub workers: usize,
     /// How long.
-    pub time: Duration,
+    pub duration: Duration,
     /// Where to connect.
     pub address: SocketAddr,
     /// The `Host` or `:authority`.
@@ -37,7 +37,7 @@ pub struct Load {
 
 /// What became of the load.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct LoadReport {
     /// Requests answered as they should be.
     pub succeeded: u64,
     /// Requests that got another status, or none.
@@ -48,13 +48,13 @@ pub struct Report {
     pub latencies: Vec<u32>,
 }
 
-impl Report {
+impl LoadReport {
     /// The latency below which `share` (0 to 1) of the requests stayed, in microseconds.
     #[must_use]
-    pub fn quantile(&self, share: f64) -> u32 {
+    pub fn quantile(&self, q: f64) -> u32 {
         let last = self.latencies.len().saturating_sub(1);
-        let at = (last as f64 * share).round() as usize;
-        self.latencies.get(at).copied().unwrap_or(0)
+        let index = (last as f64 * q).round() as usize;
+        self.latencies.get(index).copied().unwrap_or(0)
     }
 
     /// Answers a second.
@@ -69,32 +69,36 @@ impl Load {
     ///
     /// # Errors
     /// When no connection can be made at all; failures after that are counted.
-    pub async fn run(&self) -> anyhow::Result<Report> {
-        let begin = Instant::now();
-        let until = begin + self.time;
+    pub async fn run(&self) -> anyhow::Result<LoadReport> {
+        let started = Instant::now();
+        let deadline = started + self.duration;
         let mut workers = JoinSet::new();
         match self.kind {
-            Kind::Http1 => {
+            LoadProtocol::Http1 => {
                 for _ in 0..self.workers {
                     let sender = self.http1().await?;
-                    workers.spawn(http1_worker(sender, self.authority.clone(), until));
+                    workers.spawn(http1_worker(sender, self.authority.clone(), deadline));
                 }
             }
-            Kind::Grpc => {
+            LoadProtocol::Grpc => {
                 let sender = self.http2().await?;
                 for _ in 0..self.workers {
-                    workers.spawn(grpc_worker(sender.clone(), self.authority.clone(), until));
+                    workers.spawn(grpc_worker(
+                        sender.clone(),
+                        self.authority.clone(),
+                        deadline,
+                    ));
                 }
             }
         }
-        let mut report = Report::default();
+        let mut report = LoadReport::default();
         while let Some(worker) = workers.join_next().await {
             let worker = worker.context("a load worker panicked")?;
             report.succeeded += worker.succeeded;
             report.failed += worker.failed;
             report.latencies.extend(worker.latencies);
         }
-        report.elapsed = begin.elapsed();
+        report.elapsed = started.elapsed();
         report.latencies.sort_unstable();
         Ok(report)
     }
@@ -125,19 +129,19 @@ impl Load {
 
 /// What one worker counted.
 #[derive(Default)]
-struct Counts {
+struct WorkerCounts {
     succeeded: u64,
     failed: u64,
     latencies: Vec<u32>,
 }
 
-impl Counts {
+impl WorkerCounts {
     /// Counts one outcome; returns whether the worker may go on.
-    fn add(&mut self, begin: Instant, outcome: anyhow::Result<()>) {
-        match outcome {
+    fn add(&mut self, started: Instant, result: anyhow::Result<()>) {
+        match result {
             Ok(()) => {
                 self.succeeded += 1;
-                let micros = begin.elapsed().as_micros().try_into().unwrap_or(u32::MAX);
+                let micros = started.elapsed().as_micros().try_into().unwrap_or(u32::MAX);
                 self.latencies.push(micros);
             }
             Err(_) => self.failed += 1,
@@ -148,12 +152,12 @@ impl Counts {
 async fn http1_worker(
     mut sender: hyper::client::conn::http1::SendRequest<Full<Bytes>>,
     authority: String,
-    until: Instant,
-) -> Counts {
-    let mut counts = Counts::default();
-    while Instant::now() < until && sender.ready().await.is_ok() {
-        let begin = Instant::now();
-        let outcome = async {
+    deadline: Instant,
+) -> WorkerCounts {
+    let mut counts = WorkerCounts::default();
+    while Instant::now() < deadline && sender.ready().await.is_ok() {
+        let started = Instant::now();
+        let result = async {
             let request = Request::get("/bench")
                 .header("host", &authority)
                 .body(Full::default())?;
@@ -164,8 +168,8 @@ async fn http1_worker(
             response.into_body().collect().await?;
             Ok(())
         };
-        let outcome = outcome.await;
-        counts.add(begin, outcome);
+        let result = result.await;
+        counts.add(started, result);
     }
     counts
 }
@@ -173,27 +177,30 @@ async fn http1_worker(
 async fn grpc_worker(
     mut sender: hyper::client::conn::http2::SendRequest<Full<Bytes>>,
     authority: String,
-    until: Instant,
-) -> Counts {
+    deadline: Instant,
+) -> WorkerCounts {
     // A gRPC frame: not compressed, five bytes long.
     const MESSAGE: &[u8] = b"\0\0\0\0\x05hello";
-    let mut counts = Counts::default();
-    while Instant::now() < until && sender.ready().await.is_ok() {
-        let begin = Instant::now();
-        let outcome = async {
+    let mut counts = WorkerCounts::default();
+    while Instant::now() < deadline && sender.ready().await.is_ok() {
+        let started = Instant::now();
+        let result = async {
             let request = Request::post(format!("http://{authority}/bench.Echo/Unary"))
                 .header("content-type", "application/grpc")
                 .header("te", "trailers")
                 .body(Full::new(Bytes::from_static(MESSAGE)))?;
             let response = sender.send_request(request).await?;
             let trailers = response.into_body().collect().await?.trailers().cloned();
-            match trailers.as_ref().and_then(|all| all.get("grpc-status")) {
+            match trailers
+                .as_ref()
+                .and_then(|trailers| trailers.get("grpc-status"))
+            {
                 Some(status) if status == "0" => Ok(()),
                 other => bail!("grpc-status {other:?}"),
             }
         };
-        let outcome = outcome.await;
-        counts.add(begin, outcome);
+        let result = result.await;
+        counts.add(started, result);
     }
     counts
 }

@@ -13,20 +13,20 @@ use hyper::body::Bytes;
 use serde_json::{Value, json};
 
 use crate::application::Application;
-use crate::client::{self, Answer};
+use crate::client::{self, HttpResponse};
 use crate::cluster::{self, Cluster};
 use crate::ports;
-use crate::sidecar::{Kind, Plan, Sidecar};
+use crate::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use crate::wait;
 
 /// The namespace of everything in it.
 pub const NAMESPACE: &str = "shop";
 /// Between registration and the first answer lie a health check and two pushes.
-const REACHABLE_LIMIT: Duration = Duration::from_secs(20);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An application and its sidecar.
 #[derive(Debug)]
-pub struct Server {
+pub struct MeshServer {
     /// What answers.
     pub application: Application,
     /// What stands before it.
@@ -41,8 +41,8 @@ pub struct Mesh {
     /// Who calls.
     pub caller: Sidecar,
     /// Who answers, by name.
-    pub servers: BTreeMap<String, Server>,
-    answers: Kind,
+    pub servers: BTreeMap<String, MeshServer>,
+    server_kind: SidecarKind,
     upstreams: Vec<(SocketAddr, String)>,
 }
 
@@ -52,30 +52,32 @@ impl Mesh {
     /// # Errors
     /// A part of it does not become ready.
     pub async fn start(protocol: &str, servers: &[&str]) -> anyhow::Result<Mesh> {
-        Mesh::of([Kind::Native; 2], protocol, servers).await
+        Mesh::start_with_kinds([SidecarKind::Native; 2], protocol, servers).await
     }
 
     /// The same, where the caller's sidecar and the servers' are of given kinds.
     ///
     /// # Errors
     /// A part of it does not become ready.
-    pub async fn of(
-        [calls, answers]: [Kind; 2],
+    pub async fn start_with_kinds(
+        [client_kind, server_kind]: [SidecarKind; 2],
         protocol: &str,
         servers: &[&str],
     ) -> anyhow::Result<Mesh> {
-        let cluster = Cluster::found(1).await?;
-        let plan = Plan::caller(NAMESPACE, "caller").of(calls);
-        let plans = servers
-            .iter()
-            .map(|name| Plan::server(NAMESPACE, name, protocol, ports::free()).of(answers));
-        let (caller, servers) =
-            tokio::try_join!(Sidecar::start(&cluster, plan), serve(&cluster, plans))?;
+        let cluster = Cluster::bootstrap(1).await?;
+        let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(client_kind);
+        let plans = servers.iter().map(|name| {
+            SidecarSpec::server(NAMESPACE, name, protocol, ports::free()).with_kind(server_kind)
+        });
+        let (caller, servers) = tokio::try_join!(
+            Sidecar::start(&cluster, plan),
+            start_servers(&cluster, plans)
+        )?;
         Ok(Mesh {
             cluster,
             caller,
             servers: servers.into_iter().collect(),
-            answers,
+            server_kind,
             upstreams: Vec::new(),
         })
     }
@@ -84,17 +86,21 @@ impl Mesh {
     ///
     /// # Errors
     /// It does not become ready.
-    pub async fn server(&mut self, plan: Plan) -> anyhow::Result<()> {
-        self.serve([plan]).await
+    pub async fn add_server(&mut self, plan: SidecarSpec) -> anyhow::Result<()> {
+        self.add_servers([plan]).await
     }
 
     /// Adds several at once.
     ///
     /// # Errors
     /// One does not become ready.
-    pub async fn serve<const N: usize>(&mut self, plans: [Plan; N]) -> anyhow::Result<()> {
-        let plans = plans.map(|plan| plan.of(self.answers));
-        self.servers.extend(serve(&self.cluster, plans).await?);
+    pub async fn add_servers<const N: usize>(
+        &mut self,
+        plans: [SidecarSpec; N],
+    ) -> anyhow::Result<()> {
+        let plans = plans.map(|plan| plan.with_kind(self.server_kind));
+        self.servers
+            .extend(start_servers(&self.cluster, plans).await?);
         Ok(())
     }
 
@@ -116,17 +122,17 @@ impl Mesh {
     /// They are refused, or a sidecar lags.
     pub async fn apply(&self, yaml: &str) -> anyhow::Result<()> {
         let index = self.cluster.apply(yaml).await?;
-        self.settled(index).await
+        self.await_acked(index).await
     }
 
     /// Waits until every sidecar has acknowledged all up to `index`.
     ///
     /// # Errors
     /// A sidecar lags.
-    pub async fn settled(&self, index: u64) -> anyhow::Result<()> {
-        self.caller.clean(&self.cluster, index).await?;
+    pub async fn await_acked(&self, index: u64) -> anyhow::Result<()> {
+        self.caller.wait_for_ack(&self.cluster, index).await?;
         for server in self.servers.values() {
-            server.sidecar.clean(&self.cluster, index).await?;
+            server.sidecar.wait_for_ack(&self.cluster, index).await?;
         }
         Ok(())
     }
@@ -136,7 +142,7 @@ impl Mesh {
     ///
     /// # Errors
     /// They are refused, or a listener is not opened.
-    pub async fn services(
+    pub async fn add_services(
         &mut self,
         protocol: &str,
         services: &[(&str, &str)],
@@ -156,12 +162,16 @@ impl Mesh {
             .collect();
         self.apply(&yaml.join("\n---\n")).await?;
         // An Envoy says that it has taken its listeners before it has opened them.
-        let is_early = self.caller.plan.kind == Kind::Envoy;
-        for listen in listeners.iter().filter(|_| is_early) {
-            wait::until(&format!("{listen} is open"), REACHABLE_LIMIT, async || {
-                ensure!(ports::is_open(*listen)?, "nobody listens");
-                Ok::<_, anyhow::Error>(())
-            })
+        let acks_early = self.caller.plan.kind == SidecarKind::Envoy;
+        for listen in listeners.iter().filter(|_| acks_early) {
+            wait::until(
+                &format!("{listen} is open"),
+                REACHABLE_TIMEOUT,
+                async || {
+                    ensure!(ports::is_open(*listen)?, "nobody listens");
+                    Ok::<_, anyhow::Error>(())
+                },
+            )
             .await?;
         }
         Ok(listeners)
@@ -185,9 +195,9 @@ impl Mesh {
     ///
     /// # Errors
     /// It is refused, or does not answer.
-    pub async fn service(&mut self, name: &str, app: &str) -> anyhow::Result<SocketAddr> {
-        let listen = self.services("http", &[(name, app)]).await?[0];
-        answers(listen).await?;
+    pub async fn add_service(&mut self, name: &str, app: &str) -> anyhow::Result<SocketAddr> {
+        let listen = self.add_services("http", &[(name, app)]).await?[0];
+        await_ok(listen).await?;
         Ok(listen)
     }
 
@@ -196,27 +206,27 @@ impl Mesh {
     /// # Errors
     /// It is refused, or a sidecar lags.
     pub async fn delete(&self, kind: &str, name: &str) -> anyhow::Result<()> {
-        let mut admin = self.cluster.any().await?;
+        let mut admin = self.cluster.any_admin().await?;
         let index = cluster::delete(&mut admin, kind, NAMESPACE, name).await?;
-        self.settled(index).await
+        self.await_acked(index).await
     }
 }
 
 /// Starts servers all at once, for each waits more than it works; answers them by name.
-async fn serve(
+async fn start_servers(
     cluster: &Cluster,
-    plans: impl IntoIterator<Item = Plan>,
-) -> anyhow::Result<Vec<(String, Server)>> {
+    plans: impl IntoIterator<Item = SidecarSpec>,
+) -> anyhow::Result<Vec<(String, MeshServer)>> {
     try_join_all(plans.into_iter().map(|plan| start(cluster, plan))).await
 }
 
 /// An application where the plan says, and what stands before it.
-async fn start(cluster: &Cluster, plan: Plan) -> anyhow::Result<(String, Server)> {
+async fn start(cluster: &Cluster, plan: SidecarSpec) -> anyhow::Result<(String, MeshServer)> {
     let name = plan.name.clone();
     let address = plan.ports.first().context("a server has a port")?.3;
     let application = Application::start_at(&name, address).await?;
     let sidecar = Sidecar::start(cluster, plan).await?;
-    let server = Server {
+    let server = MeshServer {
         application,
         sidecar,
     };
@@ -291,7 +301,7 @@ pub fn request(line: &str) -> anyhow::Result<Request<Full<Bytes>>> {
 ///
 /// # Errors
 /// There is no answer.
-pub async fn ask(listen: SocketAddr, line: &str) -> anyhow::Result<Answer> {
+pub async fn send_line(listen: SocketAddr, line: &str) -> anyhow::Result<HttpResponse> {
     client::send(listen, request(line)?)
         .await
         .with_context(|| line.to_owned())
@@ -301,11 +311,20 @@ pub async fn ask(listen: SocketAddr, line: &str) -> anyhow::Result<Answer> {
 ///
 /// # Errors
 /// It does not.
-pub async fn answers(listen: SocketAddr) -> anyhow::Result<()> {
-    wait::until(&format!("{listen} answers"), REACHABLE_LIMIT, async || {
-        let answer = ask(listen, "GET /").await?;
-        ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
-        Ok::<_, anyhow::Error>(())
-    })
+pub async fn await_ok(listen: SocketAddr) -> anyhow::Result<()> {
+    wait::until(
+        &format!("{listen} answers"),
+        REACHABLE_TIMEOUT,
+        async || {
+            let response = send_line(listen, "GET /").await?;
+            ensure!(
+                response.status == 200,
+                "{} {}",
+                response.status,
+                response.body
+            );
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await
 }

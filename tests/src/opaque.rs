@@ -10,16 +10,16 @@ use tokio::task::JoinSet;
 ///
 /// # Errors
 /// It cannot listen.
-pub async fn serve<F>(talk: impl Fn(TcpStream) -> F + Send + 'static) -> io::Result<SocketAddr>
+pub async fn serve<F>(handler: impl Fn(TcpStream) -> F + Send + 'static) -> io::Result<SocketAddr>
 where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     tokio::spawn(async move {
-        let mut open = JoinSet::new();
+        let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            open.spawn(talk(stream));
+            connections.spawn(handler(stream));
         }
     });
     Ok(address)

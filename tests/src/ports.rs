@@ -9,7 +9,7 @@ use tokio::net::TcpSocket;
 const FIRST: u16 = 12_000;
 const LAST: u16 = 31_999;
 /// Where a port is claimed while its process may still be down: never used for anything else.
-const CLAIMS: [u8; 4] = [127, 255, 255, 254];
+const CLAIM_ADDRESS: [u8; 4] = [127, 255, 255, 254];
 
 static NEXT: AtomicU16 = AtomicU16::new(0);
 /// Claims last as long as this process: a killed controller gets its old port again.
@@ -25,11 +25,11 @@ pub fn free() -> SocketAddr {
     for _ in 0..span {
         let step = NEXT.fetch_add(1, Ordering::Relaxed) % span;
         let port = FIRST + (start + step) % span;
-        let Ok(claim) = TcpListener::bind(SocketAddr::from((CLAIMS, port))) else {
+        let Ok(claim) = TcpListener::bind(SocketAddr::from((CLAIM_ADDRESS, port))) else {
             continue;
         };
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if nobody_listens(address) && UdpSocket::bind(address).is_ok() {
+        if is_bindable(address) && UdpSocket::bind(address).is_ok() {
             CLAIMED
                 .lock()
                 .expect("no holder of the claims panics")
@@ -51,7 +51,7 @@ pub fn is_open(address: SocketAddr) -> std::io::Result<bool> {
 }
 
 /// Looks without listening: a process that another thread starts just then has this socket too for a moment, and would keep the port.
-fn nobody_listens(address: SocketAddr) -> bool {
+fn is_bindable(address: SocketAddr) -> bool {
     let bound = TcpSocket::new_v4().and_then(|socket| {
         socket.set_reuseaddr(true)?;
         socket.bind(address)

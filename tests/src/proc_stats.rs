@@ -29,7 +29,7 @@ pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
 /// # Errors
 /// There is no `/proc`.
 pub fn cpu_by_program() -> anyhow::Result<BTreeMap<String, Duration>> {
-    let mut all = BTreeMap::<String, Duration>::new();
+    let mut totals = BTreeMap::<String, Duration>::new();
     for entry in std::fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else {
@@ -37,21 +37,21 @@ pub fn cpu_by_program() -> anyhow::Result<BTreeMap<String, Duration>> {
         };
         // Processes come and go.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
-        let (Ok(stat), Ok(own)) = (stat, cpu(pid)) else {
+        let (Ok(stat), Ok(cpu_time)) = (stat, cpu(pid)) else {
             continue;
         };
-        if let Some((program, outlived)) = outlived(&stat) {
-            *all.entry(program.to_owned()).or_default() += own + outlived;
+        if let Some((program, children)) = children_cpu(&stat) {
+            *totals.entry(program.to_owned()).or_default() += cpu_time + children;
         }
     }
-    Ok(all)
+    Ok(totals)
 }
 
 /// A program's name, and what the children have used that it has outlived: `cutime` and `cstime` of proc_pid_stat(5), in hundredths of a second.
-fn outlived(stat: &str) -> Option<(&str, Duration)> {
-    let (_, named) = stat.split_once('(')?;
+fn children_cpu(stat: &str) -> Option<(&str, Duration)> {
+    let (_, rest) = stat.split_once('(')?;
     // There may be anything in a name.
-    let (name, fields) = named.rsplit_once(") ")?;
+    let (name, fields) = rest.rsplit_once(") ")?;
     let times = fields.split(' ').skip(13).take(2);
     let hundredths: u64 = times
         .map(|time| time.parse::<u64>().ok())
@@ -61,16 +61,16 @@ fn outlived(stat: &str) -> Option<(&str, Duration)> {
 
 /// How long somebody on this machine has waited so far for a processor, and for a disk; `None` where the kernel does not count that.
 pub fn stalled() -> Option<[Duration; 2]> {
-    let total = |what: &str| {
-        let text = std::fs::read_to_string(format!("/proc/pressure/{what}")).ok()?;
+    let total = |resource: &str| {
+        let text = std::fs::read_to_string(format!("/proc/pressure/{resource}")).ok()?;
         let (_, micros) = text.lines().next()?.rsplit_once("total=")?;
         Some(Duration::from_micros(micros.parse().ok()?))
     };
     // What a virtual machine's host has kept for itself: the eighth figure, in hundredths of a second.
     let times = std::fs::read_to_string("/proc/stat").ok()?;
-    let kept: u64 = times.split_whitespace().nth(8)?.parse().ok()?;
+    let steal: u64 = times.split_whitespace().nth(8)?.parse().ok()?;
     Some([
-        total("cpu")? + Duration::from_millis(kept * 10),
+        total("cpu")? + Duration::from_millis(steal * 10),
         total("io")?,
     ])
 }
@@ -87,7 +87,7 @@ pub fn memory(pid: u32) -> anyhow::Result<u64> {
 ///
 /// # Errors
 /// The process has ended.
-pub fn peak(pid: u32) -> anyhow::Result<u64> {
+pub fn peak_memory(pid: u32) -> anyhow::Result<u64> {
     field(pid, "status", "VmHWM:")
 }
 
@@ -95,7 +95,7 @@ pub fn peak(pid: u32) -> anyhow::Result<u64> {
 ///
 /// # Errors
 /// The process has ended, or is somebody else's.
-pub fn forget_peak(pid: u32) -> anyhow::Result<()> {
+pub fn reset_peak(pid: u32) -> anyhow::Result<()> {
     // proc_pid_clear_refs(5).
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
         .with_context(|| format!("forgetting the peak of process {pid}"))
@@ -123,9 +123,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn children_count_as_the_program_that_has_outlived_them() {
+    fn parses_the_name_and_the_cpu_time_of_reaped_children() {
         let stat = "7 (a (b) c) S 1 7 7 0 -1 4194560 1 2 3 4 100 200 3 4 20 0 1 0 5 6 7";
         let expected = ("a (b) c", Duration::from_millis(70));
-        assert_eq!(outlived(stat), Some(expected));
+        assert_eq!(children_cpu(stat), Some(expected));
     }
 }

@@ -36,13 +36,13 @@ impl Process {
         arguments: &[impl AsRef<OsStr>],
     ) -> anyhow::Result<Process> {
         let path = directory.join(format!("{name}.log"));
-        let out = File::options().create(true).append(true).open(&path)?;
+        let log_file = File::options().create(true).append(true).open(&path)?;
         let log = Mutex::new(File::open(&path)?);
         let child = Command::new(program)
             .args(arguments)
             .stdin(Stdio::null())
-            .stdout(out.try_clone()?)
-            .stderr(out)
+            .stdout(log_file.try_clone()?)
+            .stderr(log_file)
             .spawn()
             .with_context(|| format!("starting {}", program.display()))?;
         Ok(Process {
@@ -67,12 +67,12 @@ impl Process {
     /// # Errors
     /// It has ended already.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let pid = self.running();
+        let pid = self.live_pid();
         let pid = pid.with_context(|| format!("{} has ended already", self.name))?;
         kill_process(pid, signal).with_context(|| format!("signalling {}", self.name))
     }
 
-    fn running(&self) -> Option<Pid> {
+    fn live_pid(&self) -> Option<Pid> {
         Pid::from_raw(self.pid()?.cast_signed())
     }
 
@@ -93,14 +93,14 @@ impl Process {
     /// It does not end within `limit`.
     pub async fn stop(mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
         self.signal(Signal::TERM)?;
-        self.ended(limit).await
+        self.wait_exit(limit).await
     }
 
     /// Waits for its end.
     ///
     /// # Errors
     /// It does not end within `limit`.
-    pub async fn ended(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
+    pub async fn wait_exit(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
         match tokio::time::timeout(limit, self.child.wait()).await {
             Ok(status) => Ok(status?),
             Err(_) => bail!(
@@ -115,7 +115,7 @@ impl Process {
     ///
     /// # Errors
     /// It has ended.
-    pub fn alive(&mut self) -> anyhow::Result<()> {
+    pub fn ensure_alive(&mut self) -> anyhow::Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
             Some(status) => bail!("{} ended: {status}\n{}", self.name, self.tail()),
@@ -136,12 +136,12 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if let Some(pid) = self.running()
+        if let Some(pid) = self.live_pid()
             && kill_process(pid, Signal::KILL).is_ok()
         {
             // Until its end it may write into a directory that is removed next. To reap it is tokio's part.
-            let ended = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-            waitid(WaitId::Pid(pid), ended).ok();
+            let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), options).ok();
         }
         // What it said helps whoever reads the failed test.
         if std::thread::panicking() {
@@ -176,13 +176,13 @@ fn tail(name: &str, log: &str) -> String {
 
 /// What a program printed and how it ended.
 #[derive(Debug, Clone)]
-pub struct Finished {
+pub struct ProcessOutput {
     /// The exit code; `None` where a signal ended it.
     pub code: Option<i32>,
     /// Standard output.
-    pub out: String,
+    pub stdout: String,
     /// Standard error.
-    pub err: String,
+    pub stderr: String,
 }
 
 /// Runs a program to its end.
@@ -193,30 +193,30 @@ pub async fn run(
     program: &Path,
     arguments: &[impl AsRef<OsStr>],
     limit: Duration,
-) -> anyhow::Result<Finished> {
-    finish(program, arguments, Stdio::null(), limit).await
+) -> anyhow::Result<ProcessOutput> {
+    run_to_exit(program, arguments, Stdio::null(), limit).await
 }
 
 /// The same with a file as its standard input.
 ///
 /// # Errors
 /// The file cannot be opened; else as `run`.
-pub async fn run_over(
+pub async fn run_with_stdin(
     input: &Path,
     program: &Path,
     arguments: &[impl AsRef<OsStr>],
     limit: Duration,
-) -> anyhow::Result<Finished> {
+) -> anyhow::Result<ProcessOutput> {
     let opened = File::open(input).with_context(|| format!("opening {}", input.display()))?;
-    finish(program, arguments, opened.into(), limit).await
+    run_to_exit(program, arguments, opened.into(), limit).await
 }
 
-async fn finish(
+async fn run_to_exit(
     program: &Path,
     arguments: &[impl AsRef<OsStr>],
     input: Stdio,
     limit: Duration,
-) -> anyhow::Result<Finished> {
+) -> anyhow::Result<ProcessOutput> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(input).kill_on_drop(true);
     let Ok(output) = tokio::time::timeout(limit, command.output()).await else {
@@ -224,10 +224,10 @@ async fn finish(
     };
     let output = output.with_context(|| format!("running {}", program.display()))?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Finished {
+    Ok(ProcessOutput {
         code: output.status.code(),
-        out: text(output.stdout),
-        err: text(output.stderr),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
     })
 }
 
@@ -238,14 +238,14 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "sidecar panicked at main.rs")]
-    async fn a_panic_fails_the_test_though_the_directory_of_the_log_has_gone() {
+    async fn child_panic_fails_the_test_after_its_log_directory_is_removed() {
         let directory = tempfile::tempdir().expect("there is room");
         let script = ["-c", "echo it panicked at main.rs; exec sleep 60"];
         let process = Process::start("sidecar", directory.path(), Path::new("sh"), &script);
         let process = process.expect("there is a shell");
-        let has_spoken = async || wait::ensure(!process.log().is_empty(), "it says nothing");
-        let spoken = wait::until("it has spoken", Duration::from_secs(30), has_spoken).await;
-        spoken.expect("echo takes no time");
+        let has_output = async || wait::ensure(!process.log().is_empty(), "it says nothing");
+        let result = wait::until("it has spoken", Duration::from_secs(30), has_output).await;
+        result.expect("echo takes no time");
         drop(directory);
     }
 }

@@ -23,13 +23,13 @@ use crate::process::Process;
 use crate::wait;
 
 /// From its start to its readiness a proxy needs a certificate and its inbound resource; under load some seconds.
-const READY_LIMIT: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// An acknowledgement takes milliseconds; the roster is exchanged once a second.
-const CLEAN_LIMIT: Duration = Duration::from_secs(15);
+const ACK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What takes a workload's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Kind {
+pub enum SidecarKind {
     /// `maille-proxy run`.
     #[default]
     Native,
@@ -41,9 +41,9 @@ pub enum Kind {
 
 /// What a sidecar stands beside.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct SidecarSpec {
     /// What it is.
-    pub kind: Kind,
+    pub kind: SidecarKind,
     /// The workload's namespace.
     pub namespace: String,
     /// The workload's name; its label `app` and its service account are the same.
@@ -54,12 +54,12 @@ pub struct Plan {
     pub labels: BTreeMap<String, String>,
 }
 
-impl Plan {
+impl SidecarSpec {
     /// A workload that only calls.
-    pub fn caller(namespace: &str, name: &str) -> Plan {
+    pub fn client(namespace: &str, name: &str) -> SidecarSpec {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
-        Plan {
-            kind: Kind::Native,
+        SidecarSpec {
+            kind: SidecarKind::Native,
             namespace,
             name,
             ports: Vec::new(),
@@ -68,23 +68,28 @@ impl Plan {
     }
 
     /// A workload that serves one port.
-    pub fn server(namespace: &str, name: &str, protocol: &str, application: SocketAddr) -> Plan {
+    pub fn server(
+        namespace: &str,
+        name: &str,
+        protocol: &str,
+        application: SocketAddr,
+    ) -> SidecarSpec {
         let port = ("main".to_owned(), 80, protocol.to_owned(), application);
-        Plan {
+        SidecarSpec {
             ports: vec![port],
-            ..Plan::caller(namespace, name)
+            ..SidecarSpec::client(namespace, name)
         }
     }
 
     /// As another kind.
     #[must_use]
-    pub fn of(self, kind: Kind) -> Plan {
-        Plan { kind, ..self }
+    pub fn with_kind(self, kind: SidecarKind) -> SidecarSpec {
+        SidecarSpec { kind, ..self }
     }
 
     /// With one more label.
     #[must_use]
-    pub fn label(mut self, key: &str, value: &str) -> Plan {
+    pub fn label(mut self, key: &str, value: &str) -> SidecarSpec {
         self.labels.insert(key.to_owned(), value.to_owned());
         self
     }
@@ -94,7 +99,7 @@ impl Plan {
 #[derive(Debug)]
 pub struct Sidecar {
     /// What it stands beside.
-    pub plan: Plan,
+    pub plan: SidecarSpec,
     /// The mesh port.
     pub mesh: SocketAddr,
     /// The outbound listener.
@@ -121,7 +126,7 @@ impl Sidecar {
     ///
     /// # Errors
     /// It does not become ready.
-    pub async fn start(cluster: &Cluster, plan: Plan) -> anyhow::Result<Sidecar> {
+    pub async fn start(cluster: &Cluster, plan: SidecarSpec) -> anyhow::Result<Sidecar> {
         let mut sidecar = Sidecar::prepare(cluster, plan, |_| ()).await?;
         sidecar.restart().await?;
         sidecar.ready().await?;
@@ -134,8 +139,8 @@ impl Sidecar {
     /// The token is refused, or a file cannot be written.
     pub async fn prepare(
         cluster: &Cluster,
-        plan: Plan,
-        change: impl Fn(&mut Value),
+        plan: SidecarSpec,
+        customize: impl Fn(&mut Value),
     ) -> anyhow::Result<Sidecar> {
         let home = cluster
             .path()
@@ -158,8 +163,8 @@ impl Sidecar {
             _directory: cluster.share_directory(),
         };
         let mut config = sidecar.config(cluster, &token);
-        change(&mut config);
-        std::fs::write(sidecar.file(), format!("{config:#}\n"))?;
+        customize(&mut config);
+        std::fs::write(sidecar.config_path(), format!("{config:#}\n"))?;
         Ok(sidecar)
     }
 
@@ -167,7 +172,7 @@ impl Sidecar {
         let xds: Vec<_> = cluster
             .controllers
             .iter()
-            .map(|one| one.address("xds").to_string())
+            .map(|controller| controller.address("xds").to_string())
             .collect();
         let mut labels = self.plan.labels.clone();
         labels
@@ -196,14 +201,14 @@ impl Sidecar {
             "drainDelay": "200ms",
             "drainTimeout": "5s",
         });
-        if self.plan.kind == Kind::Grpc {
+        if self.plan.kind == SidecarKind::Grpc {
             config["agent"] = json!({"kind": "grpc"});
         }
         config
     }
 
     /// Where its configuration is.
-    pub fn file(&self) -> PathBuf {
+    pub fn config_path(&self) -> PathBuf {
         self.home.join("proxy.yaml")
     }
 
@@ -233,20 +238,20 @@ impl Sidecar {
     /// # Errors
     /// As [`Sidecar::restart`].
     pub async fn restart_as(&mut self, binary: &Path) -> anyhow::Result<()> {
-        if let Some(before) = self.process.take() {
-            before.kill().await?;
+        if let Some(previous) = self.process.take() {
+            previous.kill().await?;
         }
         let role = match self.plan.kind {
-            Kind::Native => "run",
-            Kind::Envoy | Kind::Grpc => "agent",
+            SidecarKind::Native => "run",
+            SidecarKind::Envoy | SidecarKind::Grpc => "agent",
         };
-        let mut arguments = vec![role.into(), "--config".into(), self.file()];
-        if self.plan.kind == Kind::Envoy {
+        let mut args = vec![role.into(), "--config".into(), self.config_path()];
+        if self.plan.kind == SidecarKind::Envoy {
             let admin = self.envoy_admin.to_string();
-            arguments.extend(["--envoy-admin".into(), admin.into()]);
+            args.extend(["--envoy-admin".into(), admin.into()]);
         }
         let name = format!("proxy-{}", self.plan.name);
-        self.process = Some(Process::start(&name, &self.home, binary, &arguments)?);
+        self.process = Some(Process::start(&name, &self.home, binary, &args)?);
         Ok(())
     }
 
@@ -256,20 +261,25 @@ impl Sidecar {
     /// It ends, or does not become ready.
     pub async fn ready(&mut self) -> anyhow::Result<()> {
         let process = self.process.as_mut().context("the proxy does not run")?;
-        let what = format!("the proxy of {} is ready", self.plan.name);
+        let condition = format!("the proxy of {} is ready", self.plan.name);
         let metrics = self.metrics;
-        let ready = wait::until(&what, READY_LIMIT, async || {
-            process.alive()?;
-            let answer = client::get(metrics, "/ready").await?;
-            ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
+        let ready = wait::until(&condition, READY_TIMEOUT, async || {
+            process.ensure_alive()?;
+            let response = client::get(metrics, "/ready").await?;
+            ensure!(
+                response.status == 200,
+                "{} {}",
+                response.status,
+                response.body
+            );
             Ok::<_, anyhow::Error>(())
         });
-        let outcome = ready.await;
-        outcome.with_context(|| self.process.as_ref().map(Process::tail).unwrap_or_default())?;
+        let result = ready.await;
+        result.with_context(|| self.process.as_ref().map(Process::tail).unwrap_or_default())?;
         match self.plan.kind {
-            Kind::Native => Ok(()),
-            Kind::Envoy => self.envoy_ready().await,
-            Kind::Grpc => {
+            SidecarKind::Native => Ok(()),
+            SidecarKind::Envoy => self.envoy_ready().await,
+            SidecarKind::Grpc => {
                 let bootstrap = self.bootstrap("grpc", &[]).await?;
                 Ok(std::fs::write(self.grpc_bootstrap(), bootstrap)?)
             }
@@ -289,7 +299,7 @@ impl Sidecar {
             let admin = ["--admin-port", admin.as_str()];
             std::fs::write(&bootstrap, self.bootstrap("envoy", &admin).await?)?;
             let base = self.envoy_admin.port().to_string();
-            let arguments = [
+            let args = [
                 "--config-path".into(),
                 bootstrap.into_os_string(),
                 "--concurrency".into(),
@@ -303,31 +313,36 @@ impl Sidecar {
             ];
             let name = format!("envoy-{}", self.plan.name);
             let program = Binaries::get().envoy();
-            self.envoy = Some(Process::start(&name, &self.home, &program, &arguments)?);
+            self.envoy = Some(Process::start(&name, &self.home, &program, &args)?);
         }
         let process = self.envoy.as_mut().context("it was started")?;
-        let what = format!("the Envoy of {} is ready", self.plan.name);
+        let condition = format!("the Envoy of {} is ready", self.plan.name);
         let admin = self.envoy_admin;
-        let ready = wait::until(&what, READY_LIMIT, async || {
-            process.alive()?;
-            let answer = client::get(admin, "/ready").await?;
-            ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
+        let ready = wait::until(&condition, READY_TIMEOUT, async || {
+            process.ensure_alive()?;
+            let response = client::get(admin, "/ready").await?;
+            ensure!(
+                response.status == 200,
+                "{} {}",
+                response.status,
+                response.body
+            );
             Ok::<_, anyhow::Error>(())
         });
-        let outcome = ready.await;
-        outcome.with_context(|| self.envoy.as_ref().map(Process::tail).unwrap_or_default())
+        let result = ready.await;
+        result.with_context(|| self.envoy.as_ref().map(Process::tail).unwrap_or_default())
     }
 
     /// What `maille envoy bootstrap` or `maille grpc bootstrap` prints for it.
-    async fn bootstrap(&self, command: &str, arguments: &[&str]) -> anyhow::Result<Vec<u8>> {
+    async fn bootstrap(&self, command: &str, args: &[&str]) -> anyhow::Result<Vec<u8>> {
         let output = Command::new(Binaries::get().cli())
             .args([command, "bootstrap", "--config"])
-            .arg(self.file())
-            .args(arguments)
+            .arg(self.config_path())
+            .args(args)
             .output()
             .await?;
-        let failure = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "no bootstrap: {failure}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "no bootstrap: {stderr}");
         Ok(output.stdout)
     }
 
@@ -335,16 +350,16 @@ impl Sidecar {
     ///
     /// # Errors
     /// It lags, or refuses; the error holds its last refusal.
-    pub async fn clean(&self, cluster: &Cluster, index: u64) -> anyhow::Result<()> {
+    pub async fn wait_for_ack(&self, cluster: &Cluster, index: u64) -> anyhow::Result<()> {
         let node = self.node();
-        let what = format!("{node} has acknowledged index {index}");
+        let condition = format!("{node} has acknowledged index {index}");
         let kind = match self.plan.kind {
-            Kind::Native => NATIVE_AGENT,
-            Kind::Envoy => ENVOY_AGENT,
-            Kind::Grpc => GRPC_AGENTS,
+            SidecarKind::Native => NATIVE_AGENT,
+            SidecarKind::Envoy => ENVOY_AGENT,
+            SidecarKind::Grpc => GRPC_AGENTS,
         };
-        wait::until(&what, CLEAN_LIMIT, async || {
-            admin::acknowledged(&mut cluster.any().await?, (&node, kind), index).await
+        wait::until(&condition, ACK_TIMEOUT, async || {
+            admin::acknowledged(&mut cluster.any_admin().await?, (&node, kind), index).await
         })
         .await
     }
@@ -353,10 +368,10 @@ impl Sidecar {
     ///
     /// # Errors
     /// It does not answer.
-    pub async fn statistics(&self) -> anyhow::Result<String> {
+    pub async fn stats(&self) -> anyhow::Result<String> {
         match self.plan.kind {
-            Kind::Native | Kind::Grpc => self.metrics().await,
-            Kind::Envoy => Ok(client::get(self.envoy_admin, "/stats?usedonly").await?.body),
+            SidecarKind::Native | SidecarKind::Grpc => self.metrics().await,
+            SidecarKind::Envoy => Ok(client::get(self.envoy_admin, "/stats?usedonly").await?.body),
         }
     }
 

@@ -27,8 +27,8 @@ pub fn skip(reason: impl Display) {
 
 /// Returns the seed in the environment variable `name`, else a random one, and prints it.
 pub fn seed(name: &str) -> u64 {
-    let given = std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let seed = given.unwrap_or_else(rand::random);
+    let from_env = std::env::var(name).ok().and_then(|text| text.parse().ok());
+    let seed = from_env.unwrap_or_else(rand::random);
     eprintln!("{name}={seed}");
     seed
 }

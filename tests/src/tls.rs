@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 /// An Envoy ends what it does not take within milliseconds.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Hears each client out for a moment and says its own name. To the sidecars that is TLS: they pass it on without understanding it.
 ///
@@ -37,7 +37,7 @@ pub async fn server(name: &'static str) -> anyhow::Result<SocketAddr> {
 ///
 /// # Errors
 /// Nobody can be called so.
-pub fn hello(name: &str) -> anyhow::Result<Vec<u8>> {
+pub fn client_hello(name: &str) -> anyhow::Result<Vec<u8>> {
     let config = ClientConfig::builder().with_root_certificates(RootCertStore::empty());
     let config = Arc::new(config.with_no_client_auth());
     let name = ServerName::try_from(name.to_owned())?;
@@ -50,14 +50,14 @@ pub fn hello(name: &str) -> anyhow::Result<Vec<u8>> {
 ///
 /// # Errors
 /// The connection is neither served nor ended.
-pub async fn answer(listen: SocketAddr, first: &[u8]) -> anyhow::Result<String> {
-    let mut heard = Vec::new();
-    let talk = async {
+pub async fn exchange(listen: SocketAddr, initial_bytes: &[u8]) -> anyhow::Result<String> {
+    let mut response = Vec::new();
+    let io = async {
         let mut stream = TcpStream::connect(listen).await?;
-        stream.write_all(first).await?;
-        stream.read_to_end(&mut heard).await
+        stream.write_all(initial_bytes).await?;
+        stream.read_to_end(&mut response).await
     };
     // A reset is an end, too.
-    let _ended = timeout(LIMIT, talk).await?;
-    Ok(String::from_utf8(heard)?)
+    let _result = timeout(TIMEOUT, io).await?;
+    Ok(String::from_utf8(response)?)
 }

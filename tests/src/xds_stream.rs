@@ -20,51 +20,51 @@ use xds_api::type_url::TypeUrl;
 use crate::identity;
 
 /// All types in deltas on one stream.
-pub const DELTA: &str =
+pub const DELTA_ADS_PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 /// gRPC's prefix of a message: one byte for "not compressed", four for the length.
-const PREFIX: usize = 5;
+const PREFIX_LEN: usize = 5;
 
 /// The stream. What is not read fills the windows of HTTP/2, and then the server waits.
 #[derive(Debug)]
-pub struct Stream {
+pub struct XdsStream {
     requests: SendStream<Bytes>,
     head: Option<ResponseFuture>,
     body: Option<RecvStream>,
-    read: BytesMut,
+    buffer: BytesMut,
     pings: PingPong,
     driver: JoinHandle<()>,
 }
 
-impl Drop for Stream {
+impl Drop for XdsStream {
     fn drop(&mut self) {
         // With the driver goes the connection.
         self.driver.abort();
     }
 }
 
-impl Stream {
+impl XdsStream {
     /// Calls a method on a connection of its own; nothing is said on it yet.
     ///
     /// # Errors
     /// The server cannot be reached.
-    pub async fn open(tls: Arc<ClientConfig>, server: SocketAddr) -> anyhow::Result<Stream> {
-        let tls = identity::secure(server, tls, "maille-controller".to_owned()).await?;
+    pub async fn open(tls: Arc<ClientConfig>, server: SocketAddr) -> anyhow::Result<XdsStream> {
+        let tls = identity::connect_tls(server, tls, "maille-controller".to_owned()).await?;
         let (send, mut connection) = h2::client::handshake(tls).await?;
         let pings = connection.ping_pong().context("nobody else pings")?;
         let driver = tokio::spawn(async move { drop(connection.await) });
         let request = Request::builder()
             .method(Method::POST)
-            .uri(format!("http://maille-controller{DELTA}"))
+            .uri(format!("http://maille-controller{DELTA_ADS_PATH}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         let mut send = send.ready().await?;
         let (head, requests) = send.send_request(request.body(())?, false)?;
-        Ok(Stream {
+        Ok(XdsStream {
             requests,
             head: Some(head),
             body: None,
-            read: BytesMut::new(),
+            buffer: BytesMut::new(),
             pings,
             driver,
         })
@@ -89,7 +89,7 @@ impl Stream {
     /// # Errors
     /// The stream has ended.
     pub fn send(&mut self, message: &impl Message) -> anyhow::Result<()> {
-        let mut bytes = BytesMut::with_capacity(PREFIX + message.encoded_len());
+        let mut bytes = BytesMut::with_capacity(PREFIX_LEN + message.encoded_len());
         bytes.put_u8(0);
         bytes.put_u32(u32::try_from(message.encoded_len())?);
         message.encode(&mut bytes)?;
@@ -122,30 +122,30 @@ impl Stream {
     /// The status with which the server ended the stream; `Unknown` where the connection broke.
     pub async fn next(&mut self) -> Result<Bytes, Status> {
         if let Some(head) = self.head.take() {
-            let answer = head.await.map_err(broken)?;
-            if let Some(status) = Status::from_header_map(answer.headers()) {
+            let response = head.await.map_err(to_status)?;
+            if let Some(status) = Status::from_header_map(response.headers()) {
                 return Err(status);
             }
-            self.body = Some(answer.into_body());
+            self.body = Some(response.into_body());
         }
         let body = self
             .body
             .as_mut()
             .ok_or_else(|| Status::unknown("it was refused before"))?;
         loop {
-            if let Some(message) = message(&mut self.read) {
+            if let Some(message) = take_message(&mut self.buffer) {
                 return Ok(message);
             }
             let Some(data) = body.data().await else {
-                let trailers = body.trailers().await.map_err(broken)?;
+                let trailers = body.trailers().await.map_err(to_status)?;
                 let status = trailers.and_then(|trailers| Status::from_header_map(&trailers));
                 return Err(status.unwrap_or_else(|| Status::unknown("it ended without a status")));
             };
-            let data = data.map_err(broken)?;
+            let data = data.map_err(to_status)?;
             body.flow_control()
                 .release_capacity(data.len())
-                .map_err(broken)?;
-            self.read.extend_from_slice(&data);
+                .map_err(to_status)?;
+            self.buffer.extend_from_slice(&data);
         }
     }
 
@@ -155,12 +155,11 @@ impl Stream {
     /// As [`Stream::next`].
     pub async fn response(&mut self) -> Result<DeltaDiscoveryResponse, Status> {
         let bytes = self.next().await?;
-        DeltaDiscoveryResponse::decode(bytes)
-            .map_err(|failure| Status::data_loss(failure.to_string()))
+        DeltaDiscoveryResponse::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
     }
 
     /// The status with which the server ends the stream; what comes before is not answered.
-    pub async fn ended(&mut self) -> Status {
+    pub async fn closed(&mut self) -> Status {
         loop {
             if let Err(status) = self.next().await {
                 return status;
@@ -170,18 +169,18 @@ impl Stream {
 }
 
 /// Takes a whole message from what was read.
-fn message(read: &mut BytesMut) -> Option<Bytes> {
-    let prefix: [u8; PREFIX] = read.get(..PREFIX)?.try_into().ok()?;
+fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
+    let prefix: [u8; PREFIX_LEN] = buffer.get(..PREFIX_LEN)?.try_into().ok()?;
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-    if read.len() < PREFIX + length {
+    if buffer.len() < PREFIX_LEN + length {
         return None;
     }
-    read.advance(PREFIX);
-    Some(read.split_to(length).freeze())
+    buffer.advance(PREFIX_LEN);
+    Some(buffer.split_to(length).freeze())
 }
 
-fn broken(failure: h2::Error) -> Status {
-    Status::new(Code::Unknown, format!("the connection broke: {failure}"))
+fn to_status(error: h2::Error) -> Status {
+    Status::new(Code::Unknown, format!("the connection broke: {error}"))
 }
 
 /// The node of a native sidecar that stands nowhere.
@@ -195,9 +194,9 @@ pub fn node(id: &str, account: &str) -> Node {
 }
 
 /// A type's first request, without a node: these names, or everything where there are none.
-pub fn subscribe(kind: TypeUrl, names: &[&str]) -> DeltaDiscoveryRequest {
+pub fn subscribe(type_url: TypeUrl, names: &[&str]) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest {
-        type_url: kind.to_string(),
+        type_url: type_url.to_string(),
         resource_names_subscribe: names.iter().map(|&name| name.to_owned()).collect(),
         ..Default::default()
     }

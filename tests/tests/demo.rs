@@ -11,15 +11,15 @@ use maille_tests::tier;
 use serde_json::Value;
 
 /// How soon writes are accepted again is a time: `maille dev --check` and `make bench` judge it on a quiet machine, this test only prints it.
-const TIMED: &str = "failover-time";
+const TIMING_CHECK: &str = "failover-time";
 /// Two kinds of clients with two of servers in seven protocols, and the weights of the route wherever one of them is an Envoy; then gRPC programs with
 /// either and with themselves, and the weights of their route.
-const MATRIX: usize = 2 * 2 * 7 + 3 + (2 * 2 + 1) + 1;
+const MATRIX_CHECKS: usize = 2 * 2 * 7 + 3 + (2 * 2 + 1) + 1;
 /// Fewer leader kills and a shorter outage than the defaults.
 const SHORT_RUN: &[&str] = &["--kills=5", "--outage=10"];
 
 #[test]
-fn the_demo_proves_itself() {
+fn the_demo_passes_its_checks() {
     let binaries = Binaries::get();
     let envoy = format!("--envoy={}", binaries.envoy().display());
     let output = Command::new(binaries.cli())
@@ -27,20 +27,20 @@ fn the_demo_proves_itself() {
         .args(tier::short_or_full(SHORT_RUN, &[]))
         .output()
         .expect("the CLI can be started");
-    let talk = String::from_utf8_lossy(&output.stderr);
-    eprintln!("{talk}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    eprintln!("{stderr}");
     let report: Value = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("no report ({error}), but: {talk}"));
+        .unwrap_or_else(|error| panic!("no report ({error}), but: {stderr}"));
     let checks = report["checks"].as_array().expect("a report lists checks");
     let failed: Vec<&Value> = checks
         .iter()
-        .filter(|check| check["passed"] != true && check["name"] != TIMED)
+        .filter(|check| check["passed"] != true && check["name"] != TIMING_CHECK)
         .collect();
     assert!(failed.is_empty(), "{failed:#?}");
     let name = |check: &Value| check["name"].as_str().map(str::to_owned);
     let names = checks.iter().filter_map(name);
     let matrix = names.filter(|name| name.starts_with("matrix-")).count();
-    assert_eq!(matrix, MATRIX, "{checks:#?}");
+    assert_eq!(matrix, MATRIX_CHECKS, "{checks:#?}");
     for check in checks {
         let skipped = &check["detail"]["skipped"];
         assert!(

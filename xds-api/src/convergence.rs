@@ -5,8 +5,8 @@ use crate::maille::v1::Proxy;
 impl Proxy {
     /// Whether it has taken everything that the change at this mesh index means to it. What it refused of older changes says nothing of this one.
     pub fn has_taken(&self, index: u64) -> bool {
-        let refuses_older = self.refused_through < index;
-        self.clean_through >= index || (self.answered_through >= index && refuses_older)
+        let nack_is_older = self.refused_through < index;
+        self.clean_through >= index || (self.answered_through >= index && nack_is_older)
     }
 
     /// Whether it refuses something of it, so that waiting longer is of no use.
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_holds_for_what_was_refused_and_not_for_what_came_later() {
+    fn nack_does_not_affect_later_indices() {
         // It was clean at 4, refused something of 5 or 6, and has answered all until 9.
         let proxy = Proxy {
             clean_through: 4,
@@ -30,7 +30,7 @@ mod tests {
         };
         let states =
             [4, 5, 6, 7, 9, 10].map(|index| (proxy.has_taken(index), proxy.refuses(index)));
-        let (taken, refused, waiting) = ((true, false), (false, true), (false, false));
-        assert_eq!(states, [taken, refused, refused, taken, taken, waiting]);
+        let (acked, nacked, waiting) = ((true, false), (false, true), (false, false));
+        assert_eq!(states, [acked, nacked, nacked, acked, acked, waiting]);
     }
 }

@@ -74,8 +74,8 @@ fn nanoseconds(number: &str, unit: &str) -> Result<u128, DurationError> {
     if unit.is_empty() {
         return Err(DurationError::MissingUnit);
     }
-    let known = UNITS.iter().find(|(name, _)| *name == unit);
-    let (_, length) = known.ok_or(DurationError::Invalid)?;
+    let found = UNITS.iter().find(|(name, _)| *name == unit);
+    let (_, length) = found.ok_or(DurationError::Invalid)?;
     let fraction = &fraction[..fraction.len().min(MAX_FRACTION_DIGITS)];
     let scale = fraction.bytes().fold(1, |scale: u128, _| scale * 10);
     let whole = decimal(whole).saturating_mul(*length);

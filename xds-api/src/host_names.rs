@@ -6,7 +6,7 @@
 /// statically ends with a segmentation fault.
 pub fn by_files_and_dns() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    glibc::find_hosts_by(c"files dns");
+    glibc::set_host_services(c"files dns");
 }
 
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -23,7 +23,7 @@ mod glibc {
         fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
     }
 
-    pub(super) fn find_hosts_by(services: &CStr) {
+    pub(super) fn set_host_services(services: &CStr) {
         // SAFETY: both are texts with a zero at their end, of which glibc keeps none. Who looks a name up meanwhile finds the old services or the new ones.
         unsafe { __nss_configure_lookup(c"hosts".as_ptr(), services.as_ptr()) };
     }
@@ -37,14 +37,14 @@ mod glibc {
         use super::*;
 
         #[test]
-        fn nothing_is_loaded_to_find_a_host() {
+        fn host_lookup_loads_no_nss_library() {
             // As where `/etc/nsswitch.conf` names more than glibc has in itself. This library comes with Debian's glibc.
-            find_hosts_by(c"hesiod files dns");
+            set_host_services(c"hesiod files dns");
             crate::host_names::by_files_and_dns();
-            let mut found = ("localhost", 80).to_socket_addrs().unwrap();
-            assert!(found.all(|address| address.ip().is_loopback()));
-            let mapped = fs::read_to_string("/proc/self/maps").unwrap();
-            assert!(!mapped.contains("libnss_"), "{mapped}");
+            let mut addresses = ("localhost", 80).to_socket_addrs().unwrap();
+            assert!(addresses.all(|address| address.ip().is_loopback()));
+            let maps = fs::read_to_string("/proc/self/maps").unwrap();
+            assert!(!maps.contains("libnss_"), "{maps}");
         }
     }
 }

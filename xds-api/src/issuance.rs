@@ -133,7 +133,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn log(count: u64) -> Vec<IssuanceRecord> {
+    fn make_log(count: u64) -> Vec<IssuanceRecord> {
         let mut previous = Vec::new();
         (1..=count)
             .map(|number| {
@@ -157,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_log_and_one_whose_beginning_has_expired_hold() {
-        let records = log(5);
+    fn complete_and_pruned_logs_verify() {
+        let records = make_log(5);
         let head = records[4].hash.clone();
         verify(&records, 5, &head).unwrap();
         verify(&records[2..], 5, &head).unwrap();
@@ -166,8 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_changed_left_out_cut_off_or_rewritten_is_found() {
-        let records = log(5);
+    fn modified_missing_truncated_or_rewritten_records_are_detected() {
+        let records = make_log(5);
         let head = records[4].hash.clone();
         let mut changed = records.clone();
         changed[2].spiffe_id.push('x');

@@ -9,9 +9,9 @@ use std::str::FromStr;
 /// What every token of this format begins with.
 const PREFIX: &str = "maille1.";
 /// Far more than a token with 64 controllers takes; what is longer is not a token.
-const LONGEST: usize = 16 * 1024;
+const MAX_BYTES: usize = 16 * 1024;
 /// Ids have twelve hexadecimal digits.
-const LONGEST_ID: usize = 64;
+const MAX_ID_BYTES: usize = 64;
 
 /// A one-time token. Its text form is `maille1.` and the base64url of a message with these fields.
 #[derive(Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum JoinTokenError {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Wire {
+struct TokenProto {
     #[prost(string, tag = "1")]
     id: String,
     #[prost(bytes = "vec", tag = "2")]
@@ -57,14 +57,14 @@ struct Wire {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let wire = Wire {
+        let proto = TokenProto {
             id: self.id.clone(),
             secret: self.secret.clone(),
             spiffe_id: self.spiffe_id.clone(),
             controllers: self.controllers.clone(),
             roots_sha256: self.roots_sha256.iter().map(|hash| hash.to_vec()).collect(),
         };
-        let text = URL_SAFE_NO_PAD.encode(wire.encode_to_vec());
+        let text = URL_SAFE_NO_PAD.encode(proto.encode_to_vec());
         write!(out, "{PREFIX}{text}")
     }
 }
@@ -75,32 +75,34 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<Self, JoinTokenError> {
         let body = text.trim().strip_prefix(PREFIX);
         let body = body.ok_or(JoinTokenError::Prefix)?;
-        if body.len() > LONGEST {
+        if body.len() > MAX_BYTES {
             return Err(JoinTokenError::Damaged("it is too long"));
         }
         let bytes = URL_SAFE_NO_PAD.decode(body);
         let bytes = bytes.map_err(|_| JoinTokenError::Damaged("it is not base64url"))?;
-        let wire = Wire::decode(bytes.as_slice());
-        let wire = wire.map_err(|_| JoinTokenError::Damaged("its fields cannot be decoded"))?;
-        let hashes = wire
+        let proto = TokenProto::decode(bytes.as_slice());
+        let proto = proto.map_err(|_| JoinTokenError::Damaged("its fields cannot be decoded"))?;
+        let hashes = proto
             .roots_sha256
             .iter()
             .map(|hash| hash.as_slice().try_into());
         let roots_sha256: Result<Vec<[u8; 32]>, _> = hashes.collect();
         let roots_sha256 = roots_sha256
             .map_err(|_| JoinTokenError::Damaged("a root certificate hash is not 32 bytes long"))?;
-        if wire.id.is_empty() || wire.secret.is_empty() || roots_sha256.is_empty() {
+        if proto.id.is_empty() || proto.secret.is_empty() || roots_sha256.is_empty() {
             return Err(JoinTokenError::Damaged("a field is missing"));
         }
         // Whoever sends one chooses it, and it stands in logs as it is.
-        if wire.id.len() > LONGEST_ID || !wire.id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        if proto.id.len() > MAX_ID_BYTES
+            || !proto.id.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        {
             return Err(JoinTokenError::Damaged("its ID is invalid"));
         }
         Ok(Self {
-            id: wire.id,
-            secret: wire.secret,
-            spiffe_id: wire.spiffe_id,
-            controllers: wire.controllers,
+            id: proto.id,
+            secret: proto.secret,
+            spiffe_id: proto.spiffe_id,
+            controllers: proto.controllers,
             roots_sha256,
         })
     }
@@ -132,26 +134,26 @@ mod tests {
     }
 
     #[test]
-    fn a_token_reads_as_it_was_written() {
+    fn token_round_trips() {
         let text = token().to_string();
         assert_eq!(text.parse::<JoinToken>().unwrap(), token());
         assert_eq!(format!(" {text}\n").parse::<JoinToken>().unwrap(), token());
     }
 
     #[test]
-    fn the_text_of_a_released_token_can_still_be_read() {
+    fn token_encoding_matches_the_released_format() {
         let released = "maille1.CgJ0MRIgBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcaInNwaWZmZTovL21lc2gubG9jYWwvbnMvc2hvcC9zYS93ZWIiB2MxOjQ3MDAiDltmZDAwOjoxXTo0NzAwKiAJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQ";
         assert_eq!(token().to_string(), released);
     }
 
     #[test]
-    fn a_token_whose_id_would_be_a_line_in_a_log_is_refused() {
+    fn id_that_could_forge_a_log_line_is_rejected() {
         let forged = JoinToken {
             id: "t1\nINFO all is well".into(),
             ..token()
         };
-        let refused = forged.to_string().parse::<JoinToken>().unwrap_err();
-        assert!(matches!(refused, JoinTokenError::Damaged(_)), "{refused}");
+        let error = forged.to_string().parse::<JoinToken>().unwrap_err();
+        assert!(matches!(error, JoinTokenError::Damaged(_)), "{error}");
     }
 
     #[test]
@@ -165,12 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_token_is_refused_wherever_it_is_cut() {
+    fn truncated_token_is_rejected_at_every_length() {
         let text = token().to_string();
         for end in 0..text.len() {
-            let refused = text[..end].parse::<JoinToken>().unwrap_err();
+            let error = text[..end].parse::<JoinToken>().unwrap_err();
             assert!(matches!(
-                refused,
+                error,
                 JoinTokenError::Prefix | JoinTokenError::Damaged(_)
             ));
         }

@@ -49,11 +49,15 @@ pub fn normalize(filter: &str) -> Result<String, LogFilterError> {
         return Err(LogFilterError::TooLong);
     }
     let directives = filter.split(',').map(str::trim);
-    let directives: Vec<&str> = directives.filter(|one| !one.is_empty()).collect();
+    let directives: Vec<&str> = directives
+        .filter(|directive| !directive.is_empty())
+        .collect();
     if directives.is_empty() {
         return Err(LogFilterError::Empty);
     }
-    let has_default = directives.iter().any(|one| level(one).is_some());
+    let has_default = directives
+        .iter()
+        .any(|directive| level(directive).is_some());
     let normalized: Result<Vec<_>, _> = directives
         .iter()
         .map(|directive| normalize_directive(directive, has_default))
@@ -96,7 +100,7 @@ fn check_selector(selector: &str) -> Result<(), LogFilterError> {
 fn level(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase();
     let mut levels = LEVELS.into_iter();
-    let found = levels.find(|(name, others)| *name == word || others.contains(&word.as_str()));
+    let found = levels.find(|(name, aliases)| *name == word || aliases.contains(&word.as_str()));
     found.map(|(name, _)| name)
 }
 
@@ -106,7 +110,7 @@ mod tests {
 
     #[test]
     fn common_spellings_become_the_levels_of_tracing() {
-        for (given, expected) in [
+        for (input, expected) in [
             ("warning", "warn"),
             ("WARNING", "warn"),
             ("Information", "info"),
@@ -116,7 +120,7 @@ mod tests {
             (" warning , hyper=Err,", "warn,hyper=error"),
             ("[call{path=/a}]=warning", "[call{path=/a}]=warn"),
         ] {
-            assert_eq!(normalize(given).as_deref(), Ok(expected), "{given}");
+            assert_eq!(normalize(input).as_deref(), Ok(expected), "{input}");
         }
     }
 
@@ -139,7 +143,7 @@ mod tests {
     fn anything_else_is_rejected() {
         let level = |word: &str| LogFilterError::Level(word.to_owned());
         let module = |word: &str| LogFilterError::Module(word.to_owned());
-        for (given, expected) in [
+        for (input, expected) in [
             ("inof", level("inof")),
             ("verbose", level("verbose")),
             ("true", level("true")),
@@ -154,7 +158,7 @@ mod tests {
             (" , ", LogFilterError::Empty),
             (&"info,".repeat(MAX_BYTES), LogFilterError::TooLong),
         ] {
-            assert_eq!(normalize(given), Err(expected), "{given}");
+            assert_eq!(normalize(input), Err(expected), "{input}");
         }
     }
 }

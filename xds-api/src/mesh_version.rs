@@ -32,14 +32,14 @@ impl FromStr for MeshVersion {
     type Err = MeshVersionError;
 
     fn from_str(text: &str) -> Result<Self, MeshVersionError> {
-        let wrong = || MeshVersionError(text.to_owned());
-        let (incarnation, index) = text.split_once('.').ok_or_else(wrong)?;
+        let invalid = || MeshVersionError(text.to_owned());
+        let (incarnation, index) = text.split_once('.').ok_or_else(invalid)?;
         let number = |text: &str| {
             let digits = text.bytes().all(|byte| byte.is_ascii_digit());
             if digits {
-                text.parse().map_err(|_| wrong())
+                text.parse().map_err(|_| invalid())
             } else {
-                Err(wrong())
+                Err(invalid())
             }
         };
         Ok(Self {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_read_as_it_is_written() {
+    fn version_round_trips() {
         let version = MeshVersion {
             incarnation: 2,
             index: u64::MAX,
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incarnation_outweighs_an_index() {
+    fn incarnation_is_compared_before_index() {
         let old = MeshVersion {
             incarnation: 1,
             index: 900,

@@ -5,27 +5,27 @@ use hyper_util::client::proxy::matcher::Matcher;
 
 /// Whether a server is this machine, or in a list such as `NO_PROXY` has.
 pub fn is_excepted(server: &Uri, exceptions: &str) -> bool {
-    let usual = match server.scheme_str() {
+    let default_port = match server.scheme_str() {
         Some("http") => 80,
         _ => 443,
     };
-    let port = server.port_u16().unwrap_or(usual);
+    let port = server.port_u16().unwrap_or(default_port);
     // The matcher knows no ports, and only names by `*`.
-    let mut known = vec!["localhost", "127.0.0.0/8", "::1"];
+    let mut entries = vec!["localhost", "127.0.0.0/8", "::1"];
     for entry in exceptions.split(',').map(str::trim) {
         let name = entry.trim_start_matches('*');
         match name.rsplit_once(':') {
             _ if entry == "*" => return true,
             // An IPv6 address has colons of its own.
-            Some((host, of)) if host.ends_with(']') || !host.contains(':') => {
-                if of.parse::<u16>() == Ok(port) {
-                    known.push(host.trim_matches(['[', ']']));
+            Some((host, entry_port)) if host.ends_with(']') || !host.contains(':') => {
+                if entry_port.parse::<u16>() == Ok(port) {
+                    entries.push(host.trim_matches(['[', ']']));
                 }
             }
-            _ => known.push(name),
+            _ => entries.push(name),
         }
     }
-    let matcher = Matcher::builder().all("http://proxy").no(known.join(","));
+    let matcher = Matcher::builder().all("http://proxy").no(entries.join(","));
     matcher.build().intercept(server).is_none()
 }
 
@@ -35,12 +35,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_proxy_is_read_as_kubectl_reads_it() {
+    fn no_proxy_is_interpreted_as_in_kubectl() {
         let check = |server: &str, exceptions: &str, expected: bool| {
-            let found = is_excepted(&server.parse().unwrap(), exceptions);
-            assert_eq!(found, expected, "{server} by {exceptions:?}");
+            let actual = is_excepted(&server.parse().unwrap(), exceptions);
+            assert_eq!(actual, expected, "{server} by {exceptions:?}");
         };
-        let named = "https://api.corp.example:6443";
+        let by_name = "https://api.corp.example:6443";
         for (exceptions, expected) in [
             ("", false),
             ("*", true),
@@ -53,7 +53,7 @@ mod tests {
             ("corp.example:6443", true),
             ("corp.example:443", false),
         ] {
-            check(named, exceptions, expected);
+            check(by_name, exceptions, expected);
         }
         check("https://api.corp.example", "corp.example:443", true);
         check("https://10.1.2.3", "*", true);
@@ -64,8 +64,8 @@ mod tests {
         check("https://[fd00::1]", "fd00::1", true);
         check("https://[fd00::1]", "[fd00::1]:443", true);
         check("https://[fd00::1]", "[fd00::1]:6443", false);
-        for own in ["localhost:6443", "127.0.0.2", "[::1]:6443"] {
-            check(&format!("https://{own}"), "", true);
+        for local in ["localhost:6443", "127.0.0.2", "[::1]:6443"] {
+            check(&format!("https://{local}"), "", true);
         }
     }
 }

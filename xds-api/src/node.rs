@@ -23,7 +23,7 @@ pub const GRPC_AGENTS: &str = "gRPC";
 pub const LEVEL: u32 = 2;
 
 /// The longest part of a claim that is kept, in bytes: names are at most 253, versions far less.
-const MAX_PART: usize = 256;
+const MAX_FIELD_BYTES: usize = 256;
 
 const INCARNATION: &str = "incarnation";
 const INDEX: &str = "index";
@@ -36,7 +36,7 @@ pub enum NodeError {
     #[error("invalid node id {0:?}: expected `<namespace>/<workload>`")]
     Id(String),
     /// A part is longer than anything that could be meant.
-    #[error("the node's {0} is longer than {MAX_PART} bytes")]
+    #[error("the node's {0} is longer than {MAX_FIELD_BYTES} bytes")]
     TooLong(&'static str),
     /// Only one of `incarnation` and `index` is there, or one is no number.
     #[error(
@@ -77,7 +77,7 @@ impl Claim {
 
     /// Reads a node message.
     pub fn read(node: &Node) -> Result<Self, NodeError> {
-        let version = read_version(node.user_agent_version_type.as_ref());
+        let version = parse_version(node.user_agent_version_type.as_ref());
         check_length("cluster", &node.cluster)?;
         check_length("user_agent_name", &node.user_agent_name)?;
         check_length("user_agent_version", &version)?;
@@ -96,9 +96,9 @@ impl Claim {
             service_account: node.cluster.clone(),
             agent: node.user_agent_name.clone(),
             agent_version: version.into_owned(),
-            locality: read_locality(node.locality.as_ref())?,
-            view: read_view(metadata)?,
-            level: read_level(metadata)?,
+            locality: parse_locality(node.locality.as_ref())?,
+            view: parse_view(metadata)?,
+            level: parse_level(metadata)?,
         })
     }
 
@@ -119,7 +119,7 @@ impl Claim {
             id: self.id(),
             cluster: self.service_account.clone(),
             metadata: (!fields.is_empty()).then_some(Struct { fields }),
-            locality: write_locality(&self.locality),
+            locality: locality_proto(&self.locality),
             user_agent_name: self.agent.clone(),
             user_agent_version_type: Some(UserAgentVersionType::UserAgentVersion(
                 self.agent_version.clone(),
@@ -130,7 +130,7 @@ impl Claim {
 }
 
 fn check_length(part: &'static str, text: &str) -> Result<(), NodeError> {
-    if text.len() > MAX_PART {
+    if text.len() > MAX_FIELD_BYTES {
         Err(NodeError::TooLong(part))
     } else {
         Ok(())
@@ -138,7 +138,7 @@ fn check_length(part: &'static str, text: &str) -> Result<(), NodeError> {
 }
 
 /// gRPC and our own proxy say it as text, an Envoy in numbers.
-fn read_version(version: Option<&UserAgentVersionType>) -> Cow<'_, str> {
+fn parse_version(version: Option<&UserAgentVersionType>) -> Cow<'_, str> {
     match version {
         Some(UserAgentVersionType::UserAgentVersion(text)) => text.into(),
         Some(UserAgentVersionType::UserAgentBuildVersion(build)) => {
@@ -150,7 +150,7 @@ fn read_version(version: Option<&UserAgentVersionType>) -> Cow<'_, str> {
     }
 }
 
-fn read_locality(locality: Option<&Locality>) -> Result<String, NodeError> {
+fn parse_locality(locality: Option<&Locality>) -> Result<String, NodeError> {
     let Some(locality) = locality else {
         return Ok(String::new());
     };
@@ -162,7 +162,7 @@ fn read_locality(locality: Option<&Locality>) -> Result<String, NodeError> {
     })
 }
 
-fn write_locality(text: &str) -> Option<Locality> {
+fn locality_proto(text: &str) -> Option<Locality> {
     let (region, zone) = text.split_once('/').unwrap_or((text, ""));
     (!text.is_empty()).then(|| Locality {
         region: region.to_owned(),
@@ -171,7 +171,7 @@ fn write_locality(text: &str) -> Option<Locality> {
     })
 }
 
-fn read_view(metadata: Option<&Struct>) -> Result<Option<MeshVersion>, NodeError> {
+fn parse_view(metadata: Option<&Struct>) -> Result<Option<MeshVersion>, NodeError> {
     let number = |value: &Value| number(value).ok_or(NodeError::View);
     match (field(metadata, INCARNATION), field(metadata, INDEX)) {
         (None, None) => Ok(None),
@@ -183,9 +183,10 @@ fn read_view(metadata: Option<&Struct>) -> Result<Option<MeshVersion>, NodeError
     }
 }
 
-fn read_level(metadata: Option<&Struct>) -> Result<Option<u32>, NodeError> {
-    let said = field(metadata, FEATURE_LEVEL);
-    said.map(|level| number(level).ok_or(NodeError::Level))
+fn parse_level(metadata: Option<&Struct>) -> Result<Option<u32>, NodeError> {
+    let value = field(metadata, FEATURE_LEVEL);
+    value
+        .map(|level| number(level).ok_or(NodeError::Level))
         .transpose()
 }
 
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_read_as_it_is_written() {
+    fn claim_round_trips() {
         let fresh = Claim {
             view: None,
             level: None,
@@ -246,11 +247,11 @@ mod tests {
 
     /// Rule H2 of what an xDS server must keep, by what grpcio and Envoy were seen to say.
     #[test]
-    fn h2_every_client_says_its_kind_and_version_in_its_own_words() {
-        let check = |agent: &str, said: UserAgentVersionType, expected: &str| {
+    fn h2_agent_and_version_are_parsed_in_each_clients_format() {
+        let check = |agent: &str, version_type: UserAgentVersionType, expected: &str| {
             let node = Node {
                 user_agent_name: agent.into(),
-                user_agent_version_type: Some(said),
+                user_agent_version_type: Some(version_type),
                 ..claim().message()
             };
             let read = Claim::read(&node).unwrap();
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_of_others_means_nothing() {
+    fn metadata_of_non_native_clients_is_ignored() {
         for agent in [ENVOY_AGENT, "gRPC Go"] {
             let mut node = Node {
                 user_agent_name: agent.into(),
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_makes_no_sense_is_refused() {
+    fn invalid_claim_is_rejected() {
         for id in ["", "shop", "/web", "shop/", "a/b/c"] {
             let node = Node {
                 id: id.into(),

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// Bytes in a line: 64 characters.
-const LINE: usize = 48;
+const LINE_BYTES: usize = 48;
 
 /// A certificate, with the end of its last line: several make one text.
 pub fn certificate(der: &[u8]) -> String {
@@ -17,11 +17,11 @@ pub fn private_key(der: &[u8]) -> String {
 }
 
 fn encode(label: &str, der: &[u8]) -> String {
-    let lines = der.len().div_ceil(LINE);
+    let lines = der.len().div_ceil(LINE_BYTES);
     // Its final size: where a text grows, what it was before stays in memory.
     let mut text = String::with_capacity(lines * 65 + 2 * label.len() + 32);
     text.extend(["-----BEGIN ", label, "-----\n"]);
-    for line in der.chunks(LINE) {
+    for line in der.chunks(LINE_BYTES) {
         STANDARD.encode_string(line, &mut text);
         text.push('\n');
     }
@@ -34,15 +34,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_have_64_characters_and_the_text_never_grew() {
+    fn lines_have_64_characters_and_the_buffer_is_not_reallocated() {
         let check = |bytes: usize, lines: &[&str]| {
             let text = private_key(&vec![0; bytes]);
             let body = lines.join("\n");
             let expected =
                 format!("-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n");
             assert_eq!(text, expected, "{bytes} bytes");
-            let room = private_key(&vec![0; bytes.next_multiple_of(LINE)]).len();
-            assert_eq!(text.capacity(), room, "{bytes} bytes");
+            let capacity = private_key(&vec![0; bytes.next_multiple_of(LINE_BYTES)]).len();
+            assert_eq!(text.capacity(), capacity, "{bytes} bytes");
         };
         let full = "A".repeat(64);
         check(1, &["AA=="]);

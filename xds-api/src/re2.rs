@@ -11,7 +11,7 @@
 ///
 /// Syntax errors are passed on, for the `regex` crate to report.
 pub fn translate(pattern: &str) -> String {
-    let mut reader = Reader(pattern);
+    let mut reader = PatternReader(pattern);
     let mut out = String::with_capacity(pattern.len());
     while let Some(next) = reader.next() {
         match next {
@@ -38,9 +38,9 @@ fn push_literal(literal: char, out: &mut String) {
 }
 
 /// The unread rest of a pattern.
-struct Reader<'a>(&'a str);
+struct PatternReader<'a>(&'a str);
 
-impl<'a> Reader<'a> {
+impl<'a> PatternReader<'a> {
     fn next(&mut self) -> Option<char> {
         let mut chars = self.0.chars();
         let next = chars.next();
@@ -56,10 +56,10 @@ impl<'a> Reader<'a> {
 
     /// Returns whether `n}`, `n,}` or `n,m}` follows.
     fn is_in_repetition(&self) -> bool {
-        let is_digit = |one: char| one.is_ascii_digit();
+        let is_digit = |c: char| c.is_ascii_digit();
         let rest = self.0.trim_start_matches(is_digit);
-        let most = rest.strip_prefix(',');
-        let end = most.map_or(rest, |most| most.trim_start_matches(is_digit));
+        let max = rest.strip_prefix(',');
+        let end = max.map_or(rest, |max| max.trim_start_matches(is_digit));
         rest.len() < self.0.len() && end.starts_with('}')
     }
 
@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
             out.push('\\');
             return false;
         };
-        let is_octal = |one: char| one.is_digit(8);
+        let is_octal = |c: char| c.is_digit(8);
         match next {
             'd' => out.push_str("[0-9]"),
             'D' => out.push_str("[^0-9]"),
@@ -120,12 +120,12 @@ impl<'a> Reader<'a> {
 
     /// Translates an octal escape of up to three digits.
     fn octal(&mut self, first: char, out: &mut String) {
-        let more = self.0.chars().take(2).take_while(|one| one.is_digit(8));
+        let more = self.0.chars().take(2).take_while(|c| c.is_digit(8));
         let (more, rest) = self.0.split_at(more.count());
         self.0 = rest;
         let digits = std::iter::once(first).chain(more.chars());
         let code = digits
-            .filter_map(|one| one.to_digit(8))
+            .filter_map(|c| c.to_digit(8))
             .fold(0, |code, digit| code * 8 + digit);
         out.push_str(&format!(r"\x{{{code:x}}}"));
     }
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
     /// Reads a class such as `[:alpha:]`, and returns its name.
     fn posix_class(&mut self) -> Option<&'a str> {
         let rest = self.0.strip_prefix("[:")?;
-        let end = rest.trim_start_matches(|one: char| one == '^' || one.is_ascii_lowercase());
+        let end = rest.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase());
         self.0 = end.strip_prefix(":]")?;
         rest.strip_suffix(end)
     }

@@ -23,7 +23,7 @@ pub struct VersionError(String);
 impl Version {
     /// The version of these bytes.
     pub fn of(body: &[u8]) -> Self {
-        Self::head(digest(&SHA256, body).as_ref())
+        Self::from_hash(digest(&SHA256, body).as_ref())
     }
 
     /// One version for a set of resources, which come in the order of their names.
@@ -35,10 +35,10 @@ impl Version {
             hash.update(name.as_bytes());
             hash.update(&version.0);
         }
-        Self::head(hash.finish().as_ref())
+        Self::from_hash(hash.finish().as_ref())
     }
 
-    fn head(hash: &[u8]) -> Self {
+    fn from_hash(hash: &[u8]) -> Self {
         let mut first = [0; 16];
         first.copy_from_slice(&hash[..16]);
         Self(first)
@@ -215,23 +215,23 @@ mod tests {
             let resource = Resource::new("out/a:80".into(), &listener);
             let response = DeltaDiscoveryResponse::decode(resource.segment().clone()).unwrap();
             assert_eq!(response.encode_to_vec(), *resource.segment());
-            let [read] = response.resources.as_slice() else {
+            let [decoded] = response.resources.as_slice() else {
                 panic!("{response:?}")
             };
-            assert_eq!(read.name, "out/a:80");
-            assert_eq!(read.version, resource.version().to_string());
-            let any = read.resource.as_ref().unwrap();
+            assert_eq!(decoded.name, "out/a:80");
+            assert_eq!(decoded.version, resource.version().to_string());
+            let any = decoded.resource.as_ref().unwrap();
             assert_eq!(any.type_url, TypeUrl::Listener.as_str());
             assert_eq!(any.value, *resource.body());
-            let whole = DiscoveryResponse::decode(resource.any().clone()).unwrap();
-            assert_eq!(whole.resources, std::slice::from_ref(any));
-            assert_eq!(whole.encode_to_vec(), *resource.any());
+            let sotw = DiscoveryResponse::decode(resource.any().clone()).unwrap();
+            assert_eq!(sotw.resources, std::slice::from_ref(any));
+            assert_eq!(sotw.encode_to_vec(), *resource.any());
             assert_eq!(Listener::decode(any.value.clone()).unwrap(), listener);
         }
     }
 
     #[test]
-    fn the_version_of_a_set_tells_names_and_versions_apart() {
+    fn combined_version_depends_on_names_and_versions() {
         let of = |set: &[(&str, &[u8])]| {
             Version::of_all(set.iter().map(|(name, body)| (*name, Version::of(body))))
         };
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_the_head_of_sha_256() {
+    fn version_is_a_sha256_prefix() {
         let version = Version::of(b"abc");
         assert_eq!(version.to_string(), "ba7816bf8f01cfea414140de5dae2223");
         assert_eq!(version.to_string().parse(), Ok(version));

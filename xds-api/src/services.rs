@@ -10,7 +10,7 @@ pub struct Service {
     pub name: &'static str,
     /// The type that its requests imply; `None`: each request names its own.
     pub kind: Option<TypeUrl>,
-    state: &'static str,
+    sotw: &'static str,
     delta: &'static str,
 }
 
@@ -20,43 +20,43 @@ impl Service {
         Self {
             name: "envoy.service.discovery.v3.AggregatedDiscoveryService",
             kind: None,
-            state: "StreamAggregatedResources",
+            sotw: "StreamAggregatedResources",
             delta: "DeltaAggregatedResources",
         },
         Self {
             name: "envoy.service.cluster.v3.ClusterDiscoveryService",
             kind: Some(TypeUrl::Cluster),
-            state: "StreamClusters",
+            sotw: "StreamClusters",
             delta: "DeltaClusters",
         },
         Self {
             name: "envoy.service.endpoint.v3.EndpointDiscoveryService",
             kind: Some(TypeUrl::Endpoints),
-            state: "StreamEndpoints",
+            sotw: "StreamEndpoints",
             delta: "DeltaEndpoints",
         },
         Self {
             name: "envoy.service.secret.v3.SecretDiscoveryService",
             kind: Some(TypeUrl::Secret),
-            state: "StreamSecrets",
+            sotw: "StreamSecrets",
             delta: "DeltaSecrets",
         },
         Self {
             name: "envoy.service.listener.v3.ListenerDiscoveryService",
             kind: Some(TypeUrl::Listener),
-            state: "StreamListeners",
+            sotw: "StreamListeners",
             delta: "DeltaListeners",
         },
         Self {
             name: "envoy.service.extension.v3.ExtensionConfigDiscoveryService",
             kind: Some(TypeUrl::Extension),
-            state: "StreamExtensionConfigs",
+            sotw: "StreamExtensionConfigs",
             delta: "DeltaExtensionConfigs",
         },
         Self {
             name: "envoy.service.route.v3.RouteDiscoveryService",
             kind: Some(TypeUrl::Route),
-            state: "StreamRoutes",
+            sotw: "StreamRoutes",
             delta: "DeltaRoutes",
         },
     ];
@@ -65,7 +65,7 @@ impl Service {
     pub fn method(&self, form: Form) -> &'static str {
         match form {
             Form::Delta => self.delta,
-            Form::StateOfTheWorld => self.state,
+            Form::StateOfTheWorld => self.sotw,
         }
     }
 
@@ -76,7 +76,7 @@ impl Service {
 
     /// The service and the form of a path.
     pub fn find(path: &str) -> Option<(Self, Form)> {
-        let (service, method) = Self::of(path)?;
+        let (service, method) = Self::split_path(path)?;
         let form = [Form::Delta, Form::StateOfTheWorld]
             .into_iter()
             .find(|form| service.method(*form) == method)?;
@@ -85,12 +85,12 @@ impl Service {
 
     /// Whether a path is one of these services', be it of a method that is not listed here.
     pub fn is_of_any(path: &str) -> bool {
-        Self::of(path).is_some()
+        Self::split_path(path).is_some()
     }
 
-    fn of(path: &str) -> Option<(Self, &str)> {
+    fn split_path(path: &str) -> Option<(Self, &str)> {
         let (name, method) = path.strip_prefix('/')?.split_once('/')?;
-        let service = Self::ALL.into_iter().find(|one| one.name == name)?;
+        let service = Self::ALL.into_iter().find(|service| service.name == name)?;
         Some((service, method))
     }
 }
@@ -100,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_leads_to_its_method() {
+    fn path_resolves_to_its_service_and_variant() {
         for service in Service::ALL {
             for form in [Form::Delta, Form::StateOfTheWorld] {
                 assert_eq!(Service::find(&service.path(form)), Some((service, form)));
             }
         }
         assert_eq!(Service::ALL.len(), TypeUrl::ALL.len() + 1);
-        for (path, is_ours) in [
+        for (path, is_xds) in [
             ("", false),
             ("/", false),
             ("/maille.v1.Identity/Issue", false),
@@ -122,7 +122,7 @@ mod tests {
             ),
         ] {
             assert_eq!(Service::find(path), None, "{path}");
-            assert_eq!(Service::is_of_any(path), is_ours, "{path}");
+            assert_eq!(Service::is_of_any(path), is_xds, "{path}");
         }
     }
 }

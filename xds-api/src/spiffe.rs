@@ -71,8 +71,8 @@ impl FromStr for TrustDomain {
     type Err = SpiffeError;
 
     fn from_str(text: &str) -> Result<Self, SpiffeError> {
-        let legal = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
-        if text.is_empty() || text.len() > MAX_TRUST_DOMAIN || !text.bytes().all(legal) {
+        let is_valid = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
+        if text.is_empty() || text.len() > MAX_TRUST_DOMAIN || !text.bytes().all(is_valid) {
             return Err(SpiffeError::TrustDomain(text.to_owned()));
         }
         Ok(Self(text.into()))
@@ -93,7 +93,7 @@ impl fmt::Debug for TrustDomain {
 
 /// Whose id it is; the numbers are where the parts end in the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-enum Role {
+enum IdKind {
     Workload { namespace_end: usize },
     Admin,
 }
@@ -104,7 +104,7 @@ enum Role {
 pub struct SpiffeId {
     text: Arc<str>,
     domain_end: usize,
-    role: Role,
+    role: IdKind,
 }
 
 impl SpiffeId {
@@ -138,26 +138,26 @@ impl SpiffeId {
     /// A workload's namespace; `None` for an operator.
     pub fn namespace(&self) -> Option<&str> {
         match self.role {
-            Role::Workload { namespace_end } => {
+            IdKind::Workload { namespace_end } => {
                 Some(&self.text[self.domain_end + "/ns/".len()..namespace_end])
             }
-            Role::Admin => None,
+            IdKind::Admin => None,
         }
     }
 
     /// A workload's service account; `None` for an operator.
     pub fn service_account(&self) -> Option<&str> {
         match self.role {
-            Role::Workload { namespace_end } => Some(&self.text[namespace_end + "/sa/".len()..]),
-            Role::Admin => None,
+            IdKind::Workload { namespace_end } => Some(&self.text[namespace_end + "/sa/".len()..]),
+            IdKind::Admin => None,
         }
     }
 
     /// An operator's name; `None` for a workload.
     pub fn admin_name(&self) -> Option<&str> {
         match self.role {
-            Role::Workload { .. } => None,
-            Role::Admin => Some(&self.text[self.domain_end + "/admin/".len()..]),
+            IdKind::Workload { .. } => None,
+            IdKind::Admin => Some(&self.text[self.domain_end + "/admin/".len()..]),
         }
     }
 }
@@ -172,8 +172,8 @@ impl FromStr for SpiffeId {
         let rest = text
             .strip_prefix(SCHEME)
             .ok_or_else(|| SpiffeError::Scheme(text.to_owned()))?;
-        let nobody = || SpiffeError::Path(text.to_owned());
-        let (domain, path) = rest.split_once('/').ok_or_else(nobody)?;
+        let bad_path = || SpiffeError::Path(text.to_owned());
+        let (domain, path) = rest.split_once('/').ok_or_else(bad_path)?;
         TrustDomain::from_str(domain)?;
         let domain_end = SCHEME.len() + domain.len();
         let parts: Vec<&str> = path.split('/').collect();
@@ -182,13 +182,13 @@ impl FromStr for SpiffeId {
                 check_namespace(namespace)?;
                 check_service_account(account)?;
                 let namespace_end = domain_end + "/ns/".len() + namespace.len();
-                Role::Workload { namespace_end }
+                IdKind::Workload { namespace_end }
             }
             ["admin", name] => {
                 check_admin_name(name)?;
-                Role::Admin
+                IdKind::Admin
             }
-            _ => return Err(nobody()),
+            _ => return Err(bad_path()),
         };
         Ok(Self {
             text: text.into(),
@@ -212,13 +212,13 @@ impl fmt::Debug for SpiffeId {
 
 /// Whether a text is a DNS label (RFC 1123): what namespaces are.
 fn is_label(text: &str) -> bool {
-    let inside = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-    let edge = |byte: Option<&u8>| byte.is_some_and(|byte| *byte != b'-');
+    let is_valid = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    let is_valid_edge = |byte: Option<&u8>| byte.is_some_and(|byte| *byte != b'-');
     let bytes = text.as_bytes();
     bytes.len() <= MAX_LABEL
-        && bytes.iter().copied().all(inside)
-        && edge(bytes.first())
-        && edge(bytes.last())
+        && bytes.iter().copied().all(is_valid)
+        && is_valid_edge(bytes.first())
+        && is_valid_edge(bytes.last())
 }
 
 fn check_namespace(text: &str) -> Result<(), SpiffeError> {
@@ -238,9 +238,9 @@ fn check_service_account(text: &str) -> Result<(), SpiffeError> {
 }
 
 fn check_admin_name(text: &str) -> Result<(), SpiffeError> {
-    let legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let length = (1..=MAX_LABEL).contains(&text.len());
-    if length && text.bytes().all(legal) && text != "." && text != ".." {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    let length_ok = (1..=MAX_LABEL).contains(&text.len());
+    if length_ok && text.bytes().all(is_valid) && text != "." && text != ".." {
         Ok(())
     } else {
         Err(SpiffeError::AdminName(text.to_owned()))

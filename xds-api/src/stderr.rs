@@ -9,35 +9,35 @@ use std::time::Duration;
 use std::{mem, thread};
 
 /// Bytes that may wait to be written: some thousand lines. What comes when it is full is dropped and counted.
-const WAITING: usize = 1024 * 1024;
+const MAX_QUEUED_BYTES: usize = 1024 * 1024;
 /// How long a program that ends waits for the reader.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of the thread's stack: it writes, and seldom makes a line of its own.
-const STACK: usize = 256 * 1024;
+const STACK_BYTES: usize = 256 * 1024;
 
-static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+static QUEUE: Mutex<LogQueue> = Mutex::new(LogQueue {
     has_writer: false,
-    waiting: Vec::new(),
-    lost: 0,
+    pending: Vec::new(),
+    dropped: 0,
     is_writing: false,
-    is_hanging: false,
+    is_stalled: false,
 });
 /// Something was queued, or written.
 static CHANGED: Condvar = Condvar::new();
 
-struct Queue {
+struct LogQueue {
     /// There is a thread that writes.
     has_writer: bool,
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
     /// Lines that were dropped since the thread has last taken what waits.
-    lost: u64,
+    dropped: u64,
     /// The thread has not written yet what it took.
     is_writing: bool,
     /// Somebody has waited for that in vain. Nobody else does.
-    is_hanging: bool,
+    is_stalled: bool,
 }
 
-fn queue() -> MutexGuard<'static, Queue> {
+fn queue() -> MutexGuard<'static, LogQueue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -47,7 +47,7 @@ pub struct Stderr;
 
 impl Write for Stderr {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        say(lines, WAITING)?;
+        enqueue(lines, MAX_QUEUED_BYTES)?;
         Ok(lines.len())
     }
 
@@ -61,54 +61,54 @@ impl Write for Stderr {
 ///
 /// # Errors
 /// The system allows no further thread.
-pub fn start(tell_lost: fn(u64)) -> io::Result<()> {
+pub fn start(report_dropped: fn(u64)) -> io::Result<()> {
     thread::Builder::new()
         .name("log".to_owned())
-        .stack_size(STACK)
-        .spawn(move || write_queued(tell_lost))?;
+        .stack_size(STACK_BYTES)
+        .spawn(move || write_queued(report_dropped))?;
     queue().has_writer = true;
-    panic::set_hook(Box::new(say_panic));
+    panic::set_hook(Box::new(report_panic));
     Ok(())
 }
 
 /// Says why the program ends, behind all that was said before, and waits as `flush` does.
 pub fn say_last(text: &str) {
     // An error means that nobody reads any more.
-    say(text.as_bytes(), usize::MAX).ok();
+    enqueue(text.as_bytes(), usize::MAX).ok();
     flush();
 }
 
 /// Waits until everything is written, but no longer than a second where the reader hangs.
 pub fn flush() {
     let queue = queue();
-    if queue.is_hanging {
+    if queue.is_stalled {
         return;
     }
-    let is_left = |queue: &mut Queue| queue.is_writing || !queue.waiting.is_empty();
-    let (mut queue, waited) = CHANGED
-        .wait_timeout_while(queue, PATIENCE, is_left)
+    let is_busy = |queue: &mut LogQueue| queue.is_writing || !queue.pending.is_empty();
+    let (mut queue, result) = CHANGED
+        .wait_timeout_while(queue, FLUSH_TIMEOUT, is_busy)
         .unwrap_or_else(PoisonError::into_inner);
-    queue.is_hanging = waited.timed_out();
+    queue.is_stalled = result.timed_out();
 }
 
 /// `room`: how much may wait already.
-fn say(text: &[u8], room: usize) -> io::Result<()> {
+fn enqueue(text: &[u8], limit: usize) -> io::Result<()> {
     let mut queue = queue();
     if !queue.has_writer {
         drop(queue);
         return io::stderr().write_all(text);
     }
-    if queue.waiting.len() < room {
-        queue.waiting.extend_from_slice(text);
+    if queue.pending.len() < limit {
+        queue.pending.extend_from_slice(text);
         CHANGED.notify_all();
     } else {
-        queue.lost += 1;
+        queue.dropped += 1;
     }
     Ok(())
 }
 
 /// As the standard library does, which would wait for the reader. A panic may end the process at once, so this waits, too.
-fn say_panic(panic: &PanicHookInfo<'_>) {
+fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("<unnamed>");
     let trace = Backtrace::capture();
@@ -119,12 +119,12 @@ fn say_panic(panic: &PanicHookInfo<'_>) {
     say_last(&format!("thread '{name}' {panic}\n{trace}"));
 }
 
-fn write_queued(tell_lost: fn(u64)) {
+fn write_queued(report_dropped: fn(u64)) {
     loop {
-        let (text, lost) = next();
-        if lost > 0 {
+        let (text, dropped) = next_batch();
+        if dropped > 0 {
             // There is room now, and it stands behind the last line that had some.
-            tell_lost(lost);
+            report_dropped(dropped);
         }
         // An error means that nobody reads any more, or that there is no room on the disk.
         io::stderr().write_all(&text).ok();
@@ -132,14 +132,14 @@ fn write_queued(tell_lost: fn(u64)) {
 }
 
 /// Waits for something to write. With it comes how many lines were dropped behind it.
-fn next() -> (Vec<u8>, u64) {
+fn next_batch() -> (Vec<u8>, u64) {
     let mut queue = queue();
     queue.is_writing = false;
-    queue.is_hanging = false;
+    queue.is_stalled = false;
     CHANGED.notify_all();
     let mut queue = CHANGED
-        .wait_while(queue, |queue| queue.waiting.is_empty())
+        .wait_while(queue, |queue| queue.pending.is_empty())
         .unwrap_or_else(PoisonError::into_inner);
     queue.is_writing = true;
-    (mem::take(&mut queue.waiting), mem::take(&mut queue.lost))
+    (mem::take(&mut queue.pending), mem::take(&mut queue.dropped))
 }

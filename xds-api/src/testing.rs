@@ -16,7 +16,7 @@ pub use scripted_client::{Heard, Talk};
 pub use server::FakeServer;
 
 /// How many messages may wait on a stream: more than a test sends at once.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
 /// How long a client waits for anything before it says that it did not come.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -65,7 +65,7 @@ impl TypeUrl {
 
     /// The type that a URL stands for; `None` where it is not one of ours.
     pub fn parse(url: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.as_str() == url)
+        Self::ALL.into_iter().find(|kind| kind.as_str() == url)
     }
 
     /// A number below `ALL.len()`, for tables.

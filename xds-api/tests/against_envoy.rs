@@ -19,40 +19,40 @@ mod golden;
 
 /// Everything with a name, as one line per fact: `message.field` to `number label type`.
 #[derive(Default)]
-struct Facts(BTreeMap<String, String>);
+struct Definitions(BTreeMap<String, String>);
 
-impl Facts {
-    fn of(files: &[FileDescriptorProto], packages: &[&str]) -> Self {
-        let mut facts = Self::default();
+impl Definitions {
+    fn new(files: &[FileDescriptorProto], packages: &[&str]) -> Self {
+        let mut definitions = Self::default();
         for file in files {
-            if packages.iter().any(|one| file.package().starts_with(one)) {
-                facts.file(file);
+            if packages.iter().any(|item| file.package().starts_with(item)) {
+                definitions.add_file(file);
             }
         }
-        facts
+        definitions
     }
 
-    fn file(&mut self, file: &FileDescriptorProto) {
+    fn add_file(&mut self, file: &FileDescriptorProto) {
         let package = file.package();
         file.message_type
             .iter()
-            .for_each(|one| self.message(package, one));
+            .for_each(|item| self.add_message(package, item));
         file.enum_type
             .iter()
-            .for_each(|one| self.enumeration(package, one));
+            .for_each(|item| self.add_enum(package, item));
         file.service
             .iter()
-            .for_each(|one| self.service(package, one));
+            .for_each(|item| self.add_service(package, item));
     }
 
-    fn message(&mut self, scope: &str, message: &DescriptorProto) {
+    fn add_message(&mut self, scope: &str, message: &DescriptorProto) {
         let name = format!("{scope}.{}", message.name());
         self.0.insert(name.clone(), "message".into());
         for field in &message.field {
             let oneof = field
                 .oneof_index
-                .map(|at| message.oneof_decl[at as usize].name());
-            let fact = format!(
+                .map(|index| message.oneof_decl[index as usize].name());
+            let definition = format!(
                 "{} {:?} {:?} {} {}",
                 field.number(),
                 Label::try_from(field.label() as i32).unwrap(),
@@ -60,21 +60,22 @@ impl Facts {
                 field.type_name(),
                 oneof.unwrap_or_default(),
             );
-            self.0.insert(format!("{name}.{}", field.name()), fact);
+            self.0
+                .insert(format!("{name}.{}", field.name()), definition);
         }
         message
             .nested_type
             .iter()
-            .for_each(|one| self.message(&name, one));
+            .for_each(|item| self.add_message(&name, item));
         message
             .enum_type
             .iter()
-            .for_each(|one| self.enumeration(&name, one));
+            .for_each(|item| self.add_enum(&name, item));
     }
 
-    fn enumeration(&mut self, scope: &str, one: &EnumDescriptorProto) {
-        let name = format!("{scope}.{}", one.name());
-        for value in &one.value {
+    fn add_enum(&mut self, scope: &str, item: &EnumDescriptorProto) {
+        let name = format!("{scope}.{}", item.name());
+        for value in &item.value {
             self.0.insert(
                 format!("{name}.{}", value.name()),
                 value.number().to_string(),
@@ -83,17 +84,19 @@ impl Facts {
         self.0.insert(name, "enum".into());
     }
 
-    fn service(&mut self, scope: &str, one: &ServiceDescriptorProto) {
-        for method in &one.method {
-            let fact = format!(
+    fn add_service(&mut self, scope: &str, item: &ServiceDescriptorProto) {
+        for method in &item.method {
+            let definition = format!(
                 "{} {} {} {}",
                 method.input_type(),
                 method.client_streaming(),
                 method.output_type(),
                 method.server_streaming(),
             );
-            self.0
-                .insert(format!("{scope}.{}.{}", one.name(), method.name()), fact);
+            self.0.insert(
+                format!("{scope}.{}.{}", item.name(), method.name()),
+                definition,
+            );
         }
     }
 }
@@ -114,11 +117,10 @@ fn envoy_protos() -> PathBuf {
     let manifest = text
         .split('"')
         .map(Path::new)
-        .find(|one| {
-            one.file_name() == Some(OsStr::new("Cargo.toml"))
-                && one.parent().is_some_and(|folder| {
-                    folder
-                        .file_name()
+        .find(|item| {
+            item.file_name() == Some(OsStr::new("Cargo.toml"))
+                && item.parent().is_some_and(|dir| {
+                    dir.file_name()
                         .is_some_and(|name| name.to_string_lossy().starts_with("envoy-types-"))
                 })
         })
@@ -158,15 +160,15 @@ const SINCE_1_36: [(&str, &str); 3] = [
     ),
 ];
 
-fn ours() -> (PathBuf, Vec<PathBuf>) {
+fn our_protos() -> (PathBuf, Vec<PathBuf>) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
     let mut files = Vec::new();
-    let mut folders = vec![root.join("envoy"), root.join("google")];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    let mut dirs = vec![root.join("envoy"), root.join("google")];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
                 files.push(path.strip_prefix(&root).unwrap().to_owned());
             }
@@ -177,11 +179,11 @@ fn ours() -> (PathBuf, Vec<PathBuf>) {
 }
 
 #[test]
-fn every_message_field_enum_and_method_of_ours_is_envoys() {
-    let (root, files) = ours();
+fn every_definition_matches_envoy() {
+    let (root, files) = our_protos();
     let packages = ["envoy", "google"];
-    let own = protox::compile(&files, [&root]).unwrap();
-    let own = Facts::of(&own.file, &packages).0;
+    let ours = protox::compile(&files, [&root]).unwrap();
+    let ours = Definitions::new(&ours.file, &packages).0;
 
     let envoy = envoy_protos();
     let includes: Vec<PathBuf> = [
@@ -195,39 +197,43 @@ fn every_message_field_enum_and_method_of_ours_is_envoys() {
         "ratelimit",
     ]
     .iter()
-    .map(|one| envoy.join(one))
+    .map(|item| envoy.join(item))
     .collect();
     let theirs = protox::compile(&files, &includes).unwrap();
-    let mut theirs = Facts::of(&theirs.file, &packages).0;
-    for (name, fact) in SINCE_1_36 {
-        theirs.entry(name.into()).or_insert_with(|| fact.into());
+    let mut theirs = Definitions::new(&theirs.file, &packages).0;
+    for (name, definition) in SINCE_1_36 {
+        theirs
+            .entry(name.into())
+            .or_insert_with(|| definition.into());
     }
     let services = protox::compile(SERVICES, &includes).unwrap();
-    let services = Facts::of(&services.file, &packages).0;
+    let services = Definitions::new(&services.file, &packages).0;
 
     let streaming = ["Discovery", "DeltaDiscovery"].map(|name| {
         let message = |part: &str| format!(".envoy.service.discovery.v3.{name}{part} true");
         format!("{} {}", message("Request"), message("Response"))
     });
     for service in Service::ALL {
-        for (form, fact) in [Form::StateOfTheWorld, Form::Delta]
+        for (form, definition) in [Form::StateOfTheWorld, Form::Delta]
             .into_iter()
             .zip(&streaming)
         {
             let method = format!("{}.{}", service.name, service.method(form));
-            assert_eq!(services.get(&method), Some(fact), "{method}");
+            assert_eq!(services.get(&method), Some(definition), "{method}");
         }
     }
 
     assert!(
-        own.len() > 250,
+        ours.len() > 250,
         "only {} facts: the protos were not found",
-        own.len()
+        ours.len()
     );
-    let wrong: Vec<String> = own
+    let mismatches: Vec<String> = ours
         .iter()
-        .filter(|(name, fact)| theirs.get(*name) != Some(fact))
-        .map(|(name, fact)| format!("{name}: ours {fact}, Envoy's {:?}", theirs.get(name)))
+        .filter(|(name, definition)| theirs.get(*name) != Some(definition))
+        .map(|(name, definition)| {
+            format!("{name}: ours {definition}, Envoy's {:?}", theirs.get(name))
+        })
         .collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

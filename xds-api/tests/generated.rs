@@ -8,8 +8,8 @@ mod code;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
-    std::fs::read_dir(folder)
+fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| {
             let path = entry.unwrap().path();
@@ -20,7 +20,7 @@ fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn generating_anew_changes_nothing() {
+fn generated_code_is_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("generated");
     if target.exists() {
@@ -29,16 +29,16 @@ fn generating_anew_changes_nothing() {
     std::fs::create_dir_all(&target).unwrap();
     code::generate(&root.join("proto"), &target).unwrap();
     let fresh = contents(&target);
-    let kept = contents(&root.join("src/generated"));
+    let checked_in = contents(&root.join("src/generated"));
     let remedy = "run `cargo run -p xds-api --example generate`";
     assert_eq!(
         fresh.keys().collect::<Vec<_>>(),
-        kept.keys().collect::<Vec<_>>(),
+        checked_in.keys().collect::<Vec<_>>(),
         "files differ: {remedy}"
     );
     for (name, bytes) in &fresh {
         assert!(
-            kept[name] == *bytes,
+            checked_in[name] == *bytes,
             "src/generated/{name} is stale: {remedy}"
         );
     }

@@ -12,61 +12,61 @@ use tokio::time::timeout;
 use xds_api::stderr::{self, Stderr};
 
 /// Set where this is the program.
-const PROGRAM: &str = "MAILLE_TEST_SAYS_MUCH";
+const CHILD_ENV: &str = "MAILLE_TEST_SAYS_MUCH";
 /// Of 100 bytes each: more than the pipe, the queue and what is taken out of that hold together.
 const LINES: u64 = 40_000;
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn stalled_reader_does_not_block_and_dropped_lines_are_reported() {
-    if std::env::var_os(PROGRAM).is_some() {
-        return say_much();
+    if std::env::var_os(CHILD_ENV).is_some() {
+        return flood_stderr();
     }
     let test = "stalled_reader_does_not_block_and_dropped_lines_are_reported";
-    let mut program = Command::new(std::env::current_exe().unwrap())
+    let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
-        .env(PROGRAM, "")
+        .env(CHILD_ENV, "")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let mut out = BufReader::new(program.stdout.take().unwrap()).lines();
-    while !next(&mut out).await.contains("went on") {}
+    let mut child_stdout = BufReader::new(child.stdout.take().unwrap()).lines();
+    while !next_line(&mut child_stdout).await.contains("went on") {}
 
-    let mut said = BufReader::new(program.stderr.take().unwrap()).lines();
+    let mut child_stderr = BufReader::new(child.stderr.take().unwrap()).lines();
     let (mut written, mut lost) = (0, 0);
     while written + lost < LINES {
-        match next(&mut said).await.strip_suffix(" lost") {
+        match next_line(&mut child_stderr).await.strip_suffix(" lost") {
             Some(lines) => lost += lines.parse::<u64>().unwrap(),
             None => written += 1,
         }
     }
     assert!(written > 0 && lost > 0, "{written} written, {lost} lost");
 
-    drop(program.stdin.take());
-    let (mut rest, mut last) = (said.into_inner(), String::new());
-    let read = timeout(LIMIT, rest.read_to_string(&mut last)).await;
+    drop(child.stdin.take());
+    let (mut rest, mut last) = (child_stderr.into_inner(), String::new());
+    let read = timeout(TIMEOUT, rest.read_to_string(&mut last)).await;
     read.expect("it does not end").unwrap();
     assert!(last.contains(" panicked at "), "{last}");
     assert!(last.contains("on purpose"), "{last}");
     assert!(last.ends_with("the end\n"), "{last}");
 }
 
-async fn next(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> String {
-    let line = timeout(LIMIT, lines.next_line()).await;
+async fn next_line(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> String {
+    let line = timeout(TIMEOUT, lines.next_line()).await;
     line.expect("it says nothing").unwrap().expect("it ended")
 }
 
-fn say(line: &str) {
+fn write_line(line: &str) {
     Stderr.write_all(line.as_bytes()).unwrap();
 }
 
-fn say_much() {
-    stderr::start(|lost| say(&format!("{lost} lost\n"))).unwrap();
+fn flood_stderr() {
+    stderr::start(|lost| write_line(&format!("{lost} lost\n"))).unwrap();
     for line in 0..LINES {
-        say(&format!("{line:>99}\n"));
+        write_line(&format!("{line:>99}\n"));
     }
     println!("went on");
     // Until all of that was read.

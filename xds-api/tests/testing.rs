@@ -36,7 +36,7 @@ async fn connected(server: &FakeServer) -> FakeClient {
 }
 
 #[tokio::test]
-async fn what_is_set_arrives_and_what_is_removed_goes() {
+async fn updates_and_removals_reach_the_client() {
     let server = FakeServer::start().await.unwrap();
     server.set("a", &listener("a"));
     let mut client = connected(&server).await;
@@ -51,13 +51,13 @@ async fn what_is_set_arrives_and_what_is_removed_goes() {
 }
 
 #[tokio::test]
-async fn a_rejection_reaches_the_server() {
+async fn nack_reaches_the_server() {
     let server = FakeServer::start().await.unwrap();
     let mut client = connected(&server).await;
     let received = client.receive().await.unwrap();
     client.reject(received, "no").await.unwrap();
     let mut verdicts = server.verdicts();
-    let seen = verdicts.wait_for(|all| !all.is_empty()).await.unwrap();
+    let seen = verdicts.wait_for(|list| !list.is_empty()).await.unwrap();
     assert_eq!(*seen, [(TypeUrl::Listener, Verdict::Rejected("no".into()))]);
 }
 

@@ -13,26 +13,26 @@ use crate::failure::{Exit, Failure, Outcome};
 /// The resolved configuration, as far as it concerns what stands beside an agent.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub struct Settings {
+pub struct AgentSettings {
     /// What stands behind it.
-    pub workload: Workload,
+    pub workload: WorkloadSection,
     /// How the agent is reached.
-    pub agent: Agent,
+    pub agent: AgentSection,
     /// Where the agent listens.
-    pub listen: Listen,
+    pub listen: ListenSection,
     /// Where a join token may stand.
     pub join_token_file: Option<PathBuf>,
 }
 
 /// What tells that a file is not an agent's.
 #[derive(Deserialize)]
-struct Shape {
+struct MultiWorkloadProbe {
     workloads: Option<serde::de::IgnoredAny>,
 }
 
 /// Who it is.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct Workload {
+pub struct WorkloadSection {
     pub namespace: String,
     pub name: String,
     /// `<region>/<zone>`, may be empty.
@@ -41,17 +41,17 @@ pub struct Workload {
 
 /// The agent's part.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct Agent {
+pub struct AgentSection {
     /// A path, or `@` and the name of an abstract socket.
     pub socket: PathBuf,
-    pub kind: Kind,
+    pub kind: AgentKind,
     /// Where a gRPC program finds its certificate.
     pub files: Option<PathBuf>,
     /// The port of 127.0.0.1 at which it is reached, too.
     pub port: Option<u16>,
 }
 
-impl Agent {
+impl AgentSection {
     /// The name of the socket, where it is an abstract one.
     pub fn abstract_socket(&self) -> Option<&str> {
         self.socket.to_str()?.strip_prefix('@')
@@ -61,63 +61,63 @@ impl Agent {
 /// What stands beside an agent.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum AgentKind {
     Envoy,
     Grpc,
 }
 
-impl Kind {
+impl AgentKind {
     /// As the configuration names it.
     fn name(self) -> &'static str {
         match self {
-            Kind::Envoy => "envoy",
-            Kind::Grpc => "grpc",
+            AgentKind::Envoy => "envoy",
+            AgentKind::Grpc => "grpc",
         }
     }
 }
 
 /// Addresses.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct Listen {
+pub struct ListenSection {
     pub admin: String,
 }
 
-impl Settings {
+impl AgentSettings {
     /// Has the configuration read and resolved.
     ///
     /// # Errors
     /// It cannot be used, or is for another kind.
-    pub async fn load(config: &Path, kind: Kind) -> Outcome<Settings> {
-        let doing = || format!("cannot load {}", config.display());
-        let checked = Command::new(binaries::binary("maille-proxy")?)
+    pub async fn load(config: &Path, kind: AgentKind) -> Outcome<AgentSettings> {
+        let context = || format!("cannot load {}", config.display());
+        let output = Command::new(binaries::locate("maille-proxy")?)
             .args(["check-config", "--config"])
             .arg(config)
             .stdin(Stdio::null())
             .output()
             .await
             .map_err(|error| Failure::failed("cannot start maille-proxy").caused_by(error))?;
-        if !checked.status.success() {
-            let said = String::from_utf8_lossy(&checked.stderr);
-            let message = format!("{}: {}", doing(), said.trim());
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let message = format!("{}: {}", context(), stderr.trim());
             return Err(Failure::new(Exit::Refused, message));
         }
-        Settings::read(&String::from_utf8_lossy(&checked.stdout), config, kind)
+        AgentSettings::read(&String::from_utf8_lossy(&output.stdout), config, kind)
     }
 
     /// Reads what `check-config` prints.
-    fn read(text: &str, config: &Path, wanted: Kind) -> Outcome<Settings> {
-        let shape: Shape = resolved(text)?;
-        if shape.workloads.is_some() {
+    fn read(text: &str, config: &Path, expected: AgentKind) -> Outcome<AgentSettings> {
+        let probe: MultiWorkloadProbe = parse_yaml(text)?;
+        if probe.workloads.is_some() {
             let config = config.display();
             let message =
                 format!("{config}: workloads: only a sidecar can serve several workloads");
             let next = "give each Envoy and each proxyless gRPC app its own configuration file, with `workload`";
-            return Err(Failure::new(Exit::Refused, message).next(next));
+            return Err(Failure::new(Exit::Refused, message).hint(next));
         }
-        let mut settings: Settings = resolved(text)?;
-        if settings.agent.kind != wanted {
-            let (kind, wanted) = (settings.agent.kind.name(), wanted.name());
-            let message = format!("{}: agent.kind is {kind}, not {wanted}", config.display());
+        let mut settings: AgentSettings = parse_yaml(text)?;
+        if settings.agent.kind != expected {
+            let (kind, expected) = (settings.agent.kind.name(), expected.name());
+            let message = format!("{}: agent.kind is {kind}, not {expected}", config.display());
             return Err(Failure::new(Exit::Refused, message));
         }
         // What reads them may run in another directory than the agent.
@@ -146,17 +146,17 @@ impl Settings {
     }
 }
 
-fn resolved<T: serde::de::DeserializeOwned>(text: &str) -> Outcome<T> {
+fn parse_yaml<T: serde::de::DeserializeOwned>(text: &str) -> Outcome<T> {
     serde_saphyr::from_str(text).map_err(|error| {
         Failure::failed("cannot parse the output of `maille-proxy check-config`")
             .caused_by(error)
-            .next("check that maille-proxy has the same version as maille")
+            .hint("check that maille-proxy has the same version as maille")
     })
 }
 
-fn absolute(what: &str, path: &Path) -> Outcome<PathBuf> {
+fn absolute(field: &str, path: &Path) -> Outcome<PathBuf> {
     std::path::absolute(path).map_err(|error| {
-        Failure::failed(format!("cannot resolve {what} to an absolute path")).caused_by(error)
+        Failure::failed(format!("cannot resolve {field} to an absolute path")).caused_by(error)
     })
 }
 
@@ -175,14 +175,14 @@ listen: {outbound: [], mesh: ['0.0.0.0:4743'], dns: [], admin: 127.0.0.1:4790, m
 agent: {socket: /data/agent.sock, kind: envoy, files: null}
 ";
 
-    pub(crate) fn settings() -> Settings {
-        Settings::read(RESOLVED, Path::new("web.yaml"), Kind::Envoy).unwrap()
+    pub(crate) fn settings() -> AgentSettings {
+        AgentSettings::read(RESOLVED, Path::new("web.yaml"), AgentKind::Envoy).unwrap()
     }
 
-    pub(crate) fn for_grpc() -> Settings {
+    pub(crate) fn for_grpc() -> AgentSettings {
         let text = RESOLVED.replace("kind: envoy, files: null", "kind: grpc, files: /data/files");
         let text = text.replace("/data/agent.sock", "'@maille-shop.web-1-00'");
-        Settings::read(&text, Path::new("web.yaml"), Kind::Grpc).unwrap()
+        AgentSettings::read(&text, Path::new("web.yaml"), AgentKind::Grpc).unwrap()
     }
 
     #[test]
@@ -194,23 +194,22 @@ agent: {socket: /data/agent.sock, kind: envoy, files: null}
     }
 
     #[test]
-    fn a_configuration_for_another_kind_is_refused() {
+    fn a_configuration_for_another_kind_is_rejected() {
         let grpc = RESOLVED.replace("kind: envoy", "kind: grpc");
-        let refused = Settings::read(&grpc, Path::new("web.yaml"), Kind::Envoy).unwrap_err();
-        assert_eq!(
-            refused.to_string(),
-            "web.yaml: agent.kind is grpc, not envoy"
-        );
-        assert_eq!(refused.exit(), Exit::Refused);
+        let error =
+            AgentSettings::read(&grpc, Path::new("web.yaml"), AgentKind::Envoy).unwrap_err();
+        assert_eq!(error.to_string(), "web.yaml: agent.kind is grpc, not envoy");
+        assert_eq!(error.exit(), Exit::Refused);
     }
 
     #[test]
-    fn a_host_of_several_workloads_is_no_agents() {
+    fn a_multi_workload_configuration_is_rejected() {
         let several = "controllers: [c1:4700]\nworkloads: [{namespace: shop, name: a}]\n";
-        let refused = Settings::read(several, Path::new("host.yaml"), Kind::Envoy).unwrap_err();
-        let said = refused.to_string();
-        let what = "host.yaml: workloads: only a sidecar can serve several workloads";
-        assert!(said.starts_with(what), "{said}");
-        assert_eq!(refused.exit(), Exit::Refused);
+        let error =
+            AgentSettings::read(several, Path::new("host.yaml"), AgentKind::Envoy).unwrap_err();
+        let message = error.to_string();
+        let prefix = "host.yaml: workloads: only a sidecar can serve several workloads";
+        assert!(message.starts_with(prefix), "{message}");
+        assert_eq!(error.exit(), Exit::Refused);
     }
 }

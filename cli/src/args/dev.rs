@@ -92,7 +92,7 @@ pub enum App {
     /// Fetch one page, with retries.
     Fetch(Fetch),
     /// Run a command as another user.
-    As(As),
+    As(RunAs),
 }
 
 /// One page.
@@ -111,7 +111,7 @@ pub struct Fetch {
 
 /// A program that is to run as another user.
 #[derive(Args, Debug)]
-pub struct As {
+pub struct RunAs {
     /// The user and group.
     #[arg(long)]
     pub uid: u32,

@@ -22,7 +22,7 @@ pub enum EnvoyAction {
     ///
     /// Envoy uses it to join the mesh through a running `maille-proxy agent`. The output is YAML,
     /// or JSON with `-o json`.
-    Bootstrap(Bootstrap),
+    Bootstrap(EnvoyBootstrap),
     /// Run Envoy in the mesh.
     ///
     /// Starts the agent, then starts Envoy once the agent has a certificate. Exits with Envoy's
@@ -32,7 +32,7 @@ pub enum EnvoyAction {
 
 /// What the bootstrap is made from.
 #[derive(Args, Clone, Debug)]
-pub struct Bootstrap {
+pub struct EnvoyBootstrap {
     /// The sidecar or agent configuration file (YAML).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
@@ -49,7 +49,7 @@ pub struct Bootstrap {
 #[derive(Args, Clone, Debug)]
 pub struct Run {
     #[command(flatten)]
-    pub bootstrap: Bootstrap,
+    pub bootstrap: EnvoyBootstrap,
     /// The Envoy binary [default: `envoy` from $PATH]
     #[arg(long, value_name = "PATH")]
     pub envoy: Option<PathBuf>,
@@ -68,9 +68,9 @@ pub struct Run {
 /// Parses a drain time. Envoy takes whole seconds.
 fn seconds(text: &str) -> Result<Duration, String> {
     /// Envoy's own default. A longer time would only keep revoked connections open.
-    const LONGEST: u32 = 600;
+    const MAX_SECONDS: u32 = 600;
     match duration::seconds(text)? {
-        seconds @ 1..=LONGEST => Ok(Duration::from_secs(seconds.into())),
+        seconds @ 1..=MAX_SECONDS => Ok(Duration::from_secs(seconds.into())),
         _ => Err("must be from 1s to 10m".to_owned()),
     }
 }

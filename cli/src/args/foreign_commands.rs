@@ -3,7 +3,7 @@
 use clap::error::{ContextKind, ContextValue};
 
 /// What others call it, and what to type instead.
-const HABITS: &[(&[&str], &str)] = &[
+const HINTS: &[(&[&str], &str)] = &[
     (
         &["analyze", "validate"],
         "`maille apply --dry-run -f FILE` validates files; `maille check` checks the mesh",
@@ -59,7 +59,7 @@ const HABITS: &[(&[&str], &str)] = &[
 ];
 
 /// Adds to the error about a command that there is not what to type instead, where somebody else's program has it.
-pub fn explained(mut error: clap::Error) -> clap::Error {
+pub fn add_hint(mut error: clap::Error) -> clap::Error {
     let tip = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(typed)) => tip(typed),
         _ => None,
@@ -74,8 +74,8 @@ pub fn explained(mut error: clap::Error) -> clap::Error {
 }
 
 fn tip(typed: &str) -> Option<&'static str> {
-    let known = HABITS.iter().find(|(names, _)| names.contains(&typed));
-    known.map(|(_, tip)| *tip)
+    let entry = HINTS.iter().find(|(names, _)| names.contains(&typed));
+    entry.map(|(_, tip)| *tip)
 }
 
 #[cfg(test)]
@@ -87,26 +87,26 @@ mod tests {
     use crate::args::Arguments;
 
     #[test]
-    fn who_types_anothers_command_is_led_to_ours() {
-        for (names, tip) in HABITS {
+    fn a_foreign_command_gets_a_hint_with_valid_commands() {
+        for (names, tip) in HINTS {
             for &name in *names {
                 let error = Arguments::try_parse_from(["maille", name]).unwrap_err();
-                let text = explained(error).render().to_string();
+                let text = add_hint(error).render().to_string();
                 assert!(text.contains(tip), "{text}");
                 assert!(!text.contains("similar"), "{text}");
             }
             let typed = tip.split('`').skip(1).step_by(2);
             for line in typed {
-                let read = Arguments::try_parse_from(line.split(' '));
-                assert!(read.is_ok(), "{line}: {read:?}");
+                let parsed = Arguments::try_parse_from(line.split(' '));
+                assert!(parsed.is_ok(), "{line}: {parsed:?}");
             }
         }
     }
 
     #[test]
-    fn what_nobody_has_is_only_unknown() {
+    fn a_typo_keeps_the_spelling_suggestion() {
         let error = Arguments::try_parse_from(["maille", "chekc"]).unwrap_err();
-        let text = explained(error).render().to_string();
+        let text = add_hint(error).render().to_string();
         assert!(text.contains("'check'"), "{text}");
     }
 }

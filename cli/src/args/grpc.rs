@@ -18,12 +18,12 @@ pub enum GrpcAction {
     ///
     /// The app uses it to join the mesh through a running `maille-proxy agent`. Save it to a file
     /// and set `GRPC_XDS_BOOTSTRAP` to the file's path.
-    Bootstrap(Bootstrap),
+    Bootstrap(GrpcBootstrap),
 }
 
 /// What the bootstrap is made from.
 #[derive(Args, Clone, Debug)]
-pub struct Bootstrap {
+pub struct GrpcBootstrap {
     /// The agent configuration file (YAML). Its `agent.kind` must be `grpc`.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,

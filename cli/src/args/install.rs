@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Values of a chart.
 #[derive(Args, Clone, Debug)]
-pub struct Given {
+pub struct ValueArgs {
     /// Set a chart value, such as `log.level=debug`. Separate several values with commas, and write
     /// lists in braces. The chart's `values.yaml` in `charts/` documents all values.
     #[arg(long, value_name = "PATH=VALUE")]
@@ -25,9 +25,9 @@ pub struct Given {
 
 /// Values of the control plane.
 #[derive(Args, Clone, Debug)]
-pub struct Values {
+pub struct ControlPlaneValues {
     #[command(flatten)]
-    pub given: Given,
+    pub given: ValueArgs,
     /// Use the high-availability values: one node per controller, more resources, and a
     /// NetworkPolicy. Upgrades keep this setting until you pass `--ha=false`.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -36,7 +36,7 @@ pub struct Values {
 
 /// Which part is printed.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Part {
+pub struct CrdArgs {
     /// Print only the CRDs.
     #[arg(long, conflicts_with = "no_crds")]
     pub crds: bool,
@@ -49,9 +49,9 @@ pub struct Part {
 #[derive(Args, Debug)]
 pub struct Install {
     #[command(flatten)]
-    pub values: Values,
+    pub values: ControlPlaneValues,
     #[command(flatten)]
-    pub part: Part,
+    pub part: CrdArgs,
     /// The namespace to create for the control plane. Same as --control-plane-namespace.
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
@@ -61,7 +61,7 @@ pub struct Install {
 #[derive(Args, Debug)]
 pub struct InstallCni {
     #[command(flatten)]
-    pub given: Given,
+    pub given: ValueArgs,
     /// The namespace of the DaemonSet. Use a dedicated namespace: it is created and deleted with
     /// the plugin.
     #[arg(short, long, value_name = "NAME", default_value = "maille-cni")]
@@ -72,9 +72,9 @@ pub struct InstallCni {
 #[derive(Args, Debug)]
 pub struct Upgrade {
     #[command(flatten)]
-    pub values: Values,
+    pub values: ControlPlaneValues,
     #[command(flatten)]
-    pub part: Part,
+    pub part: CrdArgs,
     /// Print the manifests even if the cluster runs a newer version than this CLI, to roll back.
     /// Add --no-crds to keep the newer CRDs, so that objects do not lose fields.
     #[arg(long)]

@@ -8,7 +8,7 @@ use xds_api::duration;
 
 use super::operate::SnapshotAction;
 use super::{Arguments, Command, foreign_commands};
-use crate::printer::{Format, say};
+use crate::printer::{Format, eprint};
 
 /// Parses the words of a command line, the first of which is the program.
 ///
@@ -20,7 +20,7 @@ pub fn parse(
 ) -> Result<Arguments, clap::Error> {
     let mut parser = definition.clone();
     let matches = parser.try_get_matches_from_mut(attach_wait_timeout(words));
-    let matches = matches.map_err(foreign_commands::explained)?;
+    let matches = matches.map_err(foreign_commands::add_hint)?;
     let mut arguments = Arguments::from_arg_matches(&matches)?;
     let ignores_namespace =
         arguments.global.namespace.is_some() && !takes_namespace(definition, &matches);
@@ -28,7 +28,7 @@ pub fn parse(
         return Err(parser.error(ErrorKind::ArgumentConflict, message));
     }
     if ignores_namespace {
-        say("warning: --namespace has no effect on this command");
+        eprint("warning: --namespace has no effect on this command");
     }
     // clap does not see this conflict if -n precedes the command. As in kubectl, -A wins.
     if let Command::Proxies(proxies) = &mut arguments.command
@@ -70,8 +70,9 @@ fn takes_namespace(parent: &clap::Command, matches: &ArgMatches) -> bool {
         return false;
     };
     parent.find_subcommand(name).is_some_and(|command| {
-        let mut own = command.get_arguments();
-        own.any(|argument| argument.get_id() == "namespace") || takes_namespace(command, matches)
+        let mut arguments = command.get_arguments();
+        arguments.any(|argument| argument.get_id() == "namespace")
+            || takes_namespace(command, matches)
     })
 }
 

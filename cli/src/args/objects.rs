@@ -11,7 +11,7 @@ use super::selection::Selection;
 
 /// Which namespace is meant.
 #[derive(Args, Clone, Debug)]
-pub struct Scope {
+pub struct NamespaceArgs {
     /// The namespace [default: that of the kubeconfig context when connecting through Kubernetes,
     /// otherwise `default`]
     #[arg(
@@ -28,9 +28,9 @@ pub struct Scope {
     pub all_namespaces: bool,
 }
 
-impl Scope {
+impl NamespaceArgs {
     /// Where was looked, in a sentence.
-    pub fn place(&self) -> &str {
+    pub fn describe(&self) -> &str {
         match self.all_namespaces {
             true => "any namespace",
             false => &self.namespace,
@@ -38,22 +38,22 @@ impl Scope {
     }
 
     /// What is said of a list that is empty.
-    pub fn nothing(&self) -> String {
-        let more = match self.all_namespaces {
+    pub fn empty_message(&self) -> String {
+        let hint = match self.all_namespaces {
             true => "",
             false => "; use -A to search all namespaces",
         };
-        match self.place() {
+        match self.describe() {
             // With `--filename`, the files name the namespaces.
             "" => "nothing found".to_owned(),
-            place => format!("nothing found in {place}{more}"),
+            describe => format!("nothing found in {describe}{hint}"),
         }
     }
 }
 
 /// How fresh an answer must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Freshness {
+pub enum ReadConsistency {
     /// A read confirmed by the leader's lease.
     #[default]
     Default,
@@ -63,13 +63,13 @@ pub enum Freshness {
     Stale,
 }
 
-impl Freshness {
+impl ReadConsistency {
     /// The same on the wire.
-    pub fn to_wire(self) -> api::Consistency {
+    pub fn to_proto(self) -> api::Consistency {
         match self {
-            Freshness::Default => api::Consistency::Default,
-            Freshness::Consistent => api::Consistency::Consistent,
-            Freshness::Stale => api::Consistency::Stale,
+            ReadConsistency::Default => api::Consistency::Default,
+            ReadConsistency::Consistent => api::Consistency::Consistent,
+            ReadConsistency::Stale => api::Consistency::Stale,
         }
     }
 }
@@ -120,7 +120,7 @@ pub struct Apply {
     /// 10%,50%,100%. The last stage must be 100%. Each stage starts once all proxies of the
     /// previous stage have acknowledged the change. If a proxy rejects the change, or has not
     /// acknowledged it within the --wait timeout (default 60s), the change is rolled back.
-    #[arg(long, value_name = "PERCENTAGES", value_delimiter = ',', value_parser = share, conflicts_with = "dry_run")]
+    #[arg(long, value_name = "PERCENTAGES", value_delimiter = ',', value_parser = parse_percent, conflicts_with = "dry_run")]
     pub staged: Vec<u32>,
     #[command(flatten)]
     pub wait: Wait,
@@ -169,12 +169,12 @@ pub struct Wait {
 }
 
 /// Reads `10%`.
-fn share(text: &str) -> Result<u32, String> {
+fn parse_percent(text: &str) -> Result<u32, String> {
     let number = text
         .strip_suffix('%')
         .and_then(|digits| digits.parse().ok());
     match number {
-        Some(share) if (1..=100).contains(&share) => Ok(share),
+        Some(percent) if (1..=100).contains(&percent) => Ok(percent),
         _ => Err(format!(
             "`{text}` is not a valid percentage: use 1% to 100%"
         )),
@@ -187,7 +187,7 @@ pub struct Get {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub scope: Scope,
+    pub scope: NamespaceArgs,
     /// After listing the objects, print each one again when it changes or is deleted.
     #[arg(short, long)]
     pub watch: bool,
@@ -196,7 +196,7 @@ pub struct Get {
     pub ignore_not_found: bool,
     /// The consistency level of the read.
     #[arg(long, value_enum, default_value_t)]
-    pub consistency: Freshness,
+    pub consistency: ReadConsistency,
 }
 
 /// `maille describe`
@@ -205,7 +205,7 @@ pub struct Describe {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub scope: Scope,
+    pub scope: NamespaceArgs,
 }
 
 /// `maille explain`
@@ -253,5 +253,5 @@ pub struct Routes {
     #[arg(value_name = "SERVICE")]
     pub service: Option<String>,
     #[command(flatten)]
-    pub scope: Scope,
+    pub scope: NamespaceArgs,
 }

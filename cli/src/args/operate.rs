@@ -117,7 +117,7 @@ pub struct TokenCreate {
     /// The address at which the workload's host can reach the controllers. Replaces the addresses
     /// that the controllers advertise, which on Kubernetes resolve only inside the cluster. Can be
     /// repeated.
-    #[arg(long, value_name = "HOST:PORT", value_parser = address, conflicts_with = "controller")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, conflicts_with = "controller")]
     pub at: Vec<String>,
     /// How long the token is valid, such as 10m or 1d. 0 uses the controller's default of one hour.
     #[arg(long, default_value_t = 0, value_name = "DURATION", value_parser = duration::seconds)]
@@ -125,10 +125,11 @@ pub struct TokenCreate {
 }
 
 /// Reads `host:port`.
-fn address(text: &str) -> Result<String, String> {
-    let read = text.parse::<Authority>().ok();
-    let is_whole = |read: Authority| !read.host().is_empty() && read.port_u16() > Some(0);
-    match read.is_some_and(is_whole) {
+fn parse_address(text: &str) -> Result<String, String> {
+    let authority = text.parse::<Authority>().ok();
+    let is_complete =
+        |authority: Authority| !authority.host().is_empty() && authority.port_u16() > Some(0);
+    match authority.is_some_and(is_complete) {
         true => Ok(text.to_owned()),
         false => Err("expected host:port, with an IPv6 address in brackets".to_owned()),
     }
@@ -349,11 +350,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_to_the_controllers_has_a_host_and_a_port() {
-        for good in ["mesh.example.com:4700", "10.0.0.1:4700", "[fd00::1]:4700"] {
-            assert_eq!(address(good).as_deref(), Ok(good));
+    fn a_controller_address_needs_a_host_and_a_port() {
+        for valid in ["mesh.example.com:4700", "10.0.0.1:4700", "[fd00::1]:4700"] {
+            assert_eq!(parse_address(valid).as_deref(), Ok(valid));
         }
-        for wrong in [
+        for invalid in [
             "",
             "mesh.example.com",
             "mesh:0",
@@ -361,7 +362,7 @@ mod tests {
             "fd00::1:4700",
             ":4700",
         ] {
-            assert!(address(wrong).is_err(), "{wrong} is taken");
+            assert!(parse_address(invalid).is_err(), "{invalid} is taken");
         }
     }
 }

@@ -30,7 +30,7 @@ impl Selector {
         self.0.iter().all(|requirement| {
             let is_listed = |value: &str| {
                 let values = requirement.values.as_ref();
-                values.is_none_or(|values| values.iter().any(|one| one == value))
+                values.is_none_or(|values| values.iter().any(|item| item == value))
             };
             labels[&requirement.key].as_str().is_some_and(is_listed) != requirement.is_negated
         })
@@ -119,7 +119,7 @@ mod tests {
             ("app notin(api,web)", false),
             ("team notin (a)", true),
         ] {
-            let matches = text.parse::<Selector>().map(|one| one.matches(&labels));
+            let matches = text.parse::<Selector>().map(|item| item.matches(&labels));
             assert_eq!(matches, Ok(expected), "{text}");
         }
     }

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::duration;
-use super::objects::Scope;
+use super::objects::NamespaceArgs;
 
 /// The narrowest and the widest window that controllers answer for, in seconds.
 const WINDOW: std::ops::RangeInclusive<u32> = 10..=300;
@@ -13,10 +13,10 @@ const WINDOW: std::ops::RangeInclusive<u32> = 10..=300;
 pub struct Stat {
     /// Group by `service` (the requests it receives) or by `workload` (the requests it sends).
     /// Append `/NAME` to show only one.
-    #[arg(value_name = "KIND[/NAME]", default_value = "service", value_parser = parse_what)]
-    pub what: What,
+    #[arg(value_name = "KIND[/NAME]", default_value = "service", value_parser = parse_target)]
+    pub what: StatTarget,
     #[command(flatten)]
-    pub scope: Scope,
+    pub scope: NamespaceArgs,
     /// Show only requests from this workload. Use `<namespace>/<workload>` for a workload in
     /// another namespace.
     #[arg(long, value_name = "WORKLOAD")]
@@ -32,7 +32,7 @@ pub struct Stat {
 
 /// Which end of the calls a line is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum StatKind {
     /// The service that is called.
     Service,
     /// The workload that calls.
@@ -41,8 +41,8 @@ pub enum End {
 
 /// One kind, and perhaps one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct What {
-    pub end: End,
+pub struct StatTarget {
+    pub kind: StatKind,
     pub name: Option<String>,
 }
 
@@ -51,22 +51,22 @@ fn parse_window(text: &str) -> Result<u32, String> {
     seconds.ok_or_else(|| "the window must be from 10s to 5m".to_owned())
 }
 
-fn parse_what(text: &str) -> Result<What, String> {
-    let (kind, name) = match text.split_once('/') {
+fn parse_target(text: &str) -> Result<StatTarget, String> {
+    let (word, name) = match text.split_once('/') {
         Some((_, "")) => return Err("missing name after `/`".to_owned()),
-        Some((kind, name)) => (kind, Some(name.to_owned())),
+        Some((word, name)) => (word, Some(name.to_owned())),
         None => (text, None),
     };
-    let end = match kind.to_ascii_lowercase().as_str() {
-        "service" | "services" | "svc" => End::Service,
-        "workload" | "workloads" => End::Workload,
+    let kind = match word.to_ascii_lowercase().as_str() {
+        "service" | "services" | "svc" => StatKind::Service,
+        "workload" | "workloads" => StatKind::Workload,
         _ => {
             return Err(format!(
-                "unknown kind {kind:?}; use `service` or `workload` (a pod on Kubernetes), optionally followed by `/NAME`"
+                "unknown kind {word:?}; use `service` or `workload` (a pod on Kubernetes), optionally followed by `/NAME`"
             ));
         }
     };
-    Ok(What { end, name })
+    Ok(StatTarget { kind, name })
 }
 
 #[cfg(test)]
@@ -75,16 +75,22 @@ mod tests {
 
     #[test]
     fn a_kind_may_be_followed_by_a_name() {
-        let what = |end, name: Option<&str>| {
-            Ok(What {
-                end,
+        let what = |kind, name: Option<&str>| {
+            Ok(StatTarget {
+                kind,
                 name: name.map(str::to_owned),
             })
         };
-        assert_eq!(parse_what("service"), what(End::Service, None));
-        assert_eq!(parse_what("svc/web"), what(End::Service, Some("web")));
-        assert_eq!(parse_what("Workload/w-1"), what(End::Workload, Some("w-1")));
-        assert!(parse_what("service/").is_err());
-        assert!(parse_what("pod/web").is_err_and(|why| why.contains("use `service`")));
+        assert_eq!(parse_target("service"), what(StatKind::Service, None));
+        assert_eq!(
+            parse_target("svc/web"),
+            what(StatKind::Service, Some("web"))
+        );
+        assert_eq!(
+            parse_target("Workload/w-1"),
+            what(StatKind::Workload, Some("w-1"))
+        );
+        assert!(parse_target("service/").is_err());
+        assert!(parse_target("pod/web").is_err_and(|error| error.contains("use `service`")));
     }
 }

@@ -64,12 +64,12 @@ impl Manifest {
     /// Its place among others: by kind.
     pub(super) fn rank(&self) -> usize {
         let kind = self.kind();
-        let found = ORDER.iter().position(|one| *one == kind);
+        let found = ORDER.iter().position(|entry| *entry == kind);
         found.unwrap_or_else(|| {
             // With what runs, which is the last thing before the webhooks.
             ORDER
                 .iter()
-                .position(|one| *one == "StatefulSet")
+                .position(|entry| *entry == "StatefulSet")
                 .unwrap_or_default()
         })
     }

@@ -5,38 +5,38 @@ use serde_json::{Map, Value};
 
 /// A value that is not what the schema asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Problem {
+pub(super) struct SchemaError {
     pub(super) path: String,
     pub(super) message: String,
 }
 
 /// Everything that is wrong with a value.
-pub(super) fn check(schema: &Value, value: &Value) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    walk(schema, value, "", &mut problems);
-    problems
+pub(super) fn validate(schema: &Value, value: &Value) -> Vec<SchemaError> {
+    let mut errors = Vec::new();
+    walk(schema, value, "", &mut errors);
+    errors
 }
 
-fn walk(schema: &Value, value: &Value, path: &str, problems: &mut Vec<Problem>) {
+fn walk(schema: &Value, value: &Value, path: &str, errors: &mut Vec<SchemaError>) {
     let Value::Object(rules) = schema else {
         return;
     };
-    let wrong = rules
+    let first_error = rules
         .iter()
-        .find_map(|(rule, asked)| broken(rule, asked, value));
-    if let Some(message) = wrong {
-        problems.push(Problem {
+        .find_map(|(rule, argument)| violation(rule, argument, value));
+    if let Some(message) = first_error {
+        errors.push(SchemaError {
             path: path.to_owned(),
-            message: message + &why(rules),
+            message: message + &description_suffix(rules),
         });
         return;
     }
     match value {
-        Value::Object(map) => fields(rules, map, path, problems),
+        Value::Object(map) => walk_fields(rules, map, path, errors),
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
                 let rule = rules.get("items").unwrap_or(&Value::Null);
-                walk(rule, item, &format!("{path}[{index}]"), problems);
+                walk(rule, item, &format!("{path}[{index}]"), errors);
             }
         }
         _ => {}
@@ -44,91 +44,103 @@ fn walk(schema: &Value, value: &Value, path: &str, problems: &mut Vec<Problem>) 
 }
 
 /// What a schema says of itself, to follow a complaint.
-fn why(rules: &Map<String, Value>) -> String {
-    let why = rules.get("description").and_then(Value::as_str);
-    why.map(|why| format!(" ({why})")).unwrap_or_default()
+fn description_suffix(rules: &Map<String, Value>) -> String {
+    let description = rules.get("description").and_then(Value::as_str);
+    description
+        .map(|description| format!(" ({description})"))
+        .unwrap_or_default()
 }
 
-fn fields(
+fn walk_fields(
     rules: &Map<String, Value>,
     map: &Map<String, Value>,
     path: &str,
-    problems: &mut Vec<Problem>,
+    errors: &mut Vec<SchemaError>,
 ) {
-    let none = Map::new();
-    let known = rules
+    let empty = Map::new();
+    let properties = rules
         .get("properties")
         .and_then(Value::as_object)
-        .unwrap_or(&none);
+        .unwrap_or(&empty);
     for (key, value) in map {
         let path = if path.is_empty() {
             key.clone()
         } else {
             format!("{path}.{key}")
         };
-        let rule = known.get(key).or_else(|| rules.get("additionalProperties"));
+        let rule = properties
+            .get(key)
+            .or_else(|| rules.get("additionalProperties"));
         match rule {
             Some(Value::Bool(false)) => {
-                let names: Vec<&str> = known.keys().map(String::as_str).collect();
+                let names: Vec<&str> = properties.keys().map(String::as_str).collect();
                 let names = names.join(", ");
-                let message = format!("unknown value; valid keys are {names}{}", why(rules));
-                problems.push(Problem { path, message });
+                let message = format!(
+                    "unknown value; valid keys are {names}{}",
+                    description_suffix(rules)
+                );
+                errors.push(SchemaError { path, message });
             }
-            Some(rule) => walk(rule, value, &path, problems),
+            Some(rule) => walk(rule, value, &path, errors),
             None => {}
         }
     }
 }
 
 /// What is wrong with a value by one rule. Rules about what is inside are `walk`'s.
-fn broken(rule: &str, asked: &Value, value: &Value) -> Option<String> {
+fn violation(rule: &str, argument: &Value, value: &Value) -> Option<String> {
     let fails = match rule {
-        "type" => !types(asked).any(|name| is(name, value)),
-        "enum" => !asked
+        "type" => !types(argument).any(|name| has_type(name, value)),
+        "enum" => !argument
             .as_array()
-            .is_some_and(|all| all.iter().any(|one| same(one, value))),
-        "const" => !same(asked, value),
+            .is_some_and(|allowed| allowed.iter().any(|item| json_eq(item, value))),
+        "const" => !json_eq(argument, value),
         "pattern" => value.as_str().is_some_and(|text| {
-            let pattern = asked.as_str().and_then(|pattern| Regex::new(pattern).ok());
+            let pattern = argument
+                .as_str()
+                .and_then(|pattern| Regex::new(pattern).ok());
             pattern.is_some_and(|pattern| !pattern.is_match(text))
         }),
-        "minLength" => value
-            .as_str()
-            .is_some_and(|text| (text.chars().count() as u64) < asked.as_u64().unwrap_or_default()),
-        "minimum" => value.as_f64() < asked.as_f64() && value.is_number(),
-        "maximum" => value.as_f64() > asked.as_f64() && value.is_number(),
-        "required" => value.is_object() && names(asked).any(|name| value.get(name).is_none()),
-        "not" => check(asked, value).is_empty(),
+        "minLength" => value.as_str().is_some_and(|text| {
+            (text.chars().count() as u64) < argument.as_u64().unwrap_or_default()
+        }),
+        "minimum" => value.as_f64() < argument.as_f64() && value.is_number(),
+        "maximum" => value.as_f64() > argument.as_f64() && value.is_number(),
+        "required" => value.is_object() && names(argument).any(|name| value.get(name).is_none()),
+        "not" => validate(argument, value).is_empty(),
         _ => false,
     };
     fails.then(|| match rule {
         "type" => {
-            let types: Vec<&str> = types(asked).collect();
+            let types: Vec<&str> = types(argument).collect();
             format!("{value} is not of type {}", types.join(" or "))
         }
         "enum" => {
-            let all = asked.as_array().into_iter().flatten();
-            let all: Vec<String> = all.map(Value::to_string).collect();
-            format!("{value} is not one of {}", all.join(", "))
+            let allowed = argument.as_array().into_iter().flatten();
+            let allowed: Vec<String> = allowed.map(Value::to_string).collect();
+            format!("{value} is not one of {}", allowed.join(", "))
         }
-        "const" => format!("{value} must be {asked}"),
+        "const" => format!("{value} must be {argument}"),
         "pattern" => format!(
             "{value} does not match the pattern {}",
-            asked.as_str().unwrap_or_default()
+            argument.as_str().unwrap_or_default()
         ),
         "minLength" => "the value is empty or too short".to_owned(),
-        "minimum" => format!("{value} is less than the minimum of {asked}"),
-        "maximum" => format!("{value} is greater than the maximum of {asked}"),
+        "minimum" => format!("{value} is less than the minimum of {argument}"),
+        "maximum" => format!("{value} is greater than the maximum of {argument}"),
         "required" => {
-            let missing = names(asked).filter(|name| value.get(name).is_none());
+            let missing = names(argument).filter(|name| value.get(name).is_none());
             format!(
                 "missing required value: {}",
                 missing.collect::<Vec<_>>().join(", ")
             )
         }
         _ => {
-            let together: Vec<&str> = names(&asked["required"]).collect();
-            format!("these values cannot be combined: {}", together.join(", "))
+            let conflicting: Vec<&str> = names(&argument["required"]).collect();
+            format!(
+                "these values cannot be combined: {}",
+                conflicting.join(", ")
+            )
         }
     })
 }
@@ -140,11 +152,11 @@ fn names(list: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-fn types(asked: &Value) -> impl Iterator<Item = &str> {
-    asked.as_str().into_iter().chain(names(asked))
+fn types(argument: &Value) -> impl Iterator<Item = &str> {
+    argument.as_str().into_iter().chain(names(argument))
 }
 
-fn is(name: &str, value: &Value) -> bool {
+fn has_type(name: &str, value: &Value) -> bool {
     match name {
         "object" => value.is_object(),
         "array" => value.is_array(),
@@ -158,12 +170,12 @@ fn is(name: &str, value: &Value) -> bool {
 }
 
 /// 3 and 3.0 are one number.
-fn same(one: &Value, other: &Value) -> bool {
-    one == other || (one.is_number() && one.as_f64() == other.as_f64())
+fn json_eq(a: &Value, b: &Value) -> bool {
+    a == b || (a.is_number() && a.as_f64() == b.as_f64())
 }
 
 #[cfg(test)]
-pub(super) const KNOWN: [&str; 18] = [
+pub(super) const SUPPORTED_KEYWORDS: [&str; 18] = [
     "$schema",
     "title",
     "description",

@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn render(given: &Value) -> Outcome<Vec<Manifest>> {
-    Chart::control_plane().render(given, "maille-system")
+fn render(overrides: &Value) -> Outcome<Vec<Manifest>> {
+    Chart::control_plane().render(overrides, "maille-system")
 }
 
 /// `<kind> "<name>"` of all that these values install.
-fn installed(given: &Value) -> Vec<String> {
-    let manifests = render(given).unwrap();
+fn installed(overrides: &Value) -> Vec<String> {
+    let manifests = render(overrides).unwrap();
     let named = |manifest: &Manifest| {
         let name = &manifest.object["metadata"]["name"];
         format!("{} {name}", manifest.kind())
@@ -22,21 +22,21 @@ fn the_charts_come_out_in_the_order_in_which_they_are_applied() {
 }
 
 #[test]
-fn a_nodes_plugin_has_no_rights_but_in_its_two_directories() {
-    let given = json!({"binDir": "/a", "confDir": "/b", "remove": true});
-    let manifests = Chart::cni().render(&given, "maille-cni").unwrap();
+fn the_cni_installer_can_access_only_its_two_directories() {
+    let overrides = json!({"binDir": "/a", "confDir": "/b", "remove": true});
+    let manifests = Chart::cni().render(&overrides, "maille-cni").unwrap();
     let mut kinds: Vec<&str> = manifests.iter().map(Manifest::kind).collect();
     kinds.sort_unstable();
     assert_eq!(kinds, ["DaemonSet", "ResourceQuota", "ServiceAccount"]);
     let mut found = manifests.iter();
-    let plugin = found.find(|one| one.kind() == "DaemonSet").unwrap();
+    let plugin = found.find(|item| item.kind() == "DaemonSet").unwrap();
     let pod = &plugin.object["spec"]["template"]["spec"];
     assert_eq!(pod["automountServiceAccountToken"], false);
     for (list, last) in [("initContainers", "--once"), ("containers", "--remove")] {
         let container = &pod[list][0];
-        let rights = &container["securityContext"];
-        assert_eq!(rights["capabilities"], json!({"drop": ["ALL"]}));
-        assert_eq!(rights["allowPrivilegeEscalation"], false);
+        let permissions = &container["securityContext"];
+        assert_eq!(permissions["capabilities"], json!({"drop": ["ALL"]}));
+        assert_eq!(permissions["allowPrivilegeEscalation"], false);
         let mounts = container["volumeMounts"].as_array().unwrap().iter();
         let mounts: Vec<&Value> = mounts.map(|mount| &mount["mountPath"]).collect();
         assert_eq!(mounts, ["/a", "/b"]);
@@ -48,10 +48,10 @@ fn a_nodes_plugin_has_no_rights_but_in_its_two_directories() {
 
 /// Whoever waits for the DaemonSet would wait for ever.
 #[test]
-fn no_plugin_is_brought_to_nodes_that_have_no_directories() {
+fn the_cni_installer_skips_virtual_nodes() {
     let manifests = Chart::cni().render(&json!({}), "maille-cni").unwrap();
     let mut found = manifests.iter();
-    let plugin = found.find(|one| one.kind() == "DaemonSet").unwrap();
+    let plugin = found.find(|item| item.kind() == "DaemonSet").unwrap();
     let nodes = &plugin.object["spec"]["template"]["spec"]["affinity"]["nodeAffinity"];
     let nodes = nodes["requiredDuringSchedulingIgnoredDuringExecution"].to_string();
     for kind in ["fargate", "virtual-kubelet"] {
@@ -61,7 +61,7 @@ fn no_plugin_is_brought_to_nodes_that_have_no_directories() {
 
 /// `helm test` has one that is not installed.
 #[test]
-fn every_pod_is_pulled_by_the_secrets_that_are_given() {
+fn every_pod_uses_the_image_pull_secrets() {
     let mut pods = 0;
     for chart in [Chart::control_plane(), Chart::cni()] {
         for (path, text) in &chart.files {
@@ -76,10 +76,10 @@ fn every_pod_is_pulled_by_the_secrets_that_are_given() {
 
 /// Quotas and policies refuse pods with a container that does not, and `helm test` has one, too.
 #[test]
-fn every_container_of_the_controllers_image_says_what_it_needs() {
-    let all = Chart::control_plane().files;
+fn every_controller_container_declares_resources() {
+    let items = Chart::control_plane().files;
     let count = |what: &str| -> usize {
-        let texts = all.iter().map(|(_, text)| text.matches(what).count());
+        let texts = items.iter().map(|(_, text)| text.matches(what).count());
         texts.sum()
     };
     let containers = count("/maille-controller:{{");
@@ -88,12 +88,12 @@ fn every_container_of_the_controllers_image_says_what_it_needs() {
 }
 
 #[test]
-fn what_is_off_until_somebody_wants_it_comes_with_its_value() {
-    let usual = installed(&json!({}));
-    let check = |given: Value, expected: &[&str]| {
-        let mut more = installed(&given);
-        more.retain(|one| !usual.contains(one));
-        assert_eq!(more, expected, "{given}");
+fn optional_objects_are_enabled_by_their_values() {
+    let defaults = installed(&json!({}));
+    let check = |overrides: Value, expected: &[&str]| {
+        let mut added = installed(&overrides);
+        added.retain(|item| !defaults.contains(item));
+        assert_eq!(added, expected, "{overrides}");
     };
     check(
         json!({"priorityClassName": "system-cluster-critical"}),
@@ -131,67 +131,70 @@ fn what_is_off_until_somebody_wants_it_comes_with_its_value() {
 }
 
 /// Whether controllers that are installed so may do more to this than look at it, in all namespaces.
-fn may_write(given: &Value, resource: &str) -> bool {
-    let all = render(given).unwrap();
-    let role = all.iter().find(|one| one.kind() == "ClusterRole").unwrap();
+fn may_write(overrides: &Value, resource: &str) -> bool {
+    let items = render(overrides).unwrap();
+    let role = items
+        .iter()
+        .find(|item| item.kind() == "ClusterRole")
+        .unwrap();
     let mut rules = role.object["rules"].as_array().unwrap().iter();
     rules.any(|rule| {
         let verbs = rule["verbs"].as_array().unwrap();
         let reads = |verb: &Value| verb == "get" || verb == "list" || verb == "watch";
         let resources = rule["resources"].as_array().unwrap();
-        resources.iter().any(|one| one == resource) && !verbs.iter().all(reads)
+        resources.iter().any(|item| item == resource) && !verbs.iter().all(reads)
     })
 }
 
 /// With these it could have every new pod changed, and take a namespace's security level away.
 #[test]
-fn without_an_injector_the_controllers_have_none_of_its_rights() {
-    let rights = |enabled: bool| {
-        let given = json!({"injector": {"enabled": enabled}});
+fn disabling_the_injector_removes_its_permissions() {
+    let permissions = |enabled: bool| {
+        let overrides = json!({"injector": {"enabled": enabled}});
         let written = ["namespaces", "mutatingwebhookconfigurations", "events"];
-        written.map(|resource| may_write(&given, resource))
+        written.map(|resource| may_write(&overrides, resource))
     };
-    assert_eq!(rights(true), [true; 3]);
-    assert_eq!(rights(false), [false; 3]);
+    assert_eq!(permissions(true), [true; 3]);
+    assert_eq!(permissions(false), [false; 3]);
 }
 
 #[test]
-fn controllers_may_evict_pods_only_where_nodes_redirect_them() {
+fn controllers_may_evict_pods_only_with_the_cni_plugin() {
     let may_evict = |cni: bool| may_write(&json!({"cni": {"enabled": cni}}), "pods/eviction");
     assert_eq!([true, false].map(may_evict), [true, false]);
 }
 
 /// A key that stands there twice would keep the controllers from starting.
 #[test]
-fn what_the_chart_writes_into_the_configuration_is_refused_from_others() {
-    let all = render(&json!({})).unwrap();
-    let maps = all.iter().filter(|one| one.kind() == "ConfigMap");
-    let mut text = maps.filter_map(|one| one.object["data"]["controller.yaml"].as_str());
+fn config_keys_set_by_the_chart_cannot_be_overridden() {
+    let items = render(&json!({})).unwrap();
+    let maps = items.iter().filter(|item| item.kind() == "ConfigMap");
+    let mut text = maps.filter_map(|item| item.object["data"]["controller.yaml"].as_str());
     let written = values::read(text.next_back().unwrap(), "controller.yaml").unwrap();
     for key in written.as_object().unwrap().keys() {
-        let refused = render(&json!({"configuration": {key: {}}}));
-        let refused = refused.unwrap_err().to_string();
+        let error = render(&json!({"configuration": {key: {}}}));
+        let error = error.unwrap_err().to_string();
         let expected = format!("configuration.{key}: unknown value; valid keys are accept");
-        assert!(refused.contains(&expected), "{refused}");
-        assert!(refused.contains("use the top-level values"), "{refused}");
+        assert!(error.contains(&expected), "{error}");
+        assert!(error.contains("use the top-level values"), "{error}");
     }
     render(&json!({"configuration": {"leafLifetime": "12h"}})).unwrap();
 }
 
 /// Controllers whose configuration names files that are not there found no mesh.
 #[test]
-fn a_root_of_ones_own_is_mounted_where_the_configuration_has_it() {
-    let all = render(&json!({"rootSecret": "own"})).unwrap();
+fn a_custom_root_is_mounted_at_the_configured_path() {
+    let items = render(&json!({"rootSecret": "own"})).unwrap();
     let object = |kind: &str| {
-        let found = all.iter().find(|one| one.kind() == kind);
+        let found = items.iter().find(|item| item.kind() == kind);
         &found.unwrap().object
     };
     let text = object("ConfigMap")["data"]["controller.yaml"].as_str();
     let written = values::read(text.unwrap(), "controller.yaml").unwrap();
     let pod = &object("StatefulSet")["spec"]["template"]["spec"];
     let named = |list: &Value| {
-        let mut all = list.as_array().unwrap().iter();
-        all.find(|one| one["name"] == "root").unwrap().clone()
+        let mut items = list.as_array().unwrap().iter();
+        items.find(|item| item["name"] == "root").unwrap().clone()
     };
     assert_eq!(named(&pod["volumes"])["secret"]["secretName"], "own");
     let mount = named(&pod["containers"][0]["volumeMounts"]);
@@ -202,10 +205,13 @@ fn a_root_of_ones_own_is_mounted_where_the_configuration_has_it() {
 }
 
 #[test]
-fn annotations_of_ones_own_count_more_than_the_charts() {
-    let given = json!({"podAnnotations": {"prometheus.io/scrape": "false"}});
-    let all = render(&given).unwrap();
-    let set = all.iter().find(|one| one.kind() == "StatefulSet").unwrap();
+fn user_annotations_override_the_charts() {
+    let overrides = json!({"podAnnotations": {"prometheus.io/scrape": "false"}});
+    let items = render(&overrides).unwrap();
+    let set = items
+        .iter()
+        .find(|item| item.kind() == "StatefulSet")
+        .unwrap();
     let annotations = &set.object["spec"]["template"]["metadata"]["annotations"];
     assert_eq!(annotations["prometheus.io/scrape"], "false");
     assert_eq!(annotations["prometheus.io/port"], "4704");
@@ -215,9 +221,12 @@ fn annotations_of_ones_own_count_more_than_the_charts() {
 
 /// Argo CD compares with what Kubernetes has made of it.
 #[test]
-fn the_controllers_claims_say_what_kubernetes_would_fill_in() {
-    let all = render(&json!({})).unwrap();
-    let set = all.iter().find(|one| one.kind() == "StatefulSet").unwrap();
+fn volume_claim_templates_include_the_kubernetes_defaults() {
+    let items = render(&json!({})).unwrap();
+    let set = items
+        .iter()
+        .find(|item| item.kind() == "StatefulSet")
+        .unwrap();
     let claim = &set.object["spec"]["volumeClaimTemplates"][0];
     assert_eq!(claim["apiVersion"], "v1");
     assert_eq!(claim["kind"], "PersistentVolumeClaim");
@@ -225,52 +234,54 @@ fn the_controllers_claims_say_what_kubernetes_would_fill_in() {
 
 /// There the host's name is the node's, and the node's name servers know no services.
 #[test]
-fn in_its_nodes_network_a_controller_knows_its_name_and_finds_the_others() {
-    for is_there in [false, true] {
-        let all = render(&json!({"hostNetwork": is_there})).unwrap();
-        let set = all.iter().find(|one| one.kind() == "StatefulSet");
+fn host_network_sets_the_pod_name_and_the_dns_policy() {
+    for host_network in [false, true] {
+        let items = render(&json!({"hostNetwork": host_network})).unwrap();
+        let set = items.iter().find(|item| item.kind() == "StatefulSet");
         let pod = &set.unwrap().object["spec"]["template"]["spec"];
         let name = &pod["containers"][0]["env"][0];
-        assert_eq!(pod["hostNetwork"] == true, is_there);
-        assert_eq!(pod["dnsPolicy"] == "ClusterFirstWithHostNet", is_there);
-        assert_eq!(name["name"] == "POD_NAME", is_there);
+        assert_eq!(pod["hostNetwork"] == true, host_network);
+        assert_eq!(pod["dnsPolicy"] == "ClusterFirstWithHostNet", host_network);
+        assert_eq!(name["name"] == "POD_NAME", host_network);
     }
 }
 
 /// Where no controller answers, only pods wait that are to have a sidecar. All others that ask for one are still told why they get none.
 #[test]
-fn no_pod_that_can_have_no_sidecar_waits_for_a_controller() {
+fn pods_that_cannot_have_a_sidecar_never_wait_for_a_controller() {
     let manifests = render(&json!({})).unwrap();
     let mut found = manifests.iter().map(|manifest| &manifest.object);
-    let injector = found.find(|one| one["kind"] == "MutatingWebhookConfiguration");
+    let injector = found.find(|item| item["kind"] == "MutatingWebhookConfiguration");
     let webhooks = injector.unwrap()["webhooks"].as_array().unwrap();
-    let of = |policy: &str| -> Vec<(&Value, &Value, &str)> {
-        let all = webhooks.iter().filter(|one| one["failurePolicy"] == policy);
+    let with_policy = |policy: &str| -> Vec<(&Value, &Value, &str)> {
+        let items = webhooks
+            .iter()
+            .filter(|item| item["failurePolicy"] == policy);
         // No update of a pod may wait for a controller, so only `Ignore` skips these webhooks.
-        let all =
-            all.filter(|one| policy == "Fail" || one["rules"][0]["operations"][0] == "CREATE");
-        let parts = all.map(|one| {
-            let [wanted, last] = one["matchConditions"].as_array().unwrap().as_slice() else {
-                panic!("{one}");
+        let items =
+            items.filter(|item| policy == "Fail" || item["rules"][0]["operations"][0] == "CREATE");
+        let parts = items.map(|item| {
+            let [wanted, last] = item["matchConditions"].as_array().unwrap().as_slice() else {
+                panic!("{item}");
             };
             let last = last["expression"].as_str().unwrap();
-            (&one["namespaceSelector"], wanted, last)
+            (&item["namespaceSelector"], wanted, last)
         });
         parts.collect()
     };
-    let (waiting, told) = (of("Fail"), of("Ignore"));
-    assert_eq!((waiting.len(), told.len()), (2, 2));
-    for (waiting, told) in waiting.into_iter().zip(told) {
-        assert_eq!((waiting.0, waiting.1), (told.0, told.1));
-        assert_eq!(waiting.2, format!("!( {} )", told.2));
+    let (blocking, optional) = (with_policy("Fail"), with_policy("Ignore"));
+    assert_eq!((blocking.len(), optional.len()), (2, 2));
+    for (blocking, optional) in blocking.into_iter().zip(optional) {
+        assert_eq!((blocking.0, blocking.1), (optional.0, optional.1));
+        assert_eq!(blocking.2, format!("!( {} )", optional.2));
         for reason in ["hostNetwork", "'windows'", "'fargate-scheduler'"] {
-            assert!(told.2.contains(reason), "{}", told.2);
+            assert!(optional.2.contains(reason), "{}", optional.2);
         }
     }
 }
 
 #[test]
-fn the_purposes_of_values_fit_the_schema() {
+fn the_ha_values_match_the_schema() {
     let chart = Chart::control_plane();
     let values = chart.values("values-ha.yaml").unwrap();
     assert_ne!(values, json!({}));
@@ -278,11 +289,14 @@ fn the_purposes_of_values_fit_the_schema() {
 }
 
 #[test]
-fn a_wrong_value_is_refused_with_its_path_and_what_is_allowed() {
-    let check = |given: Value, expected: &str| {
-        let failure = render(&given).unwrap_err().to_string();
-        let (_, place) = failure.split_once('\n').unwrap();
-        assert!(place.starts_with(&format!("values: {expected}")), "{place}");
+fn an_invalid_value_is_rejected_with_its_path_and_the_constraint() {
+    let check = |overrides: Value, expected: &str| {
+        let failure = render(&overrides).unwrap_err().to_string();
+        let (_, detail) = failure.split_once('\n').unwrap();
+        assert!(
+            detail.starts_with(&format!("values: {expected}")),
+            "{detail}"
+        );
     };
     check(json!({"replicas": 2}), "replicas: 2 is not one of 1, 3, 5");
     check(json!({"log": {"level": "wraning"}}), "log.level: ");
@@ -318,24 +332,30 @@ fn a_wrong_value_is_refused_with_its_path_and_what_is_allowed() {
 
 /// A rule that is not known would be broken without a word.
 #[test]
-fn every_rule_of_the_schemas_is_known() {
+fn every_schema_keyword_is_supported() {
     fn walk(schema: &Value, path: &str) {
-        for (rule, asked) in schema.as_object().into_iter().flatten() {
-            assert!(schema::KNOWN.contains(&rule.as_str()), "{path}: {rule}");
+        for (rule, argument) in schema.as_object().into_iter().flatten() {
+            assert!(
+                schema::SUPPORTED_KEYWORDS.contains(&rule.as_str()),
+                "{path}: {rule}"
+            );
             let path = format!("{path}/{rule}");
             match rule.as_str() {
-                "properties" => asked
+                "properties" => argument
                     .as_object()
                     .unwrap()
                     .values()
-                    .for_each(|one| walk(one, &path)),
-                "items" | "not" | "additionalProperties" => walk(asked, &path),
-                "pattern" => assert!(regex::Regex::new(asked.as_str().unwrap()).is_ok(), "{path}"),
+                    .for_each(|item| walk(item, &path)),
+                "items" | "not" | "additionalProperties" => walk(argument, &path),
+                "pattern" => assert!(
+                    regex::Regex::new(argument.as_str().unwrap()).is_ok(),
+                    "{path}"
+                ),
                 _ => {}
             }
         }
     }
-    for chart in [Chart::kinds(), Chart::control_plane(), Chart::cni()] {
+    for chart in [Chart::crds(), Chart::control_plane(), Chart::cni()] {
         walk(&chart.values("values.schema.json").unwrap(), chart.name);
     }
 }

@@ -10,23 +10,23 @@ use crate::failure::{Exit, Failure, Outcome};
 
 /// Values as they are given on a command line.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub struct ValueOverrides {
     /// Files, later ones over earlier ones. `-` is standard input.
     pub files: Vec<PathBuf>,
     /// `a.b=c`, over the files.
     pub set: Vec<String>,
     /// The same, but every value is a text.
-    pub set_text: Vec<String>,
+    pub set_string: Vec<String>,
     /// Like `set`, with JSON values. As in Helm, `set` overrides these.
     pub set_json: Vec<String>,
 }
 
-impl Settings {
+impl ValueOverrides {
     /// All of them as one value, over `base`. What is null stays so: it takes a default of the chart away.
     ///
     /// # Errors
     /// A file cannot be read, or a `--set` is not written as it should be.
-    pub fn over(&self, base: Value) -> Outcome<Value> {
+    pub fn apply_to(&self, base: Value) -> Outcome<Value> {
         let mut values = base;
         for file in &self.files {
             values = read_file(file)?.into_iter().fold(values, overlay);
@@ -34,11 +34,11 @@ impl Settings {
         for (flag, arguments, notation) in [
             ("--set-json", &self.set_json, Notation::Json),
             ("--set", &self.set, Notation::Typed),
-            ("--set-string", &self.set_text, Notation::Text),
+            ("--set-string", &self.set_string, Notation::Text),
         ] {
             for argument in arguments {
                 set::apply(&mut values, argument, notation).map_err(|message| {
-                    Failure::new(Exit::Usage, format!("invalid {flag}: {message}")).next(
+                    Failure::new(Exit::Usage, format!("invalid {flag}: {message}")).hint(
                         "use `path.to.value=something`; write a literal comma or dot as `\\,` or `\\.`",
                     )
                 })?;
@@ -49,11 +49,11 @@ impl Settings {
 }
 
 /// One value over another: maps are joined, everything else is replaced; null is kept, and takes a key away in the end.
-pub fn overlay(base: Value, over: Value) -> Value {
-    match (base, over) {
+pub fn overlay(base: Value, patch: Value) -> Value {
+    match (base, patch) {
         (base, Value::Null) if base.is_object() => base,
-        (Value::Object(mut base), Value::Object(over)) => {
-            for (key, value) in over {
+        (Value::Object(mut base), Value::Object(patch)) => {
+            for (key, value) in patch {
                 let old = base.remove(&key).unwrap_or_default();
                 let new = if value.is_null() {
                     value
@@ -64,17 +64,17 @@ pub fn overlay(base: Value, over: Value) -> Value {
             }
             Value::Object(base)
         }
-        (_, over) => over,
+        (_, patch) => patch,
     }
 }
 
 /// Without keys that are null.
-pub(super) fn settled(value: Value) -> Value {
+pub(super) fn strip_nulls(value: Value) -> Value {
     match value {
         Value::Object(map) => {
-            let given = map.into_iter().filter(|(_, value)| !value.is_null());
-            let settled = given.map(|(key, value)| (key, settled(value)));
-            Value::Object(settled.collect())
+            let present = map.into_iter().filter(|(_, value)| !value.is_null());
+            let stripped = present.map(|(key, value)| (key, strip_nulls(value)));
+            Value::Object(stripped.collect())
         }
         other => other,
     }
@@ -151,20 +151,20 @@ mod tests {
     fn sources_apply_in_the_order_of_helm() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "a: 1\nb: 1\n---\nb: 2\nc: 2\n---\n").unwrap();
-        let settings = Settings {
+        let settings = ValueOverrides {
             files: vec![file.path().to_owned()],
             set_json: vec!["c=3,d=3".to_owned()],
             set: vec!["d=4,e=4".to_owned()],
-            set_text: vec!["e=5".to_owned()],
+            set_string: vec!["e=5".to_owned()],
         };
-        let values = settings.over(json!({})).unwrap();
+        let values = settings.apply_to(json!({})).unwrap();
         assert_eq!(values, json!({"a": 1, "b": 2, "c": 3, "d": 4, "e": "5"}));
     }
 
     #[test]
-    fn values_lie_over_each_other() {
-        let check = |base: Value, over: Value, expected: Value| {
-            assert_eq!(settled(overlay(base, over)), expected);
+    fn maps_are_merged_and_other_values_are_replaced() {
+        let check = |base: Value, patch: Value, expected: Value| {
+            assert_eq!(strip_nulls(overlay(base, patch)), expected);
         };
         check(
             json!({"a": {"b": 1, "c": 2}}),

@@ -18,7 +18,7 @@ use super::{Credentials, Endpoint};
 use crate::kubernetes::Duplex;
 
 /// A controller in the same building answers in milliseconds; one across an ocean within this. Then the next is tried.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The name in every controller's certificate, whatever address it is reached by.
 const SERVER_NAME: &str = "maille-controller";
@@ -31,17 +31,17 @@ pub(super) async fn channel(endpoint: &Endpoint) -> Result<Channel, Status> {
         endpoint: endpoint.clone(),
     };
     Channel::builder(uri)
-        .connect_timeout(CONNECT_LIMIT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .connect_with_connector(connector)
         .await
-        .map_err(|error| unconnected(endpoint, &error))
+        .map_err(|error| connect_error(endpoint, &error))
 }
 
 /// Why there is no connection. A socket or a pod that the user may not call is not tried again; a network that refuses one address may take another.
-fn unconnected(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static)) -> Status {
+fn connect_error(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static)) -> Status {
     let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     let message = format!("cannot reach {endpoint}: {cause}");
     let kind = cause
@@ -80,13 +80,13 @@ async fn open(endpoint: &Endpoint) -> std::io::Result<Box<dyn Duplex>> {
         Endpoint::Address(address, credentials) => {
             let tcp = TcpStream::connect(address).await?;
             tcp.set_nodelay(true)?;
-            secured(tcp, credentials).await
+            tls_handshake(tcp, credentials).await
         }
-        Endpoint::Pod(port, credentials) => secured(port.connect().await?, credentials).await,
+        Endpoint::Pod(port, credentials) => tls_handshake(port.connect().await?, credentials).await,
     }
 }
 
-async fn secured(
+async fn tls_handshake(
     stream: impl Duplex + 'static,
     credentials: &Credentials,
 ) -> std::io::Result<Box<dyn Duplex>> {
@@ -103,9 +103,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_user_may_not_do_is_no_controller_that_is_away() {
+    fn permission_denied_is_not_reported_as_unavailable() {
         let endpoint = Endpoint::Socket("/run/maille/admin.sock".into());
-        let code = |kind: ErrorKind| unconnected(&endpoint, &std::io::Error::from(kind)).code();
+        let code = |kind: ErrorKind| connect_error(&endpoint, &std::io::Error::from(kind)).code();
         assert_eq!(code(ErrorKind::PermissionDenied), Code::PermissionDenied);
         assert_eq!(code(ErrorKind::ConnectionRefused), Code::Unavailable);
     }

@@ -16,13 +16,13 @@ use crate::failure::{Exit, Failure, Outcome};
 /// How an administrator of controllers on hosts gets another certificate.
 pub const RENEWAL: &str = "to issue a new one, run `maille-controller admin-certificate --secrets DIR --admin-dir NEW --admin-name NAME --endpoint HOST:PORT` on a host that has the secrets";
 /// Whoever has the secrets may be away for some weeks.
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// What an admin proves itself with.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     tls: Arc<ClientConfig>,
-    end: Timestamp,
+    expires_at: Timestamp,
 }
 
 impl Credentials {
@@ -53,58 +53,58 @@ impl Credentials {
     /// # Errors
     /// One of them is missing or is not what its name says.
     pub(super) fn read(
-        place: &str,
+        source: &str,
         read: impl Fn(&str) -> Outcome<Vec<u8>>,
     ) -> Outcome<Credentials> {
         let certificates = |name: &str| {
-            let damaged = || damaged(&format!("{name} of {place}"));
+            let corrupt = || corrupt(&format!("{name} of {source}"));
             let pem = read(name)?;
             let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-            let found = found.map_err(|error| damaged().caused_by(error))?;
+            let found = found.map_err(|error| corrupt().caused_by(error))?;
             if found.is_empty() {
-                Err(damaged())
+                Err(corrupt())
             } else {
                 Ok(found)
             }
         };
         let chain = certificates("client.crt")?;
         let roots = certificates("ca.crt")?;
-        let end = x509_parser::parse_x509_certificate(&chain[0])
+        let expires_at = x509_parser::parse_x509_certificate(&chain[0])
             .map(|(_, leaf)| leaf.validity().not_after.timestamp())
-            .map_err(|error| damaged(&format!("client.crt of {place}")).caused_by(error))?;
+            .map_err(|error| corrupt(&format!("client.crt of {source}")).caused_by(error))?;
         let key = PrivateKeyDer::from_pem_slice(&read("client.key")?)
-            .map_err(|error| damaged(&format!("client.key of {place}")).caused_by(error))?;
-        let tls = config(chain, key, roots).map_err(|error| damaged(place).caused_by(error))?;
+            .map_err(|error| corrupt(&format!("client.key of {source}")).caused_by(error))?;
+        let tls = config(chain, key, roots).map_err(|error| corrupt(source).caused_by(error))?;
         Ok(Credentials {
             tls: Arc::new(tls),
-            end: Timestamp::from_second(end).unwrap_or(Timestamp::MAX),
+            expires_at: Timestamp::from_second(expires_at).unwrap_or(Timestamp::MAX),
         })
     }
 
     /// When the certificate ends.
-    pub fn end(&self) -> Timestamp {
-        self.end
+    pub fn expires_at(&self) -> Timestamp {
+        self.expires_at
     }
 
     /// Whether it is time to get another one.
-    pub fn ends_soon(&self, now: Timestamp) -> bool {
-        self.end < now + SOON
+    pub fn expires_soon(&self, now: Timestamp) -> bool {
+        self.expires_at < now + EXPIRY_WARNING
     }
 
     /// What the user is to be warned of.
     ///
     /// # Errors
     /// The certificate has ended: no controller would let the user in.
-    pub(super) fn warning(&self, now: Timestamp) -> Outcome<Option<String>> {
-        if self.end <= now {
-            let message = format!("your admin certificate expired on {}", self.end);
-            return Err(Failure::new(Exit::Denied, message).next(RENEWAL));
+    pub(super) fn expiry_warning(&self, now: Timestamp) -> Outcome<Option<String>> {
+        if self.expires_at <= now {
+            let message = format!("your admin certificate expired on {}", self.expires_at);
+            return Err(Failure::new(Exit::Denied, message).hint(RENEWAL));
         }
         let warning = || {
-            let end = self.end;
-            format!("warning: your admin certificate expires on {end}; {RENEWAL}")
+            let expires_at = self.expires_at;
+            format!("warning: your admin certificate expires on {expires_at}; {RENEWAL}")
         };
-        Ok(self.ends_soon(now).then(warning))
+        Ok(self.expires_soon(now).then(warning))
     }
 
     pub(super) fn tls(&self) -> &Arc<ClientConfig> {
@@ -147,12 +147,12 @@ fn unreadable(file: &Path, error: io::Error) -> Failure {
     };
     Failure::new(exit, format!("cannot read {}", file.display()))
         .caused_by(error)
-        .next(next)
+        .hint(next)
 }
 
-fn damaged(what: &str) -> Failure {
+fn corrupt(what: &str) -> Failure {
     Failure::new(Exit::Refused, format!("{what} is corrupt or not valid PEM"))
-        .next("copy it again from where `maille-controller init` wrote it")
+        .hint("copy it again from where `maille-controller init` wrote it")
 }
 
 #[cfg(test)]
@@ -163,16 +163,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_not_read_the_key_is_not_told_to_copy_it_again() {
+    fn an_unreadable_key_gets_a_hint_about_ownership() {
         let failure = |kind: io::ErrorKind| unreadable(Path::new("client.key"), kind.into());
-        let closed = failure(io::ErrorKind::PermissionDenied);
-        assert_eq!(closed.exit(), Exit::Denied);
-        assert!(closed.to_string().contains("chown -R"), "{closed}");
+        let denied = failure(io::ErrorKind::PermissionDenied);
+        assert_eq!(denied.exit(), Exit::Denied);
+        assert!(denied.to_string().contains("chown -R"), "{denied}");
         assert_eq!(failure(io::ErrorKind::NotFound).exit(), Exit::NotFound);
     }
 
     #[test]
-    fn the_end_of_a_certificate_is_told_a_month_before() {
+    fn warns_a_month_before_the_certificate_expires() {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.not_after = date_time_ymd(2030, 6, 30);
@@ -185,12 +185,13 @@ mod tests {
             Ok(text.into_bytes())
         });
         let credentials = credentials.unwrap();
-        let on = |day: &str| credentials.warning(format!("{day}T12:00:00Z").parse().unwrap());
-        assert_eq!(on("2030-05-30").unwrap(), None);
-        let warning = on("2030-06-01").unwrap().unwrap();
+        let warning_on =
+            |day: &str| credentials.expiry_warning(format!("{day}T12:00:00Z").parse().unwrap());
+        assert_eq!(warning_on("2030-05-30").unwrap(), None);
+        let warning = warning_on("2030-06-01").unwrap().unwrap();
         assert!(warning.contains("expires on 2030-06-30"), "{warning}");
-        let ended = on("2030-06-30").unwrap_err();
-        assert_eq!(ended.exit(), Exit::Denied);
-        assert!(ended.to_string().ends_with(RENEWAL), "{ended}");
+        let expired = warning_on("2030-06-30").unwrap_err();
+        assert_eq!(expired.exit(), Exit::Denied);
+        assert!(expired.to_string().ends_with(RENEWAL), "{expired}");
     }
 }

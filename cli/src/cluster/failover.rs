@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 
-use super::{Client, Cluster, Endpoint, is_retriable, within};
+use super::{Client, Cluster, Endpoint, is_retriable, with_deadline};
 
 /// The head start of one controller over the next, as in Happy Eyeballs (RFC 8305). A healthy
 /// controller usually responds within it, so that no other is contacted.
@@ -36,33 +36,33 @@ impl Cluster {
     /// Sends a repeatable request to the endpoint with the index `at`.
     pub(super) async fn attempt<T>(
         &self,
-        at: usize,
+        index: usize,
         head_start: Duration,
         deadline: Instant,
         request: &impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Attempt<T> {
-        let endpoint = &self.endpoints[at];
+        let endpoint = &self.endpoints[index];
         let client = tokio::select! {
             biased;
             connected = endpoint.connect(deadline) => match connected {
                 Ok(client) => client,
                 Err(status) => return Attempt::Finished(Err(status)),
             },
-            other = self.healthy_other(at, head_start, deadline) => return Attempt::Abandoned(other),
+            other = self.healthy_other(index, head_start, deadline) => return Attempt::Abandoned(other),
         };
         tokio::select! {
             biased;
-            response = within(deadline, endpoint, request(client.clone())) => {
+            response = with_deadline(deadline, endpoint, request(client.clone())) => {
                 Attempt::Finished(response)
             }
-            other = self.watch(at, client, head_start, deadline) => Attempt::Abandoned(other),
+            other = self.watch(index, client, head_start, deadline) => Attempt::Abandoned(other),
         }
     }
 
     /// Probes the controller of a slow request. Returns only if another controller is healthier.
     async fn watch(
         &self,
-        at: usize,
+        index: usize,
         client: Client,
         head_start: Duration,
         deadline: Instant,
@@ -80,37 +80,37 @@ impl Cluster {
             tokio::select! {
                 biased;
                 () = healthy => sleep(PROBE_INTERVAL).await,
-                other = self.healthy_other(at, head_start, deadline) => return other,
+                other = self.healthy_other(index, head_start, deadline) => return other,
             }
         }
     }
 
     /// Waits for `head_start`, then until any endpoint but `at` is healthy.
-    async fn healthy_other(&self, at: usize, head_start: Duration, deadline: Instant) -> usize {
+    async fn healthy_other(&self, index: usize, head_start: Duration, deadline: Instant) -> usize {
         sleep(head_start).await;
         let count = self.endpoints.len();
-        let others = (1..count).map(|offset| (at + offset) % count);
+        let others = (1..count).map(|offset| (index + offset) % count);
         self.first_healthy(others.collect(), deadline).await
     }
 
     /// Probes the `candidates`, each with a head start over the next, until one is healthy.
     pub(super) async fn first_healthy(&self, candidates: Vec<usize>, deadline: Instant) -> usize {
         let mut probes = FuturesUnordered::new();
-        for (rank, at) in (0u32..).zip(candidates) {
+        for (rank, index) in (0u32..).zip(candidates) {
             probes.push(async move {
                 sleep(HEAD_START * rank).await;
                 loop {
-                    if let Ok(client) = self.endpoints[at].connect(deadline).await
+                    if let Ok(client) = self.endpoints[index].connect(deadline).await
                         && has_quorum(client).await
                     {
-                        return at;
+                        return index;
                     }
                     sleep(HEAD_START).await;
                 }
             });
         }
         match probes.next().await {
-            Some(at) => at,
+            Some(index) => index,
             None => std::future::pending().await,
         }
     }

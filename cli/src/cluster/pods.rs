@@ -5,15 +5,15 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::{Credentials, Endpoint, user_certificate};
-use crate::args::ClusterReach;
+use crate::args::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
-use crate::printer::say;
+use crate::printer::eprint;
 
 /// An administrator's certificate, which `maille-controller init` writes on Kubernetes: for when no controller can say who the user is.
 const SECRET: &str = "maille-admin";
 /// The label of every controller's pod.
-const CONTROLLERS: &str = "labelSelector=app.kubernetes.io%2Fname%3Dmaille-controller";
+const CONTROLLER_SELECTOR: &str = "labelSelector=app.kubernetes.io%2Fname%3Dmaille-controller";
 /// Where controllers serve the admin API.
 const ADMIN_PORT: u16 = 4702;
 
@@ -21,20 +21,23 @@ const ADMIN_PORT: u16 = 4702;
 ///
 /// # Errors
 /// The cluster does not answer, has no Maille or no such pod, or does not allow it.
-pub(super) async fn endpoints(reach: &ClusterReach, named: &[String]) -> Outcome<Vec<Endpoint>> {
-    let kubernetes = Kubernetes::open(reach).await?;
-    let namespace = &reach.control_plane_namespace;
+pub(super) async fn endpoints(
+    options: &KubernetesArgs,
+    requested: &[String],
+) -> Outcome<Vec<Endpoint>> {
+    let kubernetes = Kubernetes::open(options).await?;
+    let namespace = &options.control_plane_namespace;
     let core = format!("/api/v1/namespaces/{namespace}");
     let pods = kubernetes
-        .list(&format!("{core}/pods?{CONTROLLERS}"))
+        .list(&format!("{core}/pods?{CONTROLLER_SELECTOR}"))
         .await?;
     let names = by_readiness(&pods);
     if names.is_empty() {
         let message = format!("no controller is running in namespace {namespace}");
         return Err(Failure::new(Exit::NotFound, message)
-            .next("install Maille with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace or another cluster with --context"));
+            .hint("install Maille with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace or another cluster with --context"));
     }
-    let names = chosen(names, named)?;
+    let names = select_pods(names, requested)?;
     let credentials = credentials(&kubernetes, &format!("{core}/secrets/{SECRET}")).await?;
     let port = |name: &String| kubernetes.port(namespace, name, ADMIN_PORT);
     let endpoint = |name| Endpoint::Pod(port(name), credentials.clone());
@@ -43,17 +46,17 @@ pub(super) async fn endpoints(reach: &ClusterReach, named: &[String]) -> Outcome
 
 /// The user's own. Where there are none, whoever may read the Secret goes on with what is there.
 async fn credentials(kubernetes: &Kubernetes, secret: &str) -> Outcome<Credentials> {
-    let failure = match user_certificate::certified(kubernetes).await {
+    let failure = match user_certificate::request_certificate(kubernetes).await {
         Ok(credentials) => return Ok(credentials),
         Err(failure) => failure,
     };
     let Ok(Some(secret)) = kubernetes.get(secret).await else {
         return Err(failure);
     };
-    let why = failure.to_string();
-    let why = why.lines().next().unwrap_or_default();
-    say(&format!(
-        "warning: {why}; falling back to the admin certificate in Secret {SECRET}"
+    let reason = failure.to_string();
+    let reason = reason.lines().next().unwrap_or_default();
+    eprint(&format!(
+        "warning: {reason}; falling back to the admin certificate in Secret {SECRET}"
     ));
     Credentials::read(&format!("the Secret {SECRET}"), |file| {
         let encoded = secret["data"][file].as_str().unwrap_or_default();
@@ -63,19 +66,19 @@ async fn credentials(kubernetes: &Kubernetes, secret: &str) -> Outcome<Credentia
     })
 }
 
-fn chosen(running: Vec<String>, named: &[String]) -> Outcome<Vec<String>> {
-    if named.is_empty() {
+fn select_pods(running: Vec<String>, requested: &[String]) -> Outcome<Vec<String>> {
+    if requested.is_empty() {
         return Ok(running);
     }
-    match named.iter().find(|name| !running.contains(name)) {
-        None => Ok(named.to_vec()),
+    match requested.iter().find(|name| !running.contains(name)) {
+        None => Ok(requested.to_vec()),
         Some(name) => {
             let message = format!("no controller is running in a pod named {name}");
             let next = format!(
                 "--endpoint must be one of {}; to pass a host:port, also pass --admin",
                 running.join(", ")
             );
-            Err(Failure::new(Exit::NotFound, message).next(next))
+            Err(Failure::new(Exit::NotFound, message).hint(next))
         }
     }
 }
@@ -86,7 +89,7 @@ fn by_readiness(pods: &[Value]) -> Vec<String> {
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         conditions
             .into_iter()
-            .any(|one| one["type"] == "Ready" && one["status"] == "True")
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     };
     let mut running: Vec<&Value> = pods
         .iter()
@@ -104,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ready_controllers_are_asked_first_and_those_that_do_not_run_never() {
+    fn ready_controllers_come_first_and_pods_that_do_not_run_are_skipped() {
         let pod = |name: &str, phase: &str, ready: &str| json!({"metadata": {"name": name}, "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
         let pods = [
             pod("a", "Running", "False"),
@@ -116,17 +119,17 @@ mod tests {
     }
 
     #[test]
-    fn one_controller_can_be_asked_alone() {
-        let check = |named: &[&str], expected: Result<&[&str], &str>| {
-            let named: Vec<String> = named.iter().map(|name| name.to_string()).collect();
+    fn a_single_controller_can_be_selected() {
+        let check = |requested: &[&str], expected: Result<&[&str], &str>| {
+            let requested: Vec<String> = requested.iter().map(|name| name.to_string()).collect();
             let running = vec!["c-0".to_owned(), "c-1".to_owned()];
-            match (chosen(running, &named), expected) {
-                (Ok(chosen), Ok(expected)) => assert_eq!(chosen, expected),
+            match (select_pods(running, &requested), expected) {
+                (Ok(selected), Ok(expected)) => assert_eq!(selected, expected),
                 (Err(failure), Err(words)) => {
                     let text = failure.to_string();
                     assert!(text.contains(words), "{text}");
                 }
-                (chosen, expected) => panic!("{chosen:?} is not {expected:?}"),
+                (selected, expected) => panic!("{selected:?} is not {expected:?}"),
             }
         };
         check(&[], Ok(&["c-0", "c-1"]));

@@ -13,28 +13,30 @@ use super::Credentials;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const CSR_PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 /// By this name the controllers know which requests are for them.
 const SIGNER: &str = "maille.dev/person";
 /// An election included. After that there is nobody who could sign.
-const LIMIT: Duration = Duration::from_secs(3);
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Calls to the API server until a certificate is there: a controller hears of the request, approves it and signs it, and it is read.
-const CALLS: u32 = 4;
+const API_CALLS: u32 = 4;
 /// Signing takes some hundredths of a second.
-const PAUSE: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// What ends each certificate in a PEM text.
-const END: &str = "-----END CERTIFICATE-----\n";
+const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
 /// Has a new key certified for the user.
 ///
 /// # Errors
 /// The cluster does not let the user ask, or no controller answers.
-pub(super) async fn certified(kubernetes: &Kubernetes) -> Outcome<Credentials> {
+pub(super) async fn request_certificate(kubernetes: &Kubernetes) -> Outcome<Credentials> {
     let failed =
         |error: rcgen::Error| Failure::failed("cannot generate a private key").caused_by(error);
     let key = KeyPair::generate().map_err(failed)?;
     let request = CertificateParams::default().serialize_request(&key);
-    let request = request.and_then(|made| made.pem()).map_err(failed)?;
+    let request = request
+        .and_then(|generated| generated.pem())
+        .map_err(failed)?;
     let name = format!("maille-{}", hex::encode(rand::random::<[u8; 8]>()));
     let object = json!({
         "apiVersion": "certificates.k8s.io/v1",
@@ -42,36 +44,36 @@ pub(super) async fn certified(kubernetes: &Kubernetes) -> Outcome<Credentials> {
         "metadata": {"name": name},
         "spec": {"request": STANDARD.encode(request), "signerName": SIGNER, "usages": ["digital signature", "client auth"]},
     });
-    let asked = Instant::now();
-    kubernetes.post(REQUESTS, &object).await?;
-    let deadline = Instant::now() + patience(asked.elapsed());
-    let path = format!("{REQUESTS}/{name}");
+    let started = Instant::now();
+    kubernetes.post(CSR_PATH, &object).await?;
+    let deadline = Instant::now() + signing_timeout(started.elapsed());
+    let path = format!("{CSR_PATH}/{name}");
     loop {
         let request = kubernetes.get(&path).await?.unwrap_or_default();
-        if let Some(chain) = answer(&request["status"])? {
+        if let Some(chain) = issued_chain(&request["status"])? {
             return credentials(&name, &chain, &key);
         }
         if Instant::now() >= deadline {
             let message = "no controller signed your certificate request: there is no leader, or the controllers run an older version";
-            return Err(Failure::new(Exit::Unreachable, message).next(
+            return Err(Failure::new(Exit::Unreachable, message).hint(
                 "`kubectl get csr` shows the request; see docs/guides/admin-access.md for another way to authenticate",
             ));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// How long is waited where the API server takes so long for a call. A slow one is no controller that is away.
-fn patience(call: Duration) -> Duration {
-    LIMIT + CALLS * call
+fn signing_timeout(latency: Duration) -> Duration {
+    SIGNING_TIMEOUT + API_CALLS * latency
 }
 
 /// The certificates, once they are there.
-fn answer(status: &Value) -> Outcome<Option<String>> {
+fn issued_chain(status: &Value) -> Outcome<Option<String>> {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    if let Some(denied) = conditions.find(|one| one["type"] == "Denied") {
-        let why = denied["message"].as_str().unwrap_or_default();
-        let message = format!("the controllers denied your certificate request: {why}");
+    if let Some(denied) = conditions.find(|condition| condition["type"] == "Denied") {
+        let reason = denied["message"].as_str().unwrap_or_default();
+        let message = format!("the controllers denied your certificate request: {reason}");
         return Err(Failure::new(Exit::Denied, message));
     }
     let decode = |encoded: &str| {
@@ -83,12 +85,14 @@ fn answer(status: &Value) -> Outcome<Option<String>> {
 
 /// The first certificate is the user's, those behind it are the authorities that sign for controllers.
 fn credentials(name: &str, chain: &str, key: &KeyPair) -> Outcome<Credentials> {
-    let end = chain.find(END).map_or(chain.len(), |at| at + END.len());
-    let (own, authorities) = chain.split_at(end);
+    let end = chain
+        .find(PEM_END)
+        .map_or(chain.len(), |offset| offset + PEM_END.len());
+    let (leaf, authorities) = chain.split_at(end);
     Credentials::read(&format!("the certificate request {name}"), |file| {
         let text = match file {
             "client.key" => key.serialize_pem(),
-            "client.crt" => own.to_owned(),
+            "client.crt" => leaf.to_owned(),
             _ => authorities.to_owned(),
         };
         Ok(text.into_bytes())
@@ -101,33 +105,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_controllers_answer_is_the_users_certificate_and_whom_to_trust() {
+    fn the_issued_chain_has_the_user_certificate_and_the_cas() {
         let key = KeyPair::generate().unwrap();
-        let made = CertificateParams::default().self_signed(&key).unwrap();
+        let generated = CertificateParams::default().self_signed(&key).unwrap();
         let status = |chain: &str| json!({"certificate": STANDARD.encode(chain)});
-        let whole = made.pem().repeat(2);
-        let chain = answer(&status(&whole)).unwrap().unwrap();
+        let full_chain = generated.pem().repeat(2);
+        let chain = issued_chain(&status(&full_chain)).unwrap().unwrap();
         credentials("a", &chain, &key).unwrap();
         // Without authorities anybody could be a controller.
-        let alone = &whole[..whole.len() / 2];
-        credentials("a", alone, &key).unwrap_err();
+        let leaf_only = &full_chain[..full_chain.len() / 2];
+        credentials("a", leaf_only, &key).unwrap_err();
     }
 
     #[test]
-    fn a_slow_api_server_is_waited_for() {
-        assert_eq!(patience(Duration::ZERO), LIMIT);
-        assert_eq!(patience(Duration::from_secs(2)), Duration::from_secs(11));
-    }
-
-    #[test]
-    fn who_is_denied_is_told_why_and_who_waits_goes_on_waiting() {
-        assert_eq!(answer(&json!({})).unwrap(), None);
+    fn the_timeout_grows_with_api_server_latency() {
+        assert_eq!(signing_timeout(Duration::ZERO), SIGNING_TIMEOUT);
         assert_eq!(
-            answer(&json!({"conditions": [{"type": "Approved"}]})).unwrap(),
+            signing_timeout(Duration::from_secs(2)),
+            Duration::from_secs(11)
+        );
+    }
+
+    #[test]
+    fn a_denied_request_fails_with_the_reason_and_a_pending_one_waits() {
+        assert_eq!(issued_chain(&json!({})).unwrap(), None);
+        assert_eq!(
+            issued_chain(&json!({"conditions": [{"type": "Approved"}]})).unwrap(),
             None
         );
         let denied = json!({"conditions": [{"type": "Denied", "message": "too many groups"}]});
-        let denied = answer(&denied).unwrap_err();
+        let denied = issued_chain(&denied).unwrap_err();
         assert!(denied.to_string().contains("too many groups"), "{denied}");
         assert_eq!(denied.exit(), Exit::Denied);
     }

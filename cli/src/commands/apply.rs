@@ -22,27 +22,29 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
     let request = api::ApplyRequest {
         documents,
         dry_run: args.dry_run == DryRun::Server,
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
         namespace: namespace.clone(),
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| {
             manifests::require_support(&mut client, !namespace.is_empty()).await?;
             Ok(client.apply(request.clone()).await?.into_inner())
         })
         .await;
-    let answer = answer
+    let response = response
         .map_err(|status| Failure::from_status("cannot apply", &status, &request.documents))?;
     outcome::print(
         printer,
-        answer.index,
-        answer.results,
-        answer.warnings,
+        response.index,
+        response.results,
+        response.warnings,
         request.dry_run,
     )?;
     match args.wait.wait {
-        Some(limit) if !request.dry_run => wait::until_live(cluster, answer.index, limit).await,
+        Some(timeout) if !request.dry_run => {
+            wait::until_converged(cluster, response.index, timeout).await
+        }
         _ => Ok(()),
     }
 }

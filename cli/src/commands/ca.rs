@@ -13,23 +13,23 @@ use xds_api::pem;
 use crate::args::operate::{Ca, CaAction};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, counted, data, or_dash, time};
+use crate::printer::{Printer, Rows, format_time, or_dash, pluralize, print_data};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Authority {
+struct AuthorityView {
     trust_domain: String,
     sealed: bool,
     issued: u64,
     chain_head: String,
     leaf_lifetime_seconds: u32,
-    roots: Vec<Certificate>,
-    issuers: Vec<Certificate>,
+    roots: Vec<CertificateView>,
+    issuers: Vec<CertificateView>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Certificate {
+struct CertificateView {
     subject: String,
     /// Of a root: `active`, `prepared` or `retiring`.
     phase: &'static str,
@@ -43,7 +43,7 @@ struct Certificate {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+struct IssuanceView {
     number: u64,
     spiffe_id: String,
     serial: String,
@@ -60,7 +60,7 @@ struct Record {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Verified {
+struct VerifyOutput {
     verified: bool,
     records: u64,
     first: u64,
@@ -94,25 +94,25 @@ pub(super) async fn run(args: &Ca, cluster: &Cluster, printer: Printer) -> Outco
 }
 
 async fn authority(cluster: &Cluster) -> Outcome<api::AuthorityResponse> {
-    let answer = cluster.authority().await;
-    answer.map_err(|status| {
+    let response = cluster.authority().await;
+    response.map_err(|status| {
         Failure::from_status("cannot read the certificate authority", &status, &[])
     })
 }
 
 async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = authority(cluster).await?;
-    let authority = Authority {
-        trust_domain: answer.trust_domain,
-        sealed: answer.sealed,
-        issued: answer.issued,
-        chain_head: answer.chain_head,
-        leaf_lifetime_seconds: answer.leaf_lifetime_seconds,
-        roots: answer.roots.into_iter().map(certificate).collect(),
-        issuers: answer.issuers.into_iter().map(certificate).collect(),
+    let response = authority(cluster).await?;
+    let authority = AuthorityView {
+        trust_domain: response.trust_domain,
+        sealed: response.sealed,
+        issued: response.issued,
+        chain_head: response.chain_head,
+        leaf_lifetime_seconds: response.leaf_lifetime_seconds,
+        roots: response.roots.into_iter().map(certificate).collect(),
+        issuers: response.issuers.into_iter().map(certificate).collect(),
     };
     if pem {
-        return data(
+        return print_data(
             &authority
                 .roots
                 .iter()
@@ -123,7 +123,7 @@ async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
     printer.result(&authority, || {
         let mut rows = Rows::new(["type", "subject", "controller", "expires", "sha-256"])
             .wide(["serial", "valid from"]);
-        let all = authority
+        let entries = authority
             .roots
             .iter()
             .map(|root| match root.phase {
@@ -136,7 +136,7 @@ async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
                     .iter()
                     .map(|issuer| ("issuer".to_owned(), issuer)),
             );
-        for (purpose, certificate) in all {
+        for (purpose, certificate) in entries {
             rows.push([
                 &purpose,
                 &certificate.subject,
@@ -154,8 +154,8 @@ async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-fn certificate(certificate: api::Certificate) -> Certificate {
-    Certificate {
+fn certificate(certificate: api::Certificate) -> CertificateView {
+    CertificateView {
         phase: match certificate.phase() {
             api::RootPhase::Active => "active",
             api::RootPhase::Prepared => "prepared",
@@ -165,22 +165,22 @@ fn certificate(certificate: api::Certificate) -> Certificate {
         subject: certificate.subject,
         controller: certificate.controller,
         serial: certificate.serial,
-        not_before: time(certificate.not_before),
-        not_after: time(certificate.not_after),
+        not_before: format_time(certificate.not_before),
+        not_after: format_time(certificate.not_after),
         fingerprint: certificate.fingerprint,
     }
 }
 
 async fn log(request: &api::IssuanceLogRequest, cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster.call(async |mut client| {
+    let response = cluster.call(async |mut client| {
         let mut stream = client.issuance_log(request.clone()).await?.into_inner();
         let mut records = Vec::new();
-        while let Some(one) = stream.message().await? {
-            records.push(record(one));
+        while let Some(entry) = stream.message().await? {
+            records.push(record(entry));
         }
         Ok(records)
     });
-    let records = answer.await.map_err(|status| unread(&status))?;
+    let records = response.await.map_err(|status| log_read_error(&status))?;
     printer.result(&records, || {
         let mut rows = Rows::new([
             "number",
@@ -209,13 +209,13 @@ async fn log(request: &api::IssuanceLogRequest, cluster: &Cluster, printer: Prin
     })
 }
 
-fn record(record: api::IssuanceRecord) -> Record {
-    Record {
+fn record(record: api::IssuanceRecord) -> IssuanceView {
+    IssuanceView {
         number: record.number,
         spiffe_id: record.spiffe_id,
         serial: record.serial,
-        not_before: time(record.not_before),
-        not_after: time(record.not_after),
+        not_before: format_time(record.not_before),
+        not_after: format_time(record.not_after),
         leaf_sha256: hex::encode(record.leaf_sha256),
         key_sha256: hex::encode(record.key_sha256),
         root_sha256: hex::encode(record.root_sha256),
@@ -228,60 +228,60 @@ fn record(record: api::IssuanceRecord) -> Record {
 
 async fn verify(cluster: &Cluster, printer: Printer) -> Outcome {
     // The head first: the log may grow while it is read, and then the head is a record in it.
-    let agreed = authority(cluster).await?;
-    let head = hex::decode(&agreed.chain_head).unwrap_or_default();
-    let answer = cluster.call(async |mut client| {
+    let committed = authority(cluster).await?;
+    let head = hex::decode(&committed.chain_head).unwrap_or_default();
+    let response = cluster.call(async |mut client| {
         let request = api::IssuanceLogRequest::default();
         let mut stream = client.issuance_log(request).await?.into_inner();
         let mut chain = Chain::new();
         while let Some(record) = stream.message().await? {
-            if record.number > agreed.issued {
+            if record.number > committed.issued {
                 break;
             }
             if let Err(error) = chain.check(&record) {
                 return Ok(Err(error));
             }
         }
-        Ok(chain.finish(agreed.issued, &head).map(|()| chain))
+        Ok(chain.finish(committed.issued, &head).map(|()| chain))
     });
-    let range = match answer.await.map_err(|status| unread(&status))? {
+    let range = match response.await.map_err(|status| log_read_error(&status))? {
         Ok(chain) => chain.range(),
-        Err(error) => return Err(broken(&error, level(cluster).await)),
+        Err(error) => return Err(verification_error(&error, feature_level(cluster).await)),
     };
-    let verified = Verified {
+    let verified = VerifyOutput {
         verified: true,
         records: range.map_or(0, |(first, last)| last + 1 - first),
         first: range.map_or(0, |(first, _)| first),
-        head: agreed.chain_head,
+        head: committed.chain_head,
     };
     printer.text(&verified, || {
         format!(
             "the issuance log is intact: {}, head {}\n",
-            counted(verified.records, "record", "records"),
+            pluralize(verified.records, "record", "records"),
             or_dash(&verified.head)
         )
     })
 }
 
-fn unread(status: &tonic::Status) -> Failure {
+fn log_read_error(status: &tonic::Status) -> Failure {
     Failure::from_status("cannot read the issuance log", status, &[])
 }
 
 /// The controllers' feature level; 0 where none says it.
-async fn level(cluster: &Cluster) -> u32 {
-    let status = cluster.call(super::status::brief).await;
+async fn feature_level(cluster: &Cluster) -> u32 {
+    let status = cluster.call(super::status::fetch_brief).await;
     status.map_or(0, |status| status.feature_level)
 }
 
 /// Why the log of controllers at this feature level does not hold.
-fn broken(error: &ChainError, level: u32) -> Failure {
+fn verification_error(error: &ChainError, level: u32) -> Failure {
     // A hash is over all that a record says, what only later versions read included.
     if matches!(error, ChainError::Changed { .. }) && level > LEVEL {
         return Failure::failed("this version of maille cannot verify the issuance log: the controllers are newer, and their records may contain fields that it cannot read")
-            .next("use the `maille` version that matches the controllers; `maille version` shows it");
+            .hint("use the `maille` version that matches the controllers; `maille version` shows it");
     }
     Failure::failed(format!("the issuance log is broken: {error}"))
-        .next("compare it with another controller's log (--endpoint, which takes a pod name on Kubernetes) and with a saved snapshot; treat certificates issued after that record as suspect")
+        .hint("compare it with another controller's log (--endpoint, which takes a pod name on Kubernetes) and with a saved snapshot; treat certificates issued after that record as suspect")
 }
 
 #[cfg(test)]
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_of_newer_controllers_is_not_called_broken() {
+    fn a_log_from_newer_controllers_is_not_reported_as_broken() {
         let changed = ChainError::Changed {
             number: 3,
             spiffe_id: "spiffe://mesh.local/ns/shop/sa/web".to_owned(),
@@ -298,7 +298,11 @@ mod tests {
             before: 2,
             found: 4,
         };
-        let is_broken = |error, level| broken(error, level).to_string().contains("is broken");
+        let is_broken = |error, level| {
+            verification_error(error, level)
+                .to_string()
+                .contains("is broken")
+        };
         assert!(is_broken(&changed, LEVEL));
         assert!(!is_broken(&changed, LEVEL + 1));
         assert!(is_broken(&gap, LEVEL + 1));

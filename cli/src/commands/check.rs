@@ -28,75 +28,78 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use crate::args::ClusterReach;
+use crate::args::KubernetesArgs;
 use crate::args::operate::Check;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
-use crate::printer::{Printer, aloud, say};
+use crate::printer::{Printer, eprint, with_progress};
 
 pub(super) use catalog::list;
 use catalog::{CheckId, Scope};
-use control_plane::Installed;
-use finding::{Finding, Verdict, add_unknown, line};
+use control_plane::Installation;
+use finding::{Finding, Verdict, add_unknown, one_line};
 
 /// The interval between two polls of controllers that are starting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long ready controllers may take to find each other before a failure is reported.
-const SETTLE_LIMIT: Duration = Duration::from_secs(20);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Checks the controllers that `open` reaches. `kubernetes` is their cluster, if they run in one.
 pub(super) async fn run(
     args: &Check,
-    kubernetes: Option<&ClusterReach>,
+    kubernetes: Option<&KubernetesArgs>,
     open: impl AsyncFn() -> Outcome<Cluster>,
     printer: Printer,
 ) -> Outcome {
     let only = args.namespace.as_deref();
-    let Some(reach) = kubernetes else {
+    let Some(options) = kubernetes else {
         if args.proxy {
             let message = "--proxy checks pods in a Kubernetes cluster and cannot be combined with --admin or --socket";
             return Err(Failure::new(Exit::Usage, message)
-                .next("remove those flags; use --context to select the cluster"));
+                .hint("remove those flags; use --context to select the cluster"));
         }
         return report::print(mesh::findings(&open().await?, only).await, printer);
     };
-    let kubernetes = Kubernetes::open(reach).await?;
+    let kubernetes = Kubernetes::open(options).await?;
     // If this request fails, all others would too.
-    aloud("the API server", kubernetes.version()).await?;
-    let namespace = &reach.control_plane_namespace;
-    let mut checks = started(&kubernetes, namespace, args.wait).await;
+    with_progress("the API server", kubernetes.version()).await?;
+    let namespace = &options.control_plane_namespace;
+    let mut checks = wait_for_controllers(&kubernetes, namespace, args.wait).await;
     for id in [CheckId::WebhooksRegistered, CheckId::WebhooksCalled] {
         if !checks.iter().any(|check| check.id == id) {
             checks.push(Finding::unknown(id, "an earlier check did not pass"));
         }
     }
     // Waiting for the mesh to settle is pointless while a controller is missing.
-    let patience = if checks.iter().any(Finding::is_failed) {
+    let timeout = if checks.iter().any(Finding::is_failed) {
         Duration::ZERO
     } else {
         args.wait
     };
     let kinds = crds::finding(&kubernetes).await;
-    checks.push(Finding::of(CheckId::KindsCurrent, kinds));
+    checks.push(Finding::from_result(CheckId::KindsCurrent, kinds));
     let routes = gateway_api::finding(&kubernetes, namespace).await;
-    checks.push(Finding::of(CheckId::GatewayApi, routes));
+    checks.push(Finding::from_result(CheckId::GatewayApi, routes));
     let balancing = balancing::finding(&kubernetes).await.transpose();
-    checks.extend(balancing.map(|result| Finding::of(CheckId::ServicesSeen, result)));
+    checks.extend(balancing.map(|result| Finding::from_result(CheckId::ServicesSeen, result)));
     let redirecting = nodes::finding(&kubernetes, namespace).await.transpose();
-    checks.extend(redirecting.map(|result| Finding::of(CheckId::NodesRedirect, result)));
+    checks.extend(redirecting.map(|result| Finding::from_result(CheckId::NodesRedirect, result)));
     let cluster = open().await;
     match &cluster {
         Ok(cluster) => {
-            checks.extend(settled(cluster, only, patience).await);
-            let trust = control_plane::trust(&kubernetes, namespace, cluster).await;
-            checks.push(Finding::of(CheckId::RootsSpread, trust));
-            let taken = plaintext::finding(&kubernetes, cluster).await;
-            checks.push(Finding::of(CheckId::PlainTextTaken, taken));
+            checks.extend(poll_mesh(cluster, only, timeout).await);
+            let trust = control_plane::check_roots(&kubernetes, namespace, cluster).await;
+            checks.push(Finding::from_result(CheckId::RootsSpread, trust));
+            let plaintext = plaintext::finding(&kubernetes, cluster).await;
+            checks.push(Finding::from_result(CheckId::PlainTextTaken, plaintext));
         }
         Err(failure) => {
             let reason = "no controller responded";
-            checks.push(Finding::failed(CheckId::ControllersAnswer, line(failure)));
+            checks.push(Finding::failed(
+                CheckId::ControllersAnswer,
+                one_line(failure),
+            ));
             let dependent = [CheckId::RootsSpread, CheckId::PlainTextTaken];
             checks.extend(dependent.map(|id| Finding::unknown(id, reason)));
             add_unknown(&mut checks, Scope::Mesh, reason);
@@ -104,7 +107,7 @@ pub(super) async fn run(
     }
     if args.proxy {
         let is_ok = |check: &Finding| check.id == CheckId::WebhooksCalled && check.passed();
-        let target = pods::Target {
+        let target = pods::ProxyCheck {
             kubernetes: &kubernetes,
             cluster: cluster.as_ref().ok(),
             control_plane: namespace,
@@ -117,57 +120,64 @@ pub(super) async fn run(
 }
 
 /// Checks a Kubernetes cluster before the installation.
-pub(super) async fn before(args: &Check, reach: &ClusterReach, printer: Printer) -> Outcome {
-    let findings = preflight::findings(reach, args.namespace.as_deref());
-    report::print(aloud("the API server", findings).await?, printer)
+pub(super) async fn preflight(args: &Check, options: &KubernetesArgs, printer: Printer) -> Outcome {
+    let findings = preflight::findings(options, args.namespace.as_deref());
+    report::print(with_progress("the API server", findings).await?, printer)
 }
 
 /// Waits for controllers that somebody has just installed, changed or started anew. What is wrong with others is told at once.
-async fn started(kubernetes: &Kubernetes, namespace: &str, patience: Duration) -> Vec<Finding> {
-    let deadline = Instant::now() + patience;
-    let mut told = String::new();
+async fn wait_for_controllers(
+    kubernetes: &Kubernetes,
+    namespace: &str,
+    timeout: Duration,
+) -> Vec<Finding> {
+    let deadline = Instant::now() + timeout;
+    let mut last_detail = String::new();
     let mut last_change = Timestamp::UNIX_EPOCH;
     loop {
-        let looked = control_plane::findings(kubernetes, namespace).await;
-        let Some(looked) = looked.transpose() else {
+        let result = control_plane::findings(kubernetes, namespace).await;
+        let Some(result) = result.transpose() else {
             let detail = format!(
                 "StatefulSet maille-controller not found in namespace {namespace}; install it with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace"
             );
             return vec![Finding::failed(CheckId::ControllersRun, detail)];
         };
-        let Installed { checks, changed } = seen(looked, last_change);
+        let Installation {
+            checks,
+            changed_at: changed,
+        } = merge_poll(result, last_change);
         last_change = changed;
         let since = Timestamp::now().duration_since(changed).unsigned_abs();
-        let may_come = since < patience && Instant::now() + POLL_INTERVAL < deadline;
+        let is_starting = since < timeout && Instant::now() + POLL_INTERVAL < deadline;
         let missing = checks.iter().find(|check| check.is_failed());
-        let Some(missing) = missing.filter(|_| may_come) else {
+        let Some(missing) = missing.filter(|_| is_starting) else {
             return checks;
         };
-        if told != missing.detail {
-            told.clone_from(&missing.detail);
-            say(&format!("waiting: {told}"));
+        if last_detail != missing.detail {
+            last_detail.clone_from(&missing.detail);
+            eprint(&format!("waiting: {last_detail}"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// What a look has shown. While the API server does not answer, controllers are as new as they were at the looks before.
-fn seen(looked: Outcome<Installed>, last_change: Timestamp) -> Installed {
-    match looked {
-        Ok(found) => Installed {
-            changed: found.changed.max(last_change),
+fn merge_poll(result: Outcome<Installation>, last_change: Timestamp) -> Installation {
+    match result {
+        Ok(found) => Installation {
+            changed_at: found.changed_at.max(last_change),
             ..found
         },
-        Err(failure) => Installed {
-            checks: vec![Finding::of(CheckId::ControllersRun, Err(failure))],
-            changed: last_change,
+        Err(failure) => Installation {
+            checks: vec![Finding::from_result(CheckId::ControllersRun, Err(failure))],
+            changed_at: last_change,
         },
     }
 }
 
 /// Repeats the mesh checks until none fails, for as long as new controllers need to settle.
-async fn settled(cluster: &Cluster, namespace: Option<&str>, patience: Duration) -> Vec<Finding> {
-    let deadline = Instant::now() + patience.min(SETTLE_LIMIT);
+async fn poll_mesh(cluster: &Cluster, namespace: Option<&str>, timeout: Duration) -> Vec<Finding> {
+    let deadline = Instant::now() + timeout.min(SETTLE_TIMEOUT);
     loop {
         let checks = mesh::findings(cluster, namespace).await;
         if !checks.iter().any(Finding::is_failed) || Instant::now() + POLL_INTERVAL > deadline {
@@ -183,7 +193,7 @@ mod tests {
     use crate::printer::Format;
 
     #[tokio::test]
-    async fn a_mesh_of_hosts_is_not_asked_about_pods() {
+    async fn checking_pods_requires_kubernetes() {
         async fn open() -> Outcome<Cluster> {
             Err(Failure::failed("it was asked"))
         }
@@ -194,22 +204,25 @@ mod tests {
             namespace: None,
             wait: Duration::ZERO,
         };
-        let answer = run(&args, None, open, Printer::new(Format::Table)).await;
-        assert_eq!(answer.map_err(|failure| failure.exit()), Err(Exit::Usage));
+        let result = run(&args, None, open, Printer::new(Format::Table)).await;
+        assert_eq!(result.map_err(|failure| failure.exit()), Err(Exit::Usage));
     }
 
     #[test]
-    fn controllers_stay_new_while_the_api_server_does_not_answer() {
-        let silent = || Failure::new(Exit::Unreachable, "the API server does not answer");
+    fn the_last_change_time_survives_an_api_server_outage() {
+        let unreachable = || Failure::new(Exit::Unreachable, "the API server does not answer");
         let now = Timestamp::now();
-        let found = seen(Err(silent()), now);
-        assert_eq!(found.changed, now);
+        let found = merge_poll(Err(unreachable()), now);
+        assert_eq!(found.changed_at, now);
         assert!(found.checks.iter().any(|check| !check.passed()));
         // Where the pods could not be read, the StatefulSet alone seems old.
-        let partly = Installed {
-            checks: vec![Finding::of(CheckId::ControllersRun, Err(silent()))],
-            changed: Timestamp::UNIX_EPOCH,
+        let partial = Installation {
+            checks: vec![Finding::from_result(
+                CheckId::ControllersRun,
+                Err(unreachable()),
+            )],
+            changed_at: Timestamp::UNIX_EPOCH,
         };
-        assert_eq!(seen(Ok(partly), now).changed, now);
+        assert_eq!(merge_poll(Ok(partial), now).changed_at, now);
     }
 }

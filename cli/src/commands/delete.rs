@@ -2,12 +2,12 @@
 
 use xds_api::generated::maille::v1 as api;
 
-use super::query::Query;
+use super::query::ObjectQuery;
 use super::{manifests, outcome, wait};
 use crate::args::objects::{Delete, DryRun};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, say};
+use crate::printer::{Printer, eprint};
 
 /// With `--ignore-not-found`, a write still fails if another user deletes one of the objects at the
 /// same moment. The next attempt skips that object.
@@ -17,7 +17,7 @@ pub(super) async fn run(args: &Delete, cluster: &Cluster, printer: Printer) -> O
     let selection = &args.selection;
     let mut request = api::DeleteRequest {
         namespace: args.namespace.clone(),
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
         dry_run: args.dry_run != DryRun::None,
         ignore_not_found: args.ignore_not_found || !selection.selector.is_empty(),
@@ -52,7 +52,9 @@ pub(super) async fn run(args: &Delete, cluster: &Cluster, printer: Printer) -> O
     };
     print(printer, response.index, response.results, request.dry_run)?;
     match args.wait.wait {
-        Some(limit) if !request.dry_run => wait::until_live(cluster, response.index, limit).await,
+        Some(limit) if !request.dry_run => {
+            wait::until_converged(cluster, response.index, limit).await
+        }
         _ => Ok(()),
     }
 }
@@ -63,7 +65,7 @@ async fn references(args: &Delete, cluster: &Cluster) -> Outcome<(u64, Vec<api::
         namespace: args.namespace.clone(),
         ..Default::default()
     };
-    let query = Query::new(&args.selection, base, cluster).await?;
+    let query = ObjectQuery::new(&args.selection, base, cluster).await?;
     let reference = |kind, namespace, name| api::ObjectReference {
         kind,
         namespace,
@@ -90,7 +92,7 @@ async fn send(request: &api::DeleteRequest, cluster: &Cluster) -> Outcome<api::D
         Ok(client.delete(request.clone()).await?.into_inner())
     });
     response.await.map_err(|status| {
-        Failure::from_status("cannot delete", &status, &request.documents).next_if(
+        Failure::from_status("cannot delete", &status, &request.documents).hint_if(
             Exit::NotFound,
             "`maille get all -A` lists the stored objects; --ignore-not-found skips missing ones",
         )
@@ -98,8 +100,8 @@ async fn send(request: &api::DeleteRequest, cluster: &Cluster) -> Outcome<api::D
 }
 
 fn print(printer: Printer, index: u64, results: Vec<api::ObjectResult>, dry_run: bool) -> Outcome {
-    if results.is_empty() && !printer.for_programs() {
-        say("nothing to delete");
+    if results.is_empty() && !printer.is_structured() {
+        eprint("nothing to delete");
         return Ok(());
     }
     outcome::print(printer, index, results, Vec::new(), dry_run)
@@ -124,7 +126,7 @@ mod tests {
         // This server implements no RPC, so the message shows which one was sent first.
         let server = Server::builder().add_routes(Routes::default());
         tokio::spawn(server.serve_with_incoming(incoming));
-        let cluster = Cluster::at(vec![Endpoint::Socket(socket)], Duration::from_secs(30));
+        let cluster = Cluster::new(vec![Endpoint::Socket(socket)], Duration::from_secs(30));
         for dry_run in [true, false] {
             let request = api::DeleteRequest {
                 dry_run,

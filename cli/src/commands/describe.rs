@@ -4,11 +4,11 @@ use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use super::get::{self, table};
-use super::query::{self, Query};
+use super::query::{self, ObjectQuery};
 use crate::args::objects::Describe;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, say};
+use crate::printer::{Printer, eprint};
 
 /// The column at which values start, after the longest title.
 const TITLE_WIDTH: usize = 14;
@@ -19,7 +19,7 @@ pub(super) async fn run(args: &Describe, cluster: &Cluster, printer: Printer) ->
         all_namespaces: args.scope.all_namespaces,
         ..Default::default()
     };
-    let query = Query::new(&args.selection, base, cluster).await?;
+    let query = ObjectQuery::new(&args.selection, base, cluster).await?;
     let mut found = query.run(cluster).await?;
     if let [missing] = &found.missing[..]
         && query.is_single()
@@ -40,7 +40,7 @@ pub(super) async fn run(args: &Describe, cluster: &Cluster, printer: Printer) ->
         let text = texts.collect::<Outcome<Vec<_>>>()?.join("\n\n");
         printer.text(&(), || text)?;
     } else if found.missing.is_empty() {
-        say(&args.scope.nothing());
+        eprint(&args.scope.empty_message());
     }
     query::require_all(&found.missing, cluster).await
 }

@@ -10,23 +10,23 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::objects::Diff;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, counted, say};
+use crate::printer::{Printer, eprint, pluralize};
 use crate::proto_yaml;
 
 use super::manifests;
-use super::proxies::{merge_previews, say_silent};
+use super::proxies::{merge_previews, warn_unreachable};
 
 /// Lines around a difference.
-const CONTEXT: usize = 3;
+const CONTEXT_LINES: usize = 3;
 /// Clients that are named with a resource; `-o json` names all.
-const NAMED: usize = 3;
+const MAX_LISTED: usize = 3;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Report {
+struct DiffReport {
     index: u64,
-    clients: Vec<Client>,
-    resources: Vec<Resource>,
+    clients: Vec<AffectedClient>,
+    resources: Vec<ResourceDiff>,
     warnings: Vec<String>,
     silent_controllers: Vec<String>,
     silent_streams: u32,
@@ -36,7 +36,7 @@ struct Report {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Client {
+struct AffectedClient {
     node: String,
     kind: String,
     controller: String,
@@ -46,11 +46,11 @@ struct Client {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Resource {
+struct ResourceDiff {
     dialect: String,
     type_url: String,
     name: String,
-    change: Change,
+    change: ResourceChange,
     /// Nodes, ascending.
     clients: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,7 +63,7 @@ struct Resource {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-enum Change {
+enum ResourceChange {
     Added,
     Changed,
     Removed,
@@ -76,117 +76,120 @@ pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Out
         documents: manifests::read(&args.manifests.files, args.manifests.recursive)?,
         namespace: args.manifests.namespace.clone(),
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| {
             manifests::require_support(&mut client, !request.namespace.is_empty()).await?;
             Ok(client.preview(request.clone()).await?.into_inner())
         })
         .await;
-    let answer = answer.map_err(|status| {
+    let response = response.map_err(|status| {
         Failure::from_status("cannot preview the change", &status, &request.documents)
     })?;
-    let report = report(answer);
+    let report = report(response);
     for warning in &report.warnings {
-        say(&format!("warning: {warning}"));
+        eprint(&format!("warning: {warning}"));
     }
-    say_silent(&report.silent_controllers);
+    warn_unreachable(&report.silent_controllers);
     if report.silent_streams > 0 {
-        say(&format!(
+        eprint(&format!(
             "{} did not respond: the proxies are not reading updates; see `maille proxies`",
-            counted(report.silent_streams, "xDS stream", "xDS streams")
+            pluralize(report.silent_streams, "xDS stream", "xDS streams")
         ));
     }
     if report.hidden_clients > 0 {
-        say(&format!(
+        eprint(&format!(
             "the change also affects {} in namespaces that you cannot view",
-            counted(report.hidden_clients, "proxy", "proxies")
+            pluralize(report.hidden_clients, "proxy", "proxies")
         ));
     }
     printer.text(&report, || text(&report))
 }
 
-fn report(answer: api::PreviewResponse) -> Report {
-    let mut preview = answer.preview.unwrap_or_default();
+fn report(response: api::PreviewResponse) -> DiffReport {
+    let mut preview = response.preview.unwrap_or_default();
     preview.clients = merge_previews(preview.clients);
-    let mut resources: Vec<Resource> = preview.resources.iter().map(resource).collect();
+    let mut resources: Vec<ResourceDiff> = preview.resources.iter().map(resource).collect();
     for client in &preview.clients {
-        for place in &client.resources {
-            if let Some(resource) = resources.get_mut(*place as usize) {
+        for index in &client.resources {
+            if let Some(resource) = resources.get_mut(*index as usize) {
                 resource.clients.push(client.node.clone());
             }
         }
     }
-    let client = |client: api::PreviewedClient| Client {
+    let client = |client: api::PreviewedClient| AffectedClient {
         node: client.node,
         kind: client.kind,
         controller: client.controller,
         resources: client.resources,
     };
-    Report {
-        index: answer.state.unwrap_or_default().index,
+    DiffReport {
+        index: response.state.unwrap_or_default().index,
         clients: preview.clients.into_iter().map(client).collect(),
         resources,
-        warnings: answer.warnings,
+        warnings: response.warnings,
         silent_controllers: preview.silent_controllers,
         silent_streams: preview.silent_streams,
         hidden_clients: preview.hidden_clients,
     }
 }
 
-fn resource(resource: &api::PreviewedResource) -> Resource {
+fn resource(resource: &api::PreviewedResource) -> ResourceDiff {
     let (before, after) = (&resource.before_version, &resource.after_version);
     let change = match (before.is_empty(), after.is_empty()) {
-        _ if before == after => Change::SentAgain,
-        (true, _) => Change::Added,
-        (_, true) => Change::Removed,
-        _ => Change::Changed,
+        _ if before == after => ResourceChange::SentAgain,
+        (true, _) => ResourceChange::Added,
+        (_, true) => ResourceChange::Removed,
+        _ => ResourceChange::Changed,
     };
-    let shown = change != Change::SentAgain && !resource.left_out;
-    let read = |version: &str, bytes: &[u8]| {
-        let there = shown && !version.is_empty();
-        let read = there.then(|| proto_yaml::value(&resource.type_url, bytes));
-        read.and_then(Result::ok)
+    let include_body = change != ResourceChange::SentAgain && !resource.left_out;
+    let decode = |version: &str, bytes: &[u8]| {
+        let present = include_body && !version.is_empty();
+        let decode = present.then(|| proto_yaml::to_value(&resource.type_url, bytes));
+        decode.and_then(Result::ok)
     };
-    Resource {
+    ResourceDiff {
         dialect: resource.dialect.clone(),
         type_url: resource.type_url.clone(),
         name: resource.name.clone(),
         change,
         clients: Vec::new(),
-        before: read(before, &resource.before),
-        after: read(after, &resource.after),
+        before: decode(before, &resource.before),
+        after: decode(after, &resource.after),
         text: match (change, resource.left_out) {
-            (Change::SentAgain, _) => String::new(),
+            (ResourceChange::SentAgain, _) => String::new(),
             (_, true) => "  (diff omitted: the response is too large)\n".to_owned(),
-            _ => difference(resource),
+            _ => unified_diff(resource),
         },
     }
 }
 
 /// A unified difference of the two texts.
-fn difference(resource: &api::PreviewedResource) -> String {
+fn unified_diff(resource: &api::PreviewedResource) -> String {
     let text = |version: &str, bytes: &[u8]| match version {
         "" => String::new(),
-        _ => proto_yaml::yaml(&resource.type_url, bytes),
+        _ => proto_yaml::to_yaml(&resource.type_url, bytes),
     };
     let before = text(&resource.before_version, &resource.before);
     let after = text(&resource.after_version, &resource.after);
     let lines = TextDiff::from_lines(&before, &after);
-    lines.unified_diff().context_radius(CONTEXT).to_string()
+    lines
+        .unified_diff()
+        .context_radius(CONTEXT_LINES)
+        .to_string()
 }
 
-fn text(report: &Report) -> String {
-    let changed = |resource: &&Resource| resource.change != Change::SentAgain;
+fn text(report: &DiffReport) -> String {
+    let changed = |resource: &&ResourceDiff| resource.change != ResourceChange::SentAgain;
     let count = report.resources.iter().filter(changed).count();
-    let again = report.resources.len() - count;
+    let resent = report.resources.len() - count;
     let mut text = String::new();
     for resource in report.resources.iter().filter(changed) {
         let sign = match resource.change {
-            Change::Added => "+",
-            Change::Removed => "-",
+            ResourceChange::Added => "+",
+            ResourceChange::Removed => "-",
             _ => "~",
         };
-        let kind = short(&resource.type_url);
+        let kind = type_name(&resource.type_url);
         let (dialect, name) = (&resource.dialect, &resource.name);
         let clients = names(&resource.clients);
         // Writing to a String cannot fail.
@@ -194,9 +197,9 @@ fn text(report: &Report) -> String {
         text += &resource.text;
     }
     let clients = report.clients.len();
-    let proxies = counted(clients, "proxy", "proxies");
-    let resources = counted(count, "resource", "resources");
-    let _infallible = match (clients, again) {
+    let proxies = pluralize(clients, "proxy", "proxies");
+    let resources = pluralize(count, "resource", "resources");
+    let _infallible = match (clients, resent) {
         (0, _) if report.hidden_clients > 0 => {
             writeln!(text, "no proxy that you can view would receive an update")
         }
@@ -204,24 +207,28 @@ fn text(report: &Report) -> String {
         (_, 0) => writeln!(text, "{proxies} would receive {resources}"),
         _ => writeln!(
             text,
-            "{proxies} would receive {resources}, plus {again} resent unchanged"
+            "{proxies} would receive {resources}, plus {resent} resent unchanged"
         ),
     };
     text
 }
 
 /// `Cluster` of `type.googleapis.com/envoy.config.cluster.v3.Cluster`.
-fn short(type_url: &str) -> &str {
+fn type_name(type_url: &str) -> &str {
     type_url.rsplit_once('.').map_or(type_url, |(_, name)| name)
 }
 
 fn names(clients: &[String]) -> String {
-    let mut named: Vec<&str> = clients.iter().take(NAMED).map(String::as_str).collect();
-    let more = format!("{} more", clients.len().saturating_sub(NAMED));
-    if clients.len() > NAMED {
-        named.push(&more);
+    let mut listed: Vec<&str> = clients
+        .iter()
+        .take(MAX_LISTED)
+        .map(String::as_str)
+        .collect();
+    let more = format!("{} more", clients.len().saturating_sub(MAX_LISTED));
+    if clients.len() > MAX_LISTED {
+        listed.push(&more);
     }
-    named.join(", ")
+    listed.join(", ")
 }
 
 #[cfg(test)]
@@ -232,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_says_who_would_be_sent_what() {
+    fn report_lists_changed_resources_and_their_clients() {
         let assignment = |name: &str| {
             let cluster_name = name.to_owned();
             let message = ClusterLoadAssignment {
@@ -256,7 +263,7 @@ mod tests {
             resources: resources.to_vec(),
             ..Default::default()
         };
-        let answer = api::PreviewResponse {
+        let response = api::PreviewResponse {
             preview: Some(api::Preview {
                 clients: ["a/1", "a/2", "a/3", "a/4"]
                     .map(|node| client(node, &[0, 1, 2, 3]))
@@ -271,8 +278,8 @@ mod tests {
             }),
             ..Default::default()
         };
-        insta::assert_snapshot!(text(&report(answer)));
-        let nobody = text(&report(api::PreviewResponse::default()));
-        assert_eq!(nobody, "no proxy would receive an update\n");
+        insta::assert_snapshot!(text(&report(response)));
+        let empty = text(&report(api::PreviewResponse::default()));
+        assert_eq!(empty, "no proxy would receive an update\n");
     }
 }

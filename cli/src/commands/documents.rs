@@ -15,11 +15,11 @@ pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
     let mut documents = Vec::new();
     for name in names {
         if name == Path::new("-") {
-            documents.push(standard_input()?);
+            documents.push(read_stdin()?);
         } else if name.is_dir() {
-            documents.extend(folder(name)?);
+            documents.extend(read_dir(name)?);
         } else {
-            documents.push(file(name)?);
+            documents.push(read_file(name)?);
         }
     }
     let size = documents
@@ -31,28 +31,28 @@ pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
             "the input is {size} bytes, over the limit of {MAX_INPUT_BYTES} bytes per write"
         );
         return Err(
-            Failure::new(Exit::Refused, message).next("split it and apply the parts separately")
+            Failure::new(Exit::Refused, message).hint("split it and apply the parts separately")
         );
     }
     Ok(documents)
 }
 
-fn standard_input() -> Outcome<api::Document> {
+fn read_stdin() -> Outcome<api::Document> {
     let text = yaml::read(std::io::stdin().lock())
-        .map_err(|error| unreadable(Path::new("standard input"), error))?;
+        .map_err(|error| read_error(Path::new("standard input"), error))?;
     Ok(api::Document {
         file: "-".into(),
         text,
     })
 }
 
-fn folder(name: &Path) -> Outcome<Vec<api::Document>> {
-    let entries = std::fs::read_dir(name).map_err(|error| unreadable(name, error))?;
+fn read_dir(name: &Path) -> Outcome<Vec<api::Document>> {
+    let entries = std::fs::read_dir(name).map_err(|error| read_error(name, error))?;
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| unreadable(name, error))?;
-    paths.retain(|path| is_text(path));
+        .map_err(|error| read_error(name, error))?;
+    paths.retain(|path| is_manifest(path));
     paths.sort();
     if paths.is_empty() {
         let message = format!(
@@ -60,29 +60,29 @@ fn folder(name: &Path) -> Outcome<Vec<api::Document>> {
             name.display()
         );
         return Err(Failure::new(Exit::NotFound, message)
-            .next("pass -R to search subdirectories, where the command has that flag"));
+            .hint("pass -R to search subdirectories, where the command has that flag"));
     }
-    paths.iter().map(|path| file(path)).collect()
+    paths.iter().map(|path| read_file(path)).collect()
 }
 
-pub(super) fn is_text(path: &Path) -> bool {
-    let known = |extension| matches!(extension, "yaml" | "yml" | "json");
+pub(super) fn is_manifest(path: &Path) -> bool {
+    let is_supported = |extension| matches!(extension, "yaml" | "yml" | "json");
     path.is_file()
         && path
             .extension()
             .and_then(|extension| extension.to_str())
-            .is_some_and(known)
+            .is_some_and(is_supported)
 }
 
-fn file(name: &Path) -> Outcome<api::Document> {
-    let text = yaml::read_file(name).map_err(|error| unreadable(name, error))?;
+fn read_file(name: &Path) -> Outcome<api::Document> {
+    let text = yaml::read_file(name).map_err(|error| read_error(name, error))?;
     Ok(api::Document {
         file: name.display().to_string(),
         text,
     })
 }
 
-fn unreadable(name: &Path, error: std::io::Error) -> Failure {
+fn read_error(name: &Path, error: std::io::Error) -> Failure {
     let exit = match error.kind() {
         std::io::ErrorKind::NotFound => Exit::NotFound,
         std::io::ErrorKind::FileTooLarge => Exit::Refused,
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_read_by_name_and_only_its_objects() {
+    fn directory_manifests_are_read_in_name_order() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["b.yaml", "a.json", "c.txt", "d.yml"] {
             std::fs::write(folder.path().join(name), name).unwrap();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn error_names_the_unreadable_input() {
         let check = |name: PathBuf, exit: Exit| {
             let failure = read(std::slice::from_ref(&name)).unwrap_err();
             assert_eq!(failure.exit(), exit);

@@ -1,11 +1,11 @@
 //! `maille envoy`: the bootstrap, and an Envoy with its agent.
 
 use crate::agent::account;
-use crate::agent::settings::{Kind, Settings};
-use crate::args::envoy::{Bootstrap, Envoy, EnvoyAction};
+use crate::agent::settings::{AgentKind, AgentSettings};
+use crate::args::envoy::{Envoy, EnvoyAction, EnvoyBootstrap};
 use crate::envoy::{bootstrap, run};
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, data};
+use crate::printer::{Printer, print_data};
 
 pub(super) async fn run(args: &Envoy, printer: Printer) -> Outcome {
     match &args.action {
@@ -14,17 +14,17 @@ pub(super) async fn run(args: &Envoy, printer: Printer) -> Outcome {
     }
 }
 
-async fn print(args: &Bootstrap, printer: Printer) -> Outcome {
-    let settings = Settings::load(&args.config, Kind::Envoy).await?;
+async fn print(args: &EnvoyBootstrap, printer: Printer) -> Outcome {
+    let settings = AgentSettings::load(&args.config, AgentKind::Envoy).await?;
     let account = match &args.service_account {
         Some(account) => account.clone(),
-        None => account::known(&settings).await?,
+        None => account::resolve(&settings).await?,
     };
     let value = bootstrap::bootstrap(&settings, &account, args.admin_port);
-    if printer.for_programs() {
+    if printer.is_structured() {
         return printer.result(&value, Default::default);
     }
     let yaml = serde_saphyr::to_string(&value)
         .map_err(|error| Failure::failed("cannot write the bootstrap as YAML").caused_by(error))?;
-    data(&yaml)
+    print_data(&yaml)
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1::{self as api, FieldSchema};
 
-use super::suggest::nearest;
+use super::suggest::closest_match;
 use crate::args::objects::Explain;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
@@ -37,7 +37,7 @@ pub(super) async fn run(args: &Explain, cluster: &Cluster, printer: Printer) -> 
         if args.recursive {
             return text + &tree(field, "  ");
         }
-        let entry = |one| format!("  {}\n{}", signature(one), description(one));
+        let entry = |field| format!("  {}\n{}", signature(field), description(field));
         text + &field
             .fields
             .iter()
@@ -50,14 +50,18 @@ pub(super) async fn run(args: &Explain, cluster: &Cluster, printer: Printer) -> 
 fn child<'a>(parent: &'a FieldSchema, name: &str) -> Outcome<&'a FieldSchema> {
     let found = parent.fields.iter().find(|field| field.name == name);
     found.ok_or_else(|| {
-        let names: Vec<&str> = parent.fields.iter().map(|one| one.name.as_str()).collect();
-        let hint = match nearest(name, &names) {
-            Some(near) => format!("did you mean `{near}`?"),
+        let names: Vec<&str> = parent
+            .fields
+            .iter()
+            .map(|field| field.name.as_str())
+            .collect();
+        let hint = match closest_match(name, &names) {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None if names.is_empty() => format!("its type is {}", parent.r#type),
             None => format!("its fields are {}", names.join(", ")),
         };
         let message = format!("`{}` has no field `{name}`", parent.name);
-        Failure::new(Exit::NotFound, message).next(hint)
+        Failure::new(Exit::NotFound, message).hint(hint)
     })
 }
 

@@ -8,15 +8,15 @@ use serde_json::Value;
 use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
 
-use super::query::{self, Query};
+use super::query::{self, ObjectQuery};
 use crate::args::objects::Get;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, data, say};
+use crate::printer::{Format, Printer, Rows, eprint, print_data};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Listed {
+struct ObjectList {
     index: u64,
     items: Vec<Value>,
 }
@@ -25,13 +25,13 @@ pub(super) async fn run(args: &Get, cluster: &Cluster, printer: Printer) -> Outc
     let base = api::GetRequest {
         namespace: args.scope.namespace.clone(),
         all_namespaces: args.scope.all_namespaces,
-        consistency: args.consistency.to_wire().into(),
+        consistency: args.consistency.to_proto().into(),
         ..Default::default()
     };
-    let query = Query::new(&args.selection, base, cluster).await?;
+    let query = ObjectQuery::new(&args.selection, base, cluster).await?;
     let found = query.run(cluster).await?;
     if found.state.age_millis > 0 {
-        say(&format!(
+        eprint(&format!(
             "possibly stale: read from {}, which last had contact with a leader {} ms ago",
             found.state.controller, found.state.age_millis
         ));
@@ -50,30 +50,30 @@ pub(super) async fn run(args: &Get, cluster: &Cluster, printer: Printer) -> Outc
             return query::require_all(missing, cluster).await;
         }
         if !args.ignore_not_found {
-            say(&args.scope.nothing());
+            eprint(&args.scope.empty_message());
         }
     }
     match (printer.format(), &found.objects[..]) {
         (Format::Yaml, objects) => print_each(objects, printer)?,
-        (_, [_]) if printer.for_programs() && query.is_single() => {
+        (_, [_]) if printer.is_structured() && query.is_single() => {
             print_each(&found.objects, printer)?;
         }
-        (_, objects) if printer.for_programs() => {
+        (_, objects) if printer.is_structured() => {
             let items = objects.iter().map(parse).collect::<Outcome<_>>()?;
             let index = found.state.index;
-            printer.result(&Listed { index, items }, Rows::default)?;
+            printer.result(&ObjectList { index, items }, Rows::default)?;
         }
         (_, objects) => table::print(objects, cluster, printer).await?,
     }
     query::require_all(missing, cluster).await
 }
 
-pub(super) async fn ask(
+pub(super) async fn fetch(
     request: &api::GetRequest,
     cluster: &Cluster,
 ) -> Result<api::GetResponse, Status> {
-    let asked = cluster.call(async |mut client| client.get(request.clone()).await);
-    asked.await.map(Response::into_inner)
+    let call = cluster.call(async |mut client| client.get(request.clone()).await);
+    call.await.map(Response::into_inner)
 }
 
 pub(super) fn parse(object: &api::Object) -> Outcome<Value> {
@@ -86,7 +86,7 @@ pub(super) fn parse(object: &api::Object) -> Outcome<Value> {
 fn print_each(objects: &[api::Object], printer: Printer) -> Outcome {
     for object in objects {
         if printer.format() == Format::Yaml {
-            data("---\n")?;
+            print_data("---\n")?;
         }
         printer.result(&parse(object)?, Rows::default)?;
     }

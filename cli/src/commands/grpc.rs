@@ -1,11 +1,11 @@
 //! `maille grpc`: the bootstrap of a gRPC program.
 
 use crate::agent::account;
-use crate::agent::settings::{Kind, Settings};
-use crate::args::grpc::{Bootstrap, Grpc, GrpcAction};
+use crate::agent::settings::{AgentKind, AgentSettings};
+use crate::args::grpc::{Grpc, GrpcAction, GrpcBootstrap};
 use crate::failure::{Failure, Outcome};
 use crate::grpc::bootstrap;
-use crate::printer::data;
+use crate::printer::print_data;
 
 pub(super) async fn run(args: &Grpc) -> Outcome {
     match &args.action {
@@ -14,17 +14,17 @@ pub(super) async fn run(args: &Grpc) -> Outcome {
 }
 
 /// JSON whatever form is asked for: gRPC reads nothing else.
-async fn print(args: &Bootstrap) -> Outcome {
-    let settings = Settings::load(&args.config, Kind::Grpc).await?;
+async fn print(args: &GrpcBootstrap) -> Outcome {
+    let settings = AgentSettings::load(&args.config, AgentKind::Grpc).await?;
     let account = match &args.service_account {
         Some(account) => account.clone(),
-        None => account::known(&settings).await?,
+        None => account::resolve(&settings).await?,
     };
     let files = settings.agent.files.as_ref();
     let files = files.ok_or_else(|| {
         Failure::failed("the output of `maille-proxy check-config` has no agent.files")
-            .next("check that maille-proxy has the same version as maille")
+            .hint("check that maille-proxy has the same version as maille")
     })?;
     let value = bootstrap::bootstrap(&settings, files, &account);
-    data(&format!("{value:#}\n"))
+    print_data(&format!("{value:#}\n"))
 }

@@ -7,102 +7,105 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use xds_api::generated::maille::v1::Document;
 
-use crate::args::ClusterReach;
+use crate::args::KubernetesArgs;
 use crate::args::inject::{Inject, Uninject};
 use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::inject::{Done, Wish, change};
+use crate::inject::{EditResult, InjectAction, rewrite};
 use crate::kubernetes::Kubernetes;
-use crate::printer::{data, say};
+use crate::printer::{eprint, print_data};
 
 use super::documents;
-use super::pod::INJECTED;
+use super::pod::INJECTED_ANNOTATION;
 
-pub(super) async fn inject(args: &Inject, reach: &ClusterReach) -> Outcome {
+pub(super) async fn inject(args: &Inject, target: &KubernetesArgs) -> Outcome {
     let documents = documents::read(&args.files)?;
     if !args.manual {
-        return data(&marked(&documents, Wish::Inject)?);
+        return print_data(&annotate(&documents, InjectAction::Inject)?);
     }
-    let settings = settings(reach).await?;
+    let config_file = fetch_config(target).await?;
     let config = Path::new("--config");
-    let texts = joined(documents.into_iter().map(|document| document.text));
-    data(&controller(&[Path::new("inject"), config, settings.path()], &texts).await?)
+    let texts = join_documents(documents.into_iter().map(|document| document.text));
+    print_data(&run_controller(&[Path::new("inject"), config, config_file.path()], &texts).await?)
 }
 
 pub(super) async fn uninject(args: &Uninject) -> Outcome {
     let documents = documents::read(&args.files)?;
-    let text = marked(&documents, Wish::Uninject)?;
-    if text.contains(INJECTED) {
-        return data(&controller(&[Path::new("uninject")], &text).await?);
+    let text = annotate(&documents, InjectAction::Uninject)?;
+    if text.contains(INJECTED_ANNOTATION) {
+        return print_data(&run_controller(&[Path::new("uninject")], &text).await?);
     }
-    data(&text)
+    print_data(&text)
 }
 
 /// All documents with their marks changed; what was done is told.
-fn marked(documents: &[Document], wish: Wish) -> Outcome<String> {
+fn annotate(documents: &[Document], action: InjectAction) -> Outcome<String> {
     let mut texts = Vec::new();
     for document in documents {
-        let changed = change(&document.text, wish).map_err(|error| {
+        let changed = rewrite(&document.text, action).map_err(|error| {
             Failure::new(Exit::Refused, format!("cannot edit {}", document.file)).caused_by(error)
         })?;
-        changed.1.iter().for_each(|done| say(&told(done, wish)));
+        changed
+            .1
+            .iter()
+            .for_each(|edit| eprint(&describe_edit(edit, action)));
         texts.push(changed.0);
     }
-    Ok(joined(texts))
+    Ok(join_documents(texts))
 }
 
-fn told(done: &Done, wish: Wish) -> String {
-    let did = match wish {
-        Wish::Inject => "injected",
-        Wish::Uninject => "uninjected",
+fn describe_edit(edit: &EditResult, action: InjectAction) -> String {
+    let verb = match action {
+        InjectAction::Inject => "injected",
+        InjectAction::Uninject => "uninjected",
     };
-    match done.skipped {
-        None => format!("{} {did}", done.object),
-        Some(why) => format!("{} skipped: {why}", done.object),
+    match edit.skipped {
+        None => format!("{} {verb}", edit.object),
+        Some(reason) => format!("{} skipped: {reason}", edit.object),
     }
 }
 
 /// Several files as one text: each begins a document of its own.
-fn joined(texts: impl IntoIterator<Item = String>) -> String {
-    let mut all = String::new();
+fn join_documents(texts: impl IntoIterator<Item = String>) -> String {
+    let mut stream = String::new();
     for text in texts {
-        if !all.is_empty() {
-            let newline = if all.ends_with('\n') { "" } else { "\n" };
-            all += newline;
-            all += match text.split_whitespace().next() {
+        if !stream.is_empty() {
+            let newline = if stream.ends_with('\n') { "" } else { "\n" };
+            stream += newline;
+            stream += match text.split_whitespace().next() {
                 Some("---") => "",
                 // Only the end of a document may precede a directive.
                 Some("%YAML" | "%TAG") => "...\n",
                 _ => "---\n",
             };
         }
-        all += &text;
+        stream += &text;
     }
-    all
+    stream
 }
 
 /// The configuration of the cluster's controllers, which says what a sidecar there is like.
-async fn settings(reach: &ClusterReach) -> Outcome<tempfile::NamedTempFile> {
-    let namespace = &reach.control_plane_namespace;
+async fn fetch_config(target: &KubernetesArgs) -> Outcome<tempfile::NamedTempFile> {
+    let namespace = &target.control_plane_namespace;
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/maille-config");
-    let found = Kubernetes::open(reach).await?.get(&path).await?;
+    let found = Kubernetes::open(target).await?.get(&path).await?;
     let text = found
         .as_ref()
         .and_then(|map| map["data"]["controller.yaml"].as_str());
     let text = text.ok_or_else(|| {
         Failure::new(Exit::NotFound, format!("ConfigMap maille-config not found in namespace {namespace}"))
-            .next("install Maille with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace")
+            .hint("install Maille with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace")
     })?;
-    let written = tempfile::NamedTempFile::new().and_then(|file| {
+    let file = tempfile::NamedTempFile::new().and_then(|file| {
         std::fs::write(file.path(), text)?;
         Ok(file)
     });
-    written.map_err(|error| Failure::failed("cannot write a temporary file").caused_by(error))
+    file.map_err(|error| Failure::failed("cannot write a temporary file").caused_by(error))
 }
 
 /// Runs the controller's binary over a text. What it reports goes to the terminal.
-async fn controller(arguments: &[&Path], text: &str) -> Outcome<String> {
-    let binary = binaries::binary("maille-controller")?;
+async fn run_controller(arguments: &[&Path], text: &str) -> Outcome<String> {
+    let binary = binaries::locate("maille-controller")?;
     let failed =
         |error| Failure::failed(format!("cannot run {}", binary.display())).caused_by(error);
     let mut child = Command::new(&binary)
@@ -115,7 +118,7 @@ async fn controller(arguments: &[&Path], text: &str) -> Outcome<String> {
     let write = async {
         if let Some(mut input) = input.take() {
             // One that ends early says why itself.
-            let _its_own_failure = input.write_all(text.as_bytes()).await;
+            let _ignored = input.write_all(text.as_bytes()).await;
         }
     };
     let ((), output) = tokio::join!(write, child.wait_with_output());
@@ -132,10 +135,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_become_documents() {
+    fn files_are_joined_as_yaml_documents() {
         let check = |texts: &[&str], expected: &str| {
             assert_eq!(
-                joined(texts.iter().map(|text| (*text).to_owned())),
+                join_documents(texts.iter().map(|text| (*text).to_owned())),
                 expected
             );
         };

@@ -8,101 +8,109 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::args::ClusterReach;
-use crate::args::install::{Given, Install, InstallCni, Part, Uninstall, Upgrade, Values};
-use crate::chart::{Chart, Manifest, Settings, overlay};
+use crate::args::KubernetesArgs;
+use crate::args::install::{
+    ControlPlaneValues, CrdArgs, Install, InstallCni, Uninstall, Upgrade, ValueArgs,
+};
+use crate::chart::{Chart, Manifest, ValueOverrides, overlay};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
-use crate::printer::{Format, Printer, data, say};
+use crate::printer::{Format, Printer, eprint, print_data};
 
 use super::pod;
 
 /// The Secret that keeps what somebody has chosen, for the next upgrade.
-const VALUES: &str = "maille-values";
+const VALUES_SECRET: &str = "maille-values";
 /// The controllers of the cluster, wherever they are.
-pub(super) const CONTROLLERS: &str =
+pub(super) const CONTROLLER_SETS: &str =
     "/apis/apps/v1/statefulsets?fieldSelector=metadata.name%3Dmaille-controller";
 /// Pods named in a refusal.
-const NAMED: usize = 10;
+const MAX_LISTED: usize = 10;
 
 /// What somebody has chosen.
 #[derive(Clone, Debug, Default)]
-struct Chosen {
+struct UserValues {
     ha: bool,
     /// Over the chart's values.
     values: Value,
 }
 
-pub(super) fn install(args: &Install, reach: &ClusterReach, printer: Printer) -> Outcome {
+pub(super) fn install(args: &Install, target: &KubernetesArgs, printer: Printer) -> Outcome {
     let namespace = args.namespace.as_ref();
-    let namespace = namespace.unwrap_or(&reach.control_plane_namespace);
-    let chosen = Chosen::default().and(&args.values)?;
-    let manifests = manifests(&chosen, namespace, args.part)?;
-    warn_of(&chosen, args.part)?;
+    let namespace = namespace.unwrap_or(&target.control_plane_namespace);
+    let user_values = UserValues::default().merge(&args.values)?;
+    let manifests = manifests(&user_values, namespace, args.part)?;
+    warn_about(&user_values, args.part)?;
     print(&manifests, printer)
 }
 
 pub(super) fn install_cni(args: &InstallCni, printer: Printer) -> Outcome {
     let (chart, namespace) = (Chart::cni(), &args.namespace);
-    refuse_shared(namespace)?;
-    let given = over(Value::Null, &args.given)?;
+    require_dedicated(namespace)?;
+    let overrides = apply_overrides(Value::Null, &args.given)?;
     // It writes into directories of the nodes.
-    let mut manifests = vec![home(namespace, "privileged")?];
-    manifests.extend(chart.render(&given, namespace)?);
-    warn(&overlay(chart.values("values.yaml")?, given));
+    let mut manifests = vec![namespace_manifest(namespace, "privileged")?];
+    manifests.extend(chart.render(&overrides, namespace)?);
+    warn(&overlay(chart.values("values.yaml")?, overrides));
     print(&manifests, printer)
 }
 
-pub(super) async fn upgrade(args: &Upgrade, reach: &ClusterReach, printer: Printer) -> Outcome {
-    let kubernetes = Kubernetes::open(reach).await?;
-    let namespace = &reach.control_plane_namespace;
-    let chosen = installed(&kubernetes, namespace).await?.ok_or_else(|| {
-        let message = format!("Secret {VALUES} not found in namespace {namespace}: Maille was not installed there with `maille install`");
+pub(super) async fn upgrade(args: &Upgrade, target: &KubernetesArgs, printer: Printer) -> Outcome {
+    let kubernetes = Kubernetes::open(target).await?;
+    let namespace = &target.control_plane_namespace;
+    let user_values = load_values(&kubernetes, namespace).await?.ok_or_else(|| {
+        let message = format!("Secret {VALUES_SECRET} not found in namespace {namespace}: Maille was not installed there with `maille install`");
         Failure::new(Exit::NotFound, message)
-            .next("select the namespace with --control-plane-namespace; if you installed with Helm, use `helm upgrade`")
+            .hint("select the namespace with --control-plane-namespace; if you installed with Helm, use `helm upgrade`")
     })?;
     let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/maille-controller");
-    let there = kubernetes.get(&path).await?;
+    let deployed = kubernetes.get(&path).await?;
     // Before the values are checked: an older chart may not know those of a newer one.
-    if let Some(there) = &there
+    if let Some(deployed) = &deployed
         && !args.force
     {
-        rollback::check(there)?;
+        rollback::check(deployed)?;
     }
-    let chosen = chosen.and(&args.values)?;
-    let manifests = manifests(&chosen, namespace, args.part)?;
-    if let Some(there) = &there {
-        volumes::check(there, &manifests)?;
+    let user_values = user_values.merge(&args.values)?;
+    let manifests = manifests(&user_values, namespace, args.part)?;
+    if let Some(deployed) = &deployed {
+        volumes::check(deployed, &manifests)?;
     }
-    warn_of(&chosen, args.part)?;
+    warn_about(&user_values, args.part)?;
     print(&manifests, printer)?;
     if args.part.crds {
         return Ok(());
     }
     match prune::find(&kubernetes, namespace, &manifests).await {
-        Ok(left) if left.is_empty() => {}
-        Ok(left) => say(&format!(
+        Ok(orphans) if orphans.is_empty() => {}
+        Ok(orphans) => eprint(&format!(
             "warning: the new values no longer include some installed resources; delete them with:\n    {}",
-            prune::removal(&left, reach)
+            prune::delete_command(&orphans, target)
         )),
         // What is printed is whole all the same.
-        Err(failure) => say(&format!(
+        Err(failure) => eprint(&format!(
             "warning: cannot check for leftover resources: {failure}"
         )),
     }
     Ok(())
 }
 
-pub(super) async fn uninstall(args: &Uninstall, reach: &ClusterReach, printer: Printer) -> Outcome {
-    let kubernetes = Kubernetes::open(reach).await?;
-    let namespace = &reach.control_plane_namespace;
-    let meshed = meshed(&kubernetes.list("/api/v1/pods").await?);
+pub(super) async fn uninstall(
+    args: &Uninstall,
+    target: &KubernetesArgs,
+    printer: Printer,
+) -> Outcome {
+    let kubernetes = Kubernetes::open(target).await?;
+    let namespace = &target.control_plane_namespace;
+    let meshed = meshed_pods(&kubernetes.list("/api/v1/pods").await?);
     if !meshed.is_empty() && !args.force {
         return Err(still_meshed(&meshed));
     }
-    refuse_elsewhere(&kubernetes.list(CONTROLLERS).await?, namespace)?;
-    let chosen = installed(&kubernetes, namespace).await?.unwrap_or_default();
-    let part = Part {
+    require_installed_in(&kubernetes.list(CONTROLLER_SETS).await?, namespace)?;
+    let user_values = load_values(&kubernetes, namespace)
+        .await?
+        .unwrap_or_default();
+    let part = CrdArgs {
         crds: false,
         no_crds: !args.crds,
     };
@@ -114,112 +122,114 @@ pub(super) async fn uninstall(args: &Uninstall, reach: &ClusterReach, printer: P
         roots["kind"] = json!("ConfigMap");
         remaining.push(Manifest::new(roots)?);
     }
-    remaining.extend(manifests(&chosen, namespace, part)?);
+    remaining.extend(manifests(&user_values, namespace, part)?);
     remaining.extend(prune::find(&kubernetes, namespace, &remaining).await?);
     remaining.retain(|manifest| args.purge || manifest.kind() != "Namespace");
     // Webhooks go first: without the controllers they would refuse pods.
-    let named = remaining
+    let refs = remaining
         .iter()
         .rev()
-        .map(|manifest| Manifest::new(identified(&manifest.object)));
-    print(&named.collect::<Outcome<Vec<_>>>()?, printer)
+        .map(|manifest| Manifest::new(object_ref(&manifest.object)));
+    print(&refs.collect::<Outcome<Vec<_>>>()?, printer)
 }
 
-impl Chosen {
+impl UserValues {
     /// With what an invocation says over it.
-    fn and(self, values: &Values) -> Outcome<Chosen> {
-        Ok(Chosen {
+    fn merge(self, values: &ControlPlaneValues) -> Outcome<UserValues> {
+        Ok(UserValues {
             ha: values.ha.unwrap_or(self.ha),
-            values: over(self.values, &values.given)?,
+            values: apply_overrides(self.values, &values.given)?,
         })
     }
 
     /// The same over the values for its purpose.
-    fn over_purpose(&self, chart: &Chart) -> Outcome<Value> {
-        let purpose = match self.ha {
+    fn with_profile(&self, chart: &Chart) -> Outcome<Value> {
+        let profile = match self.ha {
             true => chart.values("values-ha.yaml")?,
             false => Value::Null,
         };
-        Ok(overlay(purpose, self.values.clone()))
+        Ok(overlay(profile, self.values.clone()))
     }
 
     /// The Secret by which an upgrade knows it.
     fn secret(&self, namespace: &str) -> Value {
-        let metadata = json!({"name": VALUES, "namespace": namespace, "labels": {"app.kubernetes.io/part-of": "maille"}});
+        let metadata = json!({"name": VALUES_SECRET, "namespace": namespace, "labels": {"app.kubernetes.io/part-of": "maille"}});
         let values = json!({"ha": self.ha, "values": self.values}).to_string();
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"values.json": values}})
     }
 
-    fn of_secret(secret: &Value) -> Option<Chosen> {
+    fn from_secret(secret: &Value) -> Option<UserValues> {
         let encoded = secret["data"]["values.json"].as_str()?;
         let text = STANDARD.decode(encoded).ok()?;
-        let mut read: Value = serde_json::from_slice(&text).ok()?;
-        Some(Chosen {
-            ha: read["ha"].as_bool()?,
-            values: read["values"].take(),
+        let mut stored: Value = serde_json::from_slice(&text).ok()?;
+        Some(UserValues {
+            ha: stored["ha"].as_bool()?,
+            values: stored["values"].take(),
         })
     }
 }
 
 /// What an invocation says, over other values.
-fn over(values: Value, given: &Given) -> Outcome<Value> {
-    let settings = Settings {
-        files: given.values.clone(),
-        set: given.set.clone(),
-        set_text: given.set_string.clone(),
-        set_json: given.set_json.clone(),
+fn apply_overrides(values: Value, overrides: &ValueArgs) -> Outcome<Value> {
+    let settings = ValueOverrides {
+        files: overrides.values.clone(),
+        set: overrides.set.clone(),
+        set_string: overrides.set_string.clone(),
+        set_json: overrides.set_json.clone(),
     };
-    settings.over(values)
+    settings.apply_to(values)
 }
 
 /// What the last installation or upgrade was given.
-async fn installed(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option<Chosen>> {
-    let path = format!("/api/v1/namespaces/{namespace}/secrets/{VALUES}");
+async fn load_values(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option<UserValues>> {
+    let path = format!("/api/v1/namespaces/{namespace}/secrets/{VALUES_SECRET}");
     let Some(secret) = kubernetes.get(&path).await? else {
         return Ok(None);
     };
-    let damaged = || {
+    let corrupt = || {
         Failure::new(
             Exit::Refused,
-            format!("Secret {VALUES} in namespace {namespace} is corrupt"),
+            format!("Secret {VALUES_SECRET} in namespace {namespace} is corrupt"),
         )
-        .next("to recreate it, apply `maille install` with the same values")
+        .hint("to recreate it, apply `maille install` with the same values")
     };
-    Chosen::of_secret(&secret).ok_or_else(damaged).map(Some)
+    UserValues::from_secret(&secret)
+        .ok_or_else(corrupt)
+        .map(Some)
 }
 
 /// What an installation with the chart's own values consists of.
-pub(super) fn planned(namespace: &str) -> Outcome<Vec<Manifest>> {
-    let part = Part {
+pub(super) fn default_manifests(namespace: &str) -> Outcome<Vec<Manifest>> {
+    let part = CrdArgs {
         crds: false,
         no_crds: false,
     };
-    manifests(&Chosen::default(), namespace, part)
+    manifests(&UserValues::default(), namespace, part)
 }
 
-fn manifests(chosen: &Chosen, namespace: &str, part: Part) -> Outcome<Vec<Manifest>> {
-    refuse_shared(namespace)?;
-    let mut all = Vec::new();
+fn manifests(user_values: &UserValues, namespace: &str, part: CrdArgs) -> Outcome<Vec<Manifest>> {
+    require_dedicated(namespace)?;
+    let mut manifests = Vec::new();
     if !part.no_crds {
-        all.extend(Chart::kinds().render(&Value::Null, namespace)?);
+        manifests.extend(Chart::crds().render(&Value::Null, namespace)?);
     }
     if !part.crds {
         let chart = Chart::control_plane();
-        let values = chosen.over_purpose(&chart)?;
+        let values = user_values.with_profile(&chart)?;
         // No other level lets pods into their nodes' network.
         let level = match values["hostNetwork"] == true {
             true => "privileged",
             false => "restricted",
         };
-        all.insert(0, home(namespace, level)?);
-        all.push(Manifest::new(chosen.secret(namespace))?);
-        all.extend(chart.render(&values, namespace)?);
+        manifests.insert(0, namespace_manifest(namespace, level)?);
+        manifests.push(Manifest::new(user_values.secret(namespace))?);
+        manifests.extend(chart.render(&values, namespace)?);
     }
-    Ok(all)
+    Ok(manifests)
 }
 
 /// Whoever takes Maille away may delete its namespace, too.
-fn refuse_shared(namespace: &str) -> Outcome {
+fn require_dedicated(namespace: &str) -> Outcome {
     if namespace == "default" || namespace.starts_with("kube-") {
         let message = format!(
             "cannot install Maille in namespace {namespace}: it needs a dedicated namespace, because uninstalling may delete the namespace"
@@ -230,22 +240,22 @@ fn refuse_shared(namespace: &str) -> Outcome {
 }
 
 /// What is in no namespace would go, and controllers in another one stay without it.
-fn refuse_elsewhere(controllers: &[Value], namespace: &str) -> Outcome {
-    let places = controllers.iter();
-    let places = places.filter_map(|one| one["metadata"]["namespace"].as_str());
-    let places: Vec<&str> = places.collect();
-    match places.first() {
-        Some(other) if !places.contains(&namespace) => {
+fn require_installed_in(controllers: &[Value], namespace: &str) -> Outcome {
+    let namespaces = controllers.iter();
+    let namespaces = namespaces.filter_map(|one| one["metadata"]["namespace"].as_str());
+    let namespaces: Vec<&str> = namespaces.collect();
+    match namespaces.first() {
+        Some(other) if !namespaces.contains(&namespace) => {
             let message = format!("Maille is installed in namespace {other}, not in {namespace}");
             Err(Failure::new(Exit::NotFound, message)
-                .next(format!("pass --control-plane-namespace {other}")))
+                .hint(format!("pass --control-plane-namespace {other}")))
         }
         _ => Ok(()),
     }
 }
 
 /// A namespace of Maille's, and the pods that it takes.
-fn home(name: &str, level: &str) -> Outcome<Manifest> {
+fn namespace_manifest(name: &str, level: &str) -> Outcome<Manifest> {
     let labels =
         json!({"app.kubernetes.io/part-of": "maille", "pod-security.kubernetes.io/enforce": level});
     let metadata = json!({"name": name, "labels": labels});
@@ -253,10 +263,13 @@ fn home(name: &str, level: &str) -> Outcome<Manifest> {
 }
 
 /// Says what would come of what was chosen that nobody wants.
-fn warn_of(chosen: &Chosen, part: Part) -> Outcome {
+fn warn_about(user_values: &UserValues, part: CrdArgs) -> Outcome {
     if !part.crds {
         let chart = Chart::control_plane();
-        let values = overlay(chart.values("values.yaml")?, chosen.over_purpose(&chart)?);
+        let values = overlay(
+            chart.values("values.yaml")?,
+            user_values.with_profile(&chart)?,
+        );
         warn(&values);
     }
     Ok(())
@@ -264,7 +277,7 @@ fn warn_of(chosen: &Chosen, part: Part) -> Outcome {
 
 fn warn(values: &Value) {
     for warning in warnings(values) {
-        say(&format!("warning: {warning}"));
+        eprint(&format!("warning: {warning}"));
     }
 }
 
@@ -296,11 +309,11 @@ fn print(manifests: &[Manifest], printer: Printer) -> Outcome {
     let documents = manifests
         .iter()
         .map(|manifest| format!("---\n{}", manifest.text));
-    data(&documents.collect::<String>())
+    print_data(&documents.collect::<String>())
 }
 
 /// Only what `kubectl delete` has to know.
-fn identified(object: &Value) -> Value {
+fn object_ref(object: &Value) -> Value {
     let mut metadata = json!({"name": object["metadata"]["name"]});
     if let Some(namespace) = object["metadata"].get("namespace") {
         metadata["namespace"] = namespace.clone();
@@ -309,20 +322,20 @@ fn identified(object: &Value) -> Value {
 }
 
 /// Pods that would lose their control plane. Those that have done their work need none.
-fn meshed(pods: &[Value]) -> Vec<String> {
-    let staying = pods
+fn meshed_pods(pods: &[Value]) -> Vec<String> {
+    let active = pods
         .iter()
-        .filter(|pod| pod::is_injected(pod) && pod::stays(pod));
-    staying.map(pod::name).collect()
+        .filter(|pod| pod::is_injected(pod) && pod::is_active(pod));
+    active.map(pod::name).collect()
 }
 
 fn still_meshed(pods: &[String]) -> Failure {
-    let mut named = pods[..pods.len().min(NAMED)].join(", ");
-    if pods.len() > NAMED {
-        named = format!("{named} and {} more", pods.len() - NAMED);
+    let mut listed = pods[..pods.len().min(MAX_LISTED)].join(", ");
+    if pods.len() > MAX_LISTED {
+        listed = format!("{listed} and {} more", pods.len() - MAX_LISTED);
     }
-    let message = format!("pods still have a sidecar: {named}");
-    Failure::new(Exit::Refused, message).next(
+    let message = format!("pods still have a sidecar: {listed}");
+    Failure::new(Exit::Refused, message).hint(
         "remove maille.dev/inject from their namespace (`kubectl label namespace NAME maille.dev/inject-`, or `kubectl annotate` if it is an annotation) or workload (`maille uninject`), then restart them; with --force, the sidecars keep their last configuration until their certificates expire",
     )
 }
@@ -333,10 +346,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pods_that_go_on_need_the_control_plane() {
+    fn only_active_meshed_pods_block_uninstall() {
         let pod = |name: &str, injected: bool, phase: &str| {
             let annotations = match injected {
-                true => json!({pod::INJECTED: "native"}),
+                true => json!({pod::INJECTED_ANNOTATION: "native"}),
                 false => Value::Null,
             };
             json!({
@@ -349,29 +362,29 @@ mod tests {
             pod("job", true, "Succeeded"),
             pod("outsider", false, "Running"),
         ];
-        assert_eq!(meshed(&pods), ["shop/web"]);
+        assert_eq!(meshed_pods(&pods), ["shop/web"]);
     }
 
     #[test]
-    fn only_the_namespace_that_has_the_controllers_is_emptied() {
+    fn uninstall_requires_the_controllers_namespace() {
         let set = |namespace: &str| json!({"metadata": {"namespace": namespace}});
-        let refused = refuse_elsewhere(&[set("mesh")], "maille-system").unwrap_err();
-        assert_eq!(refused.exit(), Exit::NotFound);
+        let error = require_installed_in(&[set("mesh")], "maille-system").unwrap_err();
+        assert_eq!(error.exit(), Exit::NotFound);
         let next = "--control-plane-namespace mesh";
-        assert!(refused.to_string().contains(next), "{refused}");
-        refuse_elsewhere(&[set("mesh")], "mesh").unwrap();
+        assert!(error.to_string().contains(next), "{error}");
+        require_installed_in(&[set("mesh")], "mesh").unwrap();
         // What another uninstallation has left can be taken away.
-        refuse_elsewhere(&[], "maille-system").unwrap();
+        require_installed_in(&[], "maille-system").unwrap();
     }
 
     #[test]
-    fn an_upgrade_keeps_the_values_for_a_purpose_until_they_are_taken_back() {
+    fn upgrade_keeps_the_ha_profile_until_it_is_disabled() {
         #[derive(clap::Parser)]
-        struct Line {
+        struct CommandLine {
             #[command(flatten)]
-            values: Values,
+            values: ControlPlaneValues,
         }
-        let mut chosen = Chosen::default();
+        let mut user_values = UserValues::default();
         for (argument, expected) in [
             (None, false),
             (Some("--ha"), true),
@@ -379,38 +392,38 @@ mod tests {
             (Some("--ha=false"), false),
         ] {
             let line = ["maille"].into_iter().chain(argument);
-            let line = <Line as clap::Parser>::parse_from(line);
-            chosen = chosen.and(&line.values).unwrap();
-            assert_eq!(chosen.ha, expected, "{argument:?}");
+            let line = <CommandLine as clap::Parser>::parse_from(line);
+            user_values = user_values.merge(&line.values).unwrap();
+            assert_eq!(user_values.ha, expected, "{argument:?}");
         }
     }
 
     #[test]
-    fn the_namespace_lets_controllers_into_the_nodes_network_only_where_they_go_there() {
+    fn namespace_is_privileged_only_with_host_network() {
         for (values, expected) in [
             (json!({}), "restricted"),
             (json!({"hostNetwork": true}), "privileged"),
         ] {
-            let part = Part {
+            let part = CrdArgs {
                 crds: false,
                 no_crds: true,
             };
-            let chosen = Chosen { ha: false, values };
-            let manifests = manifests(&chosen, "maille-system", part).unwrap();
+            let user_values = UserValues { ha: false, values };
+            let manifests = manifests(&user_values, "maille-system", part).unwrap();
             let labels = &manifests[0].object["metadata"]["labels"];
             assert_eq!(labels["pod-security.kubernetes.io/enforce"], expected);
         }
     }
 
     #[test]
-    fn what_would_not_start_or_not_last_is_said_where_it_is_so() {
+    fn warns_about_local_images_and_memory_storage() {
         let chart = Chart::control_plane();
-        let own = chart.values("values.yaml").unwrap();
-        let check = |given: Value, expected: &[&str]| {
-            let warnings = warnings(&overlay(own.clone(), given));
+        let defaults = chart.values("values.yaml").unwrap();
+        let check = |overrides: Value, expected: &[&str]| {
+            let warnings = warnings(&overlay(defaults.clone(), overrides));
             assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
-            for (warning, words) in warnings.iter().zip(expected) {
-                assert!(warning.contains(words), "{warning}");
+            for (warning, fragment) in warnings.iter().zip(expected) {
+                assert!(warning.contains(fragment), "{warning}");
             }
         };
         check(

@@ -42,7 +42,7 @@ fn walk(directory: &Path, files: &mut Vec<PathBuf>) -> Outcome {
     for path in paths {
         if path.is_dir() && !path.is_symlink() {
             walk(&path, files)?;
-        } else if documents::is_text(&path) {
+        } else if documents::is_manifest(&path) {
             files.push(path);
         }
     }

@@ -11,7 +11,7 @@ use crate::printer::{Printer, Rows, yes_no};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Member {
+struct MemberView {
     id: u64,
     name: String,
     role: &'static str,
@@ -26,12 +26,12 @@ struct Member {
 }
 
 #[derive(Serialize)]
-struct Removed {
+struct RemoveOutput {
     removed: u64,
 }
 
 #[derive(Serialize)]
-struct Transferred {
+struct TransferOutput {
     leader: String,
 }
 
@@ -44,10 +44,14 @@ pub(super) async fn run(args: &Members, cluster: &Cluster, printer: Printer) -> 
 }
 
 async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster.members().await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("cannot list the members", &status, &[]))?;
-    let members = answer.members.into_iter().map(member).collect::<Vec<_>>();
+    let response = cluster.members().await;
+    let response =
+        response.map_err(|status| Failure::from_status("cannot list the members", &status, &[]))?;
+    let members = response
+        .members
+        .into_iter()
+        .map(to_view)
+        .collect::<Vec<_>>();
     printer.result(&members, || {
         let mut rows = Rows::new(["id", "name", "role", "reachable", "lag", "version"]).wide([
             "peers",
@@ -73,13 +77,13 @@ async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-fn member(member: api::Member) -> Member {
+fn to_view(member: api::Member) -> MemberView {
     let role = match (member.leader, member.voter) {
         (true, _) => "leader",
         (false, true) => "voter",
         (false, false) => "learner",
     };
-    Member {
+    MemberView {
         id: member.id,
         name: member.name,
         role,
@@ -95,10 +99,10 @@ fn member(member: api::Member) -> Member {
 }
 
 /// Converts the status of a change, and says so if the change may have taken effect regardless.
-fn uncertain(doing: &str, status: &Status) -> Failure {
-    let failure = Failure::from_status(doing, status, &[]);
+fn change_failure(context: &str, status: &Status) -> Failure {
+    let failure = Failure::from_status(context, status, &[]);
     if is_connection_lost(status) || status.code() == Code::DeadlineExceeded {
-        failure.next("the change may have taken effect; check `maille members` before repeating it")
+        failure.hint("the change may have taken effect; check `maille members` before repeating it")
     } else {
         failure
     }
@@ -109,12 +113,12 @@ async fn remove(member: &str, cluster: &Cluster, printer: Printer) -> Outcome {
         let request = api::RemoveMemberRequest { member };
         Ok(client.remove_member(request).await?.into_inner())
     };
-    let failed = |status| uncertain(&format!("cannot remove {member}"), &status);
+    let failed = |status| change_failure(&format!("cannot remove {member}"), &status);
     let members = cluster.members().await.map_err(failed)?.members;
-    let is_meant = |one: &&api::Member| one.name == member || one.id.to_string() == member;
-    let id = members.iter().find(is_meant).map(|one| one.id);
+    let is_target = |one: &&api::Member| one.name == member || one.id.to_string() == member;
+    let id = members.iter().find(is_target).map(|one| one.id);
     let first = cluster.call_once(async |client| send(client, member.to_owned()).await);
-    let answer = match (first.await, id) {
+    let response = match (first.await, id) {
         // Repeating by ID is safe: a name could belong to a new member by now, but an ID cannot.
         (Err(status), Some(id)) if is_connection_lost(&status) => {
             let second = cluster.call(async |client| send(client, id.to_string()).await);
@@ -127,11 +131,14 @@ async fn remove(member: &str, cluster: &Cluster, printer: Printer) -> Outcome {
         }
         (first, _) => first,
     };
-    let answer = answer.map_err(failed)?;
+    let response = response.map_err(failed)?;
     let next = "stop its process; its data directory cannot be reused";
-    printer.text(&Removed { removed: answer.id }, || {
-        format!("removed {member} (id {}): {next}\n", answer.id)
-    })
+    printer.text(
+        &RemoveOutput {
+            removed: response.id,
+        },
+        || format!("removed {member} (id {}): {next}\n", response.id),
+    )
 }
 
 async fn transfer(member: &str, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -139,16 +146,17 @@ async fn transfer(member: &str, cluster: &Cluster, printer: Printer) -> Outcome 
         member: member.to_string(),
     };
     let send = async |mut client: Client| client.transfer_leadership(request.clone()).await;
-    let mut answer = cluster.call_once(&send).await;
+    let mut response = cluster.call_once(&send).await;
     // Without a named member, a second transfer could move the leadership back.
-    if answer.as_ref().is_err_and(is_connection_lost) && !member.is_empty() {
-        answer = cluster.call(&send).await;
+    if response.as_ref().is_err_and(is_connection_lost) && !member.is_empty() {
+        response = cluster.call(&send).await;
     }
-    let answer = answer.map_err(|status| uncertain("cannot transfer leadership", &status))?;
-    let answer = answer.into_inner();
-    let leader = answer.leader;
+    let response =
+        response.map_err(|status| change_failure("cannot transfer leadership", &status))?;
+    let response = response.into_inner();
+    let leader = response.leader;
     printer.text(
-        &Transferred {
+        &TransferOutput {
             leader: leader.clone(),
         },
         || format!("{leader} is now the leader\n"),

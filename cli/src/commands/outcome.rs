@@ -4,20 +4,20 @@ use serde::Serialize;
 use xds_api::generated::maille::v1::{self as api, object_result};
 
 use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, say};
+use crate::printer::{Printer, Rows, eprint};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Written {
+struct ApplyOutput {
     index: u64,
     dry_run: bool,
-    results: Vec<Line>,
+    results: Vec<ObjectOutcome>,
     warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Line {
+struct ObjectOutcome {
     kind: String,
     namespace: String,
     name: String,
@@ -33,24 +33,24 @@ pub(super) fn print(
     dry_run: bool,
 ) -> Outcome {
     for warning in &warnings {
-        say(&format!("warning: {warning}"));
+        eprint(&format!("warning: {warning}"));
     }
-    let results = results.into_iter().map(line).collect();
-    let written = Written {
+    let results = results.into_iter().map(to_row).collect();
+    let output = ApplyOutput {
         index,
         dry_run,
         results,
         warnings,
     };
-    printer.result(&written, || {
+    printer.result(&output, || {
         let mut rows = Rows::new(["kind", "namespace", "name", "outcome"]);
-        for line in &written.results {
-            rows.push([&line.kind, &line.namespace, &line.name, line.outcome]);
+        for row in &output.results {
+            rows.push([&row.kind, &row.namespace, &row.name, row.outcome]);
         }
         rows
     })?;
-    if !printer.for_programs() {
-        say(&if dry_run {
+    if !printer.is_structured() {
+        eprint(&if dry_run {
             "nothing was written (--dry-run)".to_string()
         } else {
             format!("applied at mesh index {index}")
@@ -59,14 +59,14 @@ pub(super) fn print(
     Ok(())
 }
 
-fn line(result: api::ObjectResult) -> Line {
+fn to_row(result: api::ObjectResult) -> ObjectOutcome {
     let outcome = match result.outcome() {
         object_result::Outcome::Unchanged => "unchanged",
         object_result::Outcome::Created => "created",
         object_result::Outcome::Configured => "configured",
         object_result::Outcome::Deleted => "deleted",
     };
-    Line {
+    ObjectOutcome {
         kind: result.kind,
         namespace: result.namespace,
         name: result.name,

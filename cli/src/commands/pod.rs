@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// What the injector writes on a pod.
-pub(super) const INJECTED: &str = "maille.dev/injected";
+pub(super) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
 
 /// `<namespace>/<name>`.
 pub(super) fn name(pod: &Value) -> String {
@@ -13,7 +13,9 @@ pub(super) fn name(pod: &Value) -> String {
 
 /// Whether it has a sidecar.
 pub(super) fn is_injected(pod: &Value) -> bool {
-    pod["metadata"]["annotations"].get(INJECTED).is_some()
+    pod["metadata"]["annotations"]
+        .get(INJECTED_ANNOTATION)
+        .is_some()
 }
 
 /// Whether there is a sidecar for such a pod.
@@ -25,7 +27,7 @@ pub(super) fn can_have_sidecar(pod: &Value) -> bool {
 }
 
 /// Whether it has neither done its work nor been told to go.
-pub(super) fn stays(pod: &Value) -> bool {
+pub(super) fn is_active(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !matches!(phase, Some("Succeeded" | "Failed"))
         && pod["metadata"].get("deletionTimestamp").is_none()
@@ -38,16 +40,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_that_go_do_not_stay() {
+    fn completed_and_terminating_pods_are_not_active() {
         let check = |metadata: Value, phase: &str, expected: bool| {
             let pod = json!({"metadata": metadata, "status": {"phase": phase}});
-            assert_eq!(stays(&pod), expected, "{pod}");
+            assert_eq!(is_active(&pod), expected, "{pod}");
         };
         check(json!({}), "Running", true);
         check(json!({}), "Pending", true);
         check(json!({}), "Succeeded", false);
         check(json!({}), "Failed", false);
-        let going = json!({"deletionTimestamp": "2026-12-19T20:00:00Z"});
-        check(going, "Running", false);
+        let terminating = json!({"deletionTimestamp": "2026-12-19T20:00:00Z"});
+        check(terminating, "Running", false);
     }
 }

@@ -8,16 +8,16 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::operate::Proxies;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, or_dash, say, time};
+use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 pub(super) use agents::{merge_previews, merge_streams};
 
 /// A controller that has heard nothing of the others for so long says itself that it is cut off.
-const SILENCE_MILLIS: u64 = 30_000;
+const PARTITION_MILLIS: u64 = 30_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Proxy {
+struct ProxyView {
     node: String,
     kind: String,
     version: String,
@@ -34,21 +34,21 @@ struct Proxy {
 }
 
 pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
-    say_silent(&answer.silent_controllers);
-    if let Some(doubt) = answer.state.as_ref().and_then(doubt) {
-        say(&doubt);
+    let response =
+        response.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
+    warn_unreachable(&response.silent_controllers);
+    if let Some(warning) = response.state.as_ref().and_then(partition_warning) {
+        eprint(&warning);
     }
-    let proxies = merge_streams(answer.proxies).into_iter();
-    let mut proxies = proxies.map(proxy).collect::<Vec<_>>();
+    let proxies = merge_streams(response.proxies).into_iter();
+    let mut proxies = proxies.map(to_view).collect::<Vec<_>>();
     if let Some(namespace) = &args.namespace {
         proxies.retain(|proxy| proxy.node.split('/').next() == Some(namespace));
         if proxies.is_empty() {
-            say(&format!(
+            eprint(&format!(
                 "no proxies found in {namespace}; omit -n to list all namespaces"
             ));
         }
@@ -57,17 +57,17 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
 }
 
 /// Names the controllers that did not answer, whose clients nobody knows.
-pub(super) fn say_silent(controllers: &[String]) {
+pub(super) fn warn_unreachable(controllers: &[String]) {
     for controller in controllers {
-        say(&format!(
+        eprint(&format!(
             "{controller} did not respond: proxies connected to it are missing, or appear disconnected"
         ));
     }
 }
 
 /// Why an answer may be wrong that nobody is behind: whoever gave it may be behind itself.
-fn doubt(state: &api::ReadState) -> Option<String> {
-    (state.age_millis >= SILENCE_MILLIS).then(|| {
+fn partition_warning(state: &api::ReadState) -> Option<String> {
+    (state.age_millis >= PARTITION_MILLIS).then(|| {
         format!(
             "{} has been partitioned from the other controllers for {} s: it still serves its proxies, but its configuration and theirs may be stale; run `maille check` for advice",
             state.controller,
@@ -76,8 +76,8 @@ fn doubt(state: &api::ReadState) -> Option<String> {
     })
 }
 
-fn proxy(proxy: api::Proxy) -> Proxy {
-    Proxy {
+fn to_view(proxy: api::Proxy) -> ProxyView {
+    ProxyView {
         node: proxy.node,
         kind: proxy.kind,
         version: proxy.version,
@@ -86,16 +86,16 @@ fn proxy(proxy: api::Proxy) -> Proxy {
         clean_through: proxy.clean_through,
         behind_seconds: proxy.behind_seconds,
         last_nack: proxy.last_nack,
-        certificate_not_after: time(proxy.certificate_not_after),
+        certificate_not_after: format_time(proxy.certificate_not_after),
         resources: proxy.resources,
         resource_bytes: proxy.resource_bytes,
-        connected_at: time(proxy.connected_at),
+        connected_at: format_time(proxy.connected_at),
         older_level: proxy.older_level,
     }
 }
 
-fn table(proxies: &[Proxy]) -> Rows {
-    let first = [
+fn table(proxies: &[ProxyView]) -> Rows {
+    let columns = [
         "workload",
         "identity",
         "controller",
@@ -103,7 +103,7 @@ fn table(proxies: &[Proxy]) -> Rows {
         "lag",
         "last rejection",
     ];
-    let mut rows = Rows::new(first).wide([
+    let mut rows = Rows::new(columns).wide([
         "kind",
         "version",
         "certificate expires",
@@ -140,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_controller_that_is_cut_off_is_doubted() {
-        let said = |age_millis| {
-            doubt(&api::ReadState {
+    fn only_a_partitioned_controller_causes_a_warning() {
+        let warning_at = |age_millis| {
+            partition_warning(&api::ReadState {
                 age_millis,
                 controller: "c3".into(),
                 ..Default::default()
             })
         };
-        assert_eq!(said(250), None);
-        let text = said(95_400).unwrap_or_default();
+        assert_eq!(warning_at(250), None);
+        let text = warning_at(95_400).unwrap_or_default();
         assert!(text.starts_with("c3 has been partitioned"), "{text}");
         assert!(text.contains("for 95 s"), "{text}");
     }

@@ -11,15 +11,15 @@ use xds_api::envoy::r#type::matcher::v3::{NodeMatcher, StringMatcher};
 
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, Rows, or_dash, say};
+use crate::printer::{Printer, Rows, eprint, or_dash};
 use crate::proto_yaml;
 
 /// By which a controller says how many of its streams did not answer.
-const SILENT: &str = "maille-silent-streams";
+const SILENT_STREAMS_HEADER: &str = "maille-silent-streams";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Resource {
+struct ResourceView {
     /// Of several streams of the client, the one that this is of; from 1.
     stream: usize,
     type_url: String,
@@ -41,47 +41,47 @@ pub(super) async fn run(node: &str, cluster: &Cluster, printer: Printer) -> Outc
             node_id: Some(matcher),
             node_metadatas: Vec::new(),
         }],
-        exclude_resource_contents: !printer.for_programs(),
+        exclude_resource_contents: !printer.is_structured(),
     };
-    let clients = clients(&cluster.client_status(&request).await, node)?;
-    let resources: Vec<Resource> = clients
+    let clients = collect_responses(&cluster.client_status(&request).await, node)?;
+    let resources: Vec<ResourceView> = clients
         .into_iter()
         .flat_map(|client| client.config)
         .enumerate()
-        .flat_map(|(at, client)| {
+        .flat_map(|(index, client)| {
             let resources = client.generic_xds_configs.into_iter();
-            resources.map(move |one| resource(at + 1, one))
+            resources.map(move |one| to_view(index + 1, one))
         })
         .collect();
     printer.result(&resources, || table(&resources))
 }
 
 /// The answers that came; somebody must know the client.
-fn clients(
-    answers: &[Result<Response<ClientStatusResponse>, Status>],
+fn collect_responses(
+    results: &[Result<Response<ClientStatusResponse>, Status>],
     node: &str,
 ) -> Outcome<Vec<ClientStatusResponse>> {
-    let silent = || answers.iter().filter_map(|one| one.as_ref().err());
-    for status in silent() {
-        say(&format!("warning: {}", status.message()));
+    let errors = || results.iter().filter_map(|one| one.as_ref().err());
+    for status in errors() {
+        eprint(&format!("warning: {}", status.message()));
     }
-    for answer in answers.iter().flatten() {
-        if let Some(count) = answer
+    for response in results.iter().flatten() {
+        if let Some(count) = response
             .metadata()
-            .get(SILENT)
+            .get(SILENT_STREAMS_HEADER)
             .and_then(|one| one.to_str().ok())
         {
-            say(&format!(
+            eprint(&format!(
                 "one controller got no response from {count} of its xDS streams: the proxies are not reading updates"
             ));
         }
     }
-    let came = answers.iter().flatten().map(|one| one.get_ref().clone());
-    let came: Vec<ClientStatusResponse> = came.collect();
-    if came.iter().any(|one| !one.config.is_empty()) {
-        return Ok(came);
+    let responses = results.iter().flatten().map(|one| one.get_ref().clone());
+    let responses: Vec<ClientStatusResponse> = responses.collect();
+    if responses.iter().any(|one| !one.config.is_empty()) {
+        return Ok(responses);
     }
-    if let Some(status) = silent().next() {
+    if let Some(status) = errors().next() {
         return Err(Failure::from_status(
             "cannot read the proxy's xDS status",
             status,
@@ -92,48 +92,48 @@ fn clients(
         "{node} is not connected to any queried controller, or you do not have permission to view it"
     );
     Err(Failure::new(Exit::NotFound, message)
-        .next("`maille proxies` lists the proxies as <namespace>/<workload>; with --socket, only that controller is queried"))
+        .hint("`maille proxies` lists the proxies as <namespace>/<workload>; with --socket, only that controller is queried"))
 }
 
-fn resource(stream: usize, one: GenericXdsConfig) -> Resource {
-    let status = match one.client_status() {
+fn to_view(stream: usize, config: GenericXdsConfig) -> ResourceView {
+    let status = match config.client_status() {
         ClientResourceStatus::Unknown => "UNKNOWN",
         ClientResourceStatus::Requested => "REQUESTED",
         ClientResourceStatus::DoesNotExist => "DOES_NOT_EXIST",
         ClientResourceStatus::Acked => "ACKED",
         ClientResourceStatus::Nacked => "NACKED",
     };
-    let error = one.error_state.unwrap_or_default();
-    let body = one.xds_config.or(error.failed_configuration);
-    let read = body.map(|body| {
-        proto_yaml::value(&body.type_url, &body.value)
-            .unwrap_or_else(|why| Value::String(format!("cannot decode: {why}")))
+    let error = config.error_state.unwrap_or_default();
+    let body = config.xds_config.or(error.failed_configuration);
+    let decoded = body.map(|body| {
+        proto_yaml::to_value(&body.type_url, &body.value)
+            .unwrap_or_else(|error| Value::String(format!("cannot decode: {error}")))
     });
-    Resource {
+    ResourceView {
         stream,
-        type_url: one.type_url,
-        name: one.name,
-        version: match one.version_info.is_empty() {
+        type_url: config.type_url,
+        name: config.name,
+        version: match config.version_info.is_empty() {
             true => error.version_info,
-            false => one.version_info,
+            false => config.version_info,
         },
         status,
         error: error.details,
-        resource: read.unwrap_or_default(),
+        resource: decoded.unwrap_or_default(),
     }
 }
 
-fn table(resources: &[Resource]) -> Rows {
+fn table(resources: &[ResourceView]) -> Rows {
     let mut rows = Rows::new(["type", "name", "version", "status", "error"]).wide(["stream"]);
-    for one in resources {
-        let kind = one.type_url.rsplit('.').next().unwrap_or_default();
+    for resource in resources {
+        let kind = resource.type_url.rsplit('.').next().unwrap_or_default();
         rows.push([
             kind.to_owned(),
-            one.name.clone(),
-            or_dash(&one.version),
-            one.status.to_owned(),
-            or_dash(&one.error),
-            one.stream.to_string(),
+            resource.name.clone(),
+            or_dash(&resource.version),
+            resource.status.to_owned(),
+            or_dash(&resource.error),
+            resource.stream.to_string(),
         ]);
     }
     rows

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use xds_api::generated::maille::v1 as api;
 
-use super::suggest::nearest;
+use super::suggest::closest_match;
 use super::{get, manifests};
 use crate::args::selection::Selection;
 use crate::args::selector::Selector;
@@ -12,13 +12,13 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 
 /// The requests for a selection.
-pub(super) struct Query {
+pub(super) struct ObjectQuery {
     pub(super) requests: Vec<api::GetRequest>,
     selector: Selector,
 }
 
 /// The result of a query.
-pub(super) struct Found {
+pub(super) struct QueryResult {
     /// The state that the first request was read from; later ones are at least as new.
     pub(super) state: api::ReadState,
     /// The objects in the order of the requests, each once.
@@ -27,13 +27,13 @@ pub(super) struct Found {
     pub(super) missing: Vec<api::GetRequest>,
 }
 
-impl Query {
+impl ObjectQuery {
     /// Resolves a selection. `base` gives the namespace and the consistency of the requests.
     pub(super) async fn new(
         selection: &Selection,
         base: api::GetRequest,
         cluster: &Cluster,
-    ) -> Outcome<Query> {
+    ) -> Outcome<ObjectQuery> {
         let requests = if selection.files.is_empty() {
             let targets = selection.targets();
             let targets = targets.map_err(|message| Failure::new(Exit::Usage, message))?;
@@ -56,7 +56,7 @@ impl Query {
             defined.results.into_iter().map(request).collect()
         };
         let selector = selection.selector.clone();
-        Ok(Query { requests, selector })
+        Ok(ObjectQuery { requests, selector })
     }
 
     /// Returns whether the query names exactly one object.
@@ -64,7 +64,7 @@ impl Query {
         matches!(&self.requests[..], [only] if !only.name.is_empty())
     }
 
-    pub(super) async fn run(&self, cluster: &Cluster) -> Outcome<Found> {
+    pub(super) async fn run(&self, cluster: &Cluster) -> Outcome<QueryResult> {
         let responses = cluster.call(async |mut client| {
             let mut responses = Vec::new();
             for request in &self.requests {
@@ -87,7 +87,7 @@ impl Query {
                 }
             }
         }
-        Ok(Found {
+        Ok(QueryResult {
             state: state.unwrap_or_default(),
             objects,
             missing,
@@ -114,17 +114,17 @@ pub(super) async fn require_all(missing: &[api::GetRequest], cluster: &Cluster) 
         return Ok(());
     };
     let line = |request: &api::GetRequest| {
-        let place = if request.all_namespaces {
+        let scope = if request.all_namespaces {
             "any namespace"
         } else {
             &request.namespace
         };
-        format!("{} {} not found in {place}", request.kind, request.name)
+        format!("{} {} not found in {scope}", request.kind, request.name)
     };
     let lines: Vec<String> = missing.iter().map(line).collect();
     let others = siblings(first, cluster).await;
     let names: Vec<&str> = others.iter().map(|other| other.name.as_str()).collect();
-    Err(Failure::new(Exit::NotFound, lines.join("\n")).next(hint(first, &names)))
+    Err(Failure::new(Exit::NotFound, lines.join("\n")).hint(hint(first, &names)))
 }
 
 /// Lists the objects of a request's kind and namespace. Errors give an empty list, because the
@@ -134,13 +134,13 @@ pub(super) async fn siblings(request: &api::GetRequest, cluster: &Cluster) -> Ve
         name: String::new(),
         ..request.clone()
     };
-    get::ask(&all, cluster).await.unwrap_or_default().objects
+    get::fetch(&all, cluster).await.unwrap_or_default().objects
 }
 
 fn hint(request: &api::GetRequest, names: &[&str]) -> String {
     let (kind, name) = (&request.kind, &request.name);
-    match nearest(name, names) {
-        Some(near) => format!("did you mean `{near}`?"),
+    match closest_match(name, names) {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None if request.all_namespaces => {
             format!("`maille get {kind} -A` lists the existing objects")
         }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_name_leads_to_the_nearest_or_to_the_other_namespaces() {
+    fn hint_suggests_a_similar_name_or_other_namespaces() {
         let hint = |name: &str, all_namespaces| {
             let request = api::GetRequest {
                 kind: "svc".into(),

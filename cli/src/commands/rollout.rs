@@ -10,12 +10,12 @@ use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 use crate::args::objects::{Rollout, RolloutCommand};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, say};
+use crate::printer::{Printer, Rows, eprint};
 
 use super::{outcome, wait};
 
 #[derive(Serialize)]
-struct View {
+struct RolloutView {
     id: u64,
     share: u32,
     author: String,
@@ -37,13 +37,13 @@ pub(super) async fn run(
         Some(RolloutCommand::Finish(limit)) => (Step::Finish, limit),
         Some(RolloutCommand::Abort(limit)) => (Step::Abort, limit),
     };
-    let answer = advance(cluster, 0, step, 0).await?;
+    let response = advance(cluster, 0, step, 0).await?;
     match step {
-        Step::Abort => say(&format!("rollout {} was rolled back", answer.id)),
-        _ => outcome::print(printer, answer.index, answer.results, Vec::new(), false)?,
+        Step::Abort => eprint(&format!("rollout {} was rolled back", response.id)),
+        _ => outcome::print(printer, response.index, response.results, Vec::new(), false)?,
     }
     match limit.wait {
-        Some(limit) => wait::until_live(cluster, answer.index, limit).await,
+        Some(limit) => wait::until_converged(cluster, response.index, limit).await,
         None => Ok(()),
     }
 }
@@ -59,13 +59,13 @@ pub(super) async fn advance(
         id,
         step: step as i32,
         share,
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: sequence(step, share),
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.move_rollout(request.clone()).await?.into_inner()))
         .await;
-    answer.map_err(|status| Failure::from_status("cannot update the rollout", &status, &[]))
+    response.map_err(|status| Failure::from_status("cannot update the rollout", &status, &[]))
 }
 
 /// A run's writes grow with the share, after the beginning, which is 1; the end comes last.
@@ -77,12 +77,12 @@ fn sequence(step: Step, share: u32) -> u64 {
 }
 
 async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster.call(super::status::brief).await;
-    let answer = answer
+    let response = cluster.call(super::status::fetch_brief).await;
+    let response = response
         .map_err(|status| Failure::from_status("cannot read the rollout status", &status, &[]))?;
-    let views: Vec<View> = answer.rollout.into_iter().map(view).collect();
-    if views.is_empty() && !printer.for_programs() {
-        say("no rollout in progress");
+    let views: Vec<RolloutView> = response.rollout.into_iter().map(to_view).collect();
+    if views.is_empty() && !printer.is_structured() {
+        eprint("no rollout in progress");
         return Ok(());
     }
     printer.result(&views, || {
@@ -99,8 +99,8 @@ async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-fn view(rollout: api::Rollout) -> View {
-    View {
+fn to_view(rollout: api::Rollout) -> RolloutView {
+    RolloutView {
         id: rollout.id,
         share: rollout.share,
         author: rollout.author,

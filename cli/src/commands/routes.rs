@@ -7,7 +7,7 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::objects::Routes;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, say};
+use crate::printer::{Printer, Rows, eprint};
 
 use super::get;
 
@@ -16,7 +16,7 @@ const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Rule {
+struct RuleView {
     kind: String,
     namespace: String,
     route: String,
@@ -48,10 +48,10 @@ pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> O
     }
     // The text as typed matches too, in case a namespace is named `svc`.
     if let Some((service, typed)) = service.zip(args.service.as_deref()) {
-        rules.retain(|rule| is_of(rule, service) || is_of(rule, typed));
+        rules.retain(|rule| has_parent(rule, service) || has_parent(rule, typed));
     }
     if rules.is_empty() {
-        say(&args.scope.nothing());
+        eprint(&args.scope.empty_message());
     }
     printer.result(&rules, || table(&rules))
 }
@@ -66,13 +66,13 @@ fn without_kind(service: &str) -> &str {
 }
 
 /// Whether a rule is about a service, by its name alone or with its namespace. What a route names without one is in its own.
-fn is_of(rule: &Rule, service: &str) -> bool {
+fn has_parent(rule: &RuleView, service: &str) -> bool {
     rule.services.iter().any(|parent| {
         let parent = parent.split(':').next().unwrap_or_default();
-        let own = (rule.namespace.as_str(), parent);
-        let (namespace, name) = parent.split_once('/').unwrap_or(own);
+        let local = (rule.namespace.as_str(), parent);
+        let (namespace, name) = parent.split_once('/').unwrap_or(local);
         match service.split_once('/') {
-            Some(whole) => whole == (namespace, name),
+            Some(qualified) => qualified == (namespace, name),
             None => service == name,
         }
     })
@@ -91,20 +91,20 @@ async fn objects(
         name: String::new(),
         consistency: api::Consistency::Default.into(),
     };
-    let answer = get::ask(&request, cluster).await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("cannot list the routes", &status, &[]))?;
-    Ok(answer.objects)
+    let response = get::fetch(&request, cluster).await;
+    let response =
+        response.map_err(|status| Failure::from_status("cannot list the routes", &status, &[]))?;
+    Ok(response.objects)
 }
 
-fn rules_of(object: &api::Object, route: &Value) -> Vec<Rule> {
+fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
     let spec = &route["spec"];
     let services = list(&spec["parentRefs"]).map(reference).collect::<Vec<_>>();
     // Only a TLSRoute has these.
     let names: Vec<String> = list(&spec["hostnames"]).map(text).collect();
     list(&spec["rules"])
         .enumerate()
-        .map(|(index, rule)| Rule {
+        .map(|(index, rule)| RuleView {
             kind: object.kind.clone(),
             namespace: object.namespace.clone(),
             route: object.name.clone(),
@@ -114,7 +114,7 @@ fn rules_of(object: &api::Object, route: &Value) -> Vec<Rule> {
                 let matches = list(&rule["matches"]).map(describe_match);
                 names.iter().cloned().chain(matches).collect()
             },
-            backends: list(&rule["backendRefs"]).map(backend_of).collect(),
+            backends: list(&rule["backendRefs"]).map(describe_backend).collect(),
             filters: list(&rule["filters"])
                 .filter_map(|filter| filter["type"].as_str().map(String::from))
                 .collect(),
@@ -123,7 +123,7 @@ fn rules_of(object: &api::Object, route: &Value) -> Vec<Rule> {
         .collect()
 }
 
-fn table(rules: &[Rule]) -> Rows {
+fn table(rules: &[RuleView]) -> Rows {
     let mut rows = Rows::new([
         "namespace",
         "route",
@@ -163,17 +163,17 @@ fn describe_match(value: &Value) -> String {
         parts.push(method.to_string());
     }
     if let Some(path) = value["path"]["value"].as_str() {
-        let form = if value["path"]["type"] == "Exact" {
+        let prefix = if value["path"]["type"] == "Exact" {
             "="
         } else if value["path"]["type"] == "RegularExpression" {
             "~"
         } else {
             ""
         };
-        parts.push(format!("{form}{path}"));
+        parts.push(format!("{prefix}{path}"));
     }
     if value["method"].is_object() {
-        parts.push(describe_call(&value["method"]));
+        parts.push(describe_grpc_method(&value["method"]));
     }
     parts.extend(
         list(&value["headers"])
@@ -191,16 +191,16 @@ fn describe_match(value: &Value) -> String {
 }
 
 /// `shop.Cart/Add`, with `*` for what is not asked about.
-fn describe_call(method: &Value) -> String {
-    let form = match method["type"] == "RegularExpression" {
+fn describe_grpc_method(method: &Value) -> String {
+    let prefix = match method["type"] == "RegularExpression" {
         true => "~",
         false => "",
     };
     let part = |name: &str| method[name].as_str().unwrap_or("*");
-    format!("{form}{}/{}", part("service"), part("method"))
+    format!("{prefix}{}/{}", part("service"), part("method"))
 }
 
-fn backend_of(value: &Value) -> String {
+fn describe_backend(value: &Value) -> String {
     let weight = value["weight"]
         .as_u64()
         .map(|weight| format!("={weight}"))
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_shown_as_service_and_method() {
+    fn grpc_match_is_shown_as_service_and_method() {
         let route = json!({"spec": {
             "parentRefs": [{"kind": "Service", "name": "api", "namespace": "shop"}],
             "rules": [{
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tls_route_matches_names() {
+    fn tls_route_shows_hostnames_as_matches() {
         let route = json!({"spec": {
             "parentRefs": [{"kind": "Service", "name": "db"}],
             "hostnames": ["db.example", "*.db.example"],
@@ -296,7 +296,7 @@ mod tests {
             ("bank/api", false),
             ("demo/db", false),
         ] {
-            assert_eq!(is_of(&rules[0], service), expected, "{service}");
+            assert_eq!(has_parent(&rules[0], service), expected, "{service}");
         }
     }
 

@@ -15,10 +15,10 @@ use crate::args::operate::{Snapshot, SnapshotAction};
 use crate::binaries;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Format, Printer, data, say};
+use crate::printer::{Format, Printer, eprint, print_data};
 
 #[derive(Serialize)]
-struct Saved {
+struct SaveOutput {
     file: String,
     bytes: u64,
 }
@@ -31,22 +31,22 @@ pub(super) async fn run(
     match &args.action {
         SnapshotAction::Save { file } => save(file, &open().await?, printer).await,
         SnapshotAction::Inspect { file } => {
-            let form = if printer.format() == Format::Table || printer.format() == Format::Wide {
+            let format = if printer.format() == Format::Table || printer.format() == Format::Wide {
                 "table"
             } else {
                 "json"
             };
-            controller(&[
+            run_controller(&[
                 Path::new("snapshot"),
                 Path::new("inspect"),
                 file,
                 Path::new("--output"),
-                Path::new(form),
+                Path::new(format),
             ])
             .await
         }
         SnapshotAction::Restore { file, config } => {
-            controller(&[
+            run_controller(&[
                 Path::new("restore"),
                 Path::new("--config"),
                 config,
@@ -63,9 +63,9 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
     if file.exists() {
         let message = format!("{} already exists", file.display());
         return Err(Failure::new(Exit::Refused, message)
-            .next("choose a new file name; snapshots are never overwritten"));
+            .hint("choose a new file name; snapshots are never overwritten"));
     }
-    let answer = cluster.call(async |mut client| {
+    let call = cluster.call(async |mut client| {
         let response = client.save_snapshot(api::SaveSnapshotRequest {}).await?;
         let is_stale = response.metadata().contains_key(STALE_HEADER);
         let mut stream = response.into_inner();
@@ -75,19 +75,19 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
         }
         Ok((bytes, is_stale))
     });
-    let (bytes, is_stale) = answer
+    let (bytes, is_stale) = call
         .await
         .map_err(|status| Failure::from_status("cannot save a snapshot", &status, &[]))?;
-    write(file, &bytes).map_err(|error| {
+    write_atomic(file, &bytes).map_err(|error| {
         Failure::failed(format!("cannot write {}", file.display())).caused_by(error)
     })?;
     if is_stale {
-        say(
+        eprint(
             "warning: the controller could not reach a quorum, so this snapshot may lack the \
              latest writes; keep your previous snapshot, and check `maille members`",
         );
     }
-    let saved = Saved {
+    let saved = SaveOutput {
         file: file.display().to_string(),
         bytes: bytes.len() as u64,
     };
@@ -97,7 +97,7 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
 }
 
 /// Until it is whole it has a name that no other takes: what a killed process leaves is in nobody's way.
-fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
+fn write_atomic(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     // Its owner alone can read it: hashes of tokens and sealed keys are in it.
     let mut partial = NamedTempFile::new_in(file.parent().unwrap_or(file))?;
     partial.write_all(bytes)?;
@@ -106,8 +106,8 @@ fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn controller(arguments: &[&Path]) -> Outcome {
-    let binary = binaries::binary("maille-controller")?;
+async fn run_controller(arguments: &[&Path]) -> Outcome {
+    let binary = binaries::locate("maille-controller")?;
     let output = Command::new(&binary)
         .args(arguments)
         .stderr(Stdio::inherit())
@@ -116,7 +116,7 @@ async fn controller(arguments: &[&Path]) -> Outcome {
         .map_err(|error| {
             Failure::failed(format!("cannot start {}", binary.display())).caused_by(error)
         })?;
-    data(&String::from_utf8_lossy(&output.stdout))?;
+    print_data(&String::from_utf8_lossy(&output.stdout))?;
     if output.status.success() {
         Ok(())
     } else {
@@ -135,22 +135,22 @@ mod tests {
 
     #[test]
     fn only_its_owner_can_read_a_saved_snapshot() {
-        let here = tempfile::tempdir().expect("a directory");
-        let file = here.path().join("mesh.snapshot");
-        write(&file, b"sealed").expect("it is written");
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("mesh.snapshot");
+        write_atomic(&file, b"sealed").expect("it is written");
         let mode = std::fs::metadata(&file).expect("it is there").permissions();
         assert_eq!(mode.mode() & 0o777, 0o600);
     }
 
     #[test]
-    fn a_snapshot_that_came_meanwhile_stays() {
-        let here = tempfile::tempdir().expect("a directory");
-        let file = here.path().join("mesh.snapshot");
-        write(&file, b"first").expect("it is written");
-        let refused = write(&file, b"second").expect_err("there is one");
-        assert_eq!(refused.kind(), std::io::ErrorKind::AlreadyExists);
+    fn concurrently_created_snapshot_is_not_overwritten() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("mesh.snapshot");
+        write_atomic(&file, b"first").expect("it is written");
+        let error = write_atomic(&file, b"second").expect_err("there is one");
+        assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&file).expect("it is there"), b"first");
-        let left = std::fs::read_dir(here.path()).expect("it can be read");
-        assert_eq!(left.count(), 1, "what was not finished is left");
+        let entries = std::fs::read_dir(dir.path()).expect("it can be read");
+        assert_eq!(entries.count(), 1, "what was not finished is left");
     }
 }

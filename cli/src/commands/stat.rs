@@ -7,25 +7,25 @@ use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 use xds_api::node::ENVOY_AGENT;
 
-use crate::args::stat::{End, Stat};
+use crate::args::stat::{Stat, StatKind};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, say};
+use crate::printer::{Format, Printer, Rows, eprint};
 
 /// So many of those that report nothing are named.
-const NAMED: usize = 5;
+const MAX_LISTED: usize = 5;
 /// The default reporting interval, with a margin. A proxy that takes longer is not waited for.
-const REPORT_LIMIT: Duration = Duration::from_secs(12);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The interval between queries while a report is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// For programs: what was counted, of each client apart.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct StatOutput {
     window_seconds: u32,
-    loads: Vec<Load>,
-    reporters: Vec<Reporter>,
+    loads: Vec<LoadView>,
+    reporters: Vec<ReporterView>,
     /// Controllers that did not answer.
     silent_controllers: Vec<String>,
     /// Controllers that had no room for some of what was reported.
@@ -34,7 +34,7 @@ struct Answer {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Load {
+struct LoadView {
     service: String,
     port: u32,
     /// Called by its own address; empty: whichever the service led to.
@@ -66,7 +66,7 @@ struct Rates {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Reporter {
+struct ReporterView {
     client: String,
     kind: String,
     reports: bool,
@@ -76,7 +76,7 @@ struct Reporter {
 
 /// What one line of the table is about: some calls together.
 #[derive(Default)]
-struct Sum {
+struct LoadTotals {
     issued: u64,
     succeeded: u64,
     failed: u64,
@@ -87,13 +87,13 @@ struct Sum {
     timed: u64,
     seconds: f64,
     opened: u64,
-    unopened: u64,
+    open_failed: u64,
     open: u64,
     /// The sum of what each client had a second. `None`: of none is known how long it was measured.
     per_second: Option<f64>,
 }
 
-impl Sum {
+impl LoadTotals {
     fn add(&mut self, load: &api::Load) {
         self.issued += load.issued;
         self.succeeded += load.succeeded;
@@ -107,7 +107,7 @@ impl Sum {
         self.timed += load.timed;
         self.seconds += load.total_seconds;
         self.opened += load.connections_opened;
-        self.unopened += load.connections_failed;
+        self.open_failed += load.connections_failed;
         self.open += load.connections_open;
         if load.measured_millis > 0 {
             let rate = load.issued as f64 * 1_000.0 / load.measured_millis as f64;
@@ -120,25 +120,25 @@ impl Sum {
     }
 
     fn has_connections(&self) -> bool {
-        self.opened + self.unopened + self.open > 0
+        self.opened + self.open_failed + self.open > 0
     }
 
     /// Whoever made a request that was not even sent has heard of a failure, too.
-    fn ended(&self) -> u64 {
+    fn completed(&self) -> u64 {
         self.succeeded + self.failed + self.unsent
     }
 
     /// Rounded down: it is 100.00% only where nothing has failed.
     fn success(&self) -> Option<String> {
-        let share = u128::from(self.succeeded) * 10_000;
-        let share = share.checked_div(self.ended().into())?;
-        Some(format!("{}.{:02}%", share / 100, share % 100))
+        let basis_points = u128::from(self.succeeded) * 10_000;
+        let basis_points = basis_points.checked_div(self.completed().into())?;
+        Some(format!("{}.{:02}%", basis_points / 100, basis_points % 100))
     }
 
     fn rates(&self) -> Rates {
-        let ended = self.ended();
+        let completed = self.completed();
         Rates {
-            success_rate: (ended > 0).then(|| self.succeeded as f64 / ended as f64),
+            success_rate: (completed > 0).then(|| self.succeeded as f64 / completed as f64),
             requests_per_second: self.per_second.filter(|_| self.has_requests()),
             mean_answer_seconds: (self.timed > 0).then(|| self.seconds / self.timed as f64),
         }
@@ -148,23 +148,23 @@ impl Sum {
 pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = request(args);
     let started = Instant::now();
-    let mut answer = fetch(cluster, &request).await?;
-    if printer.for_programs() {
-        return printer.result(&for_programs(answer), Rows::default);
+    let mut response = fetch(cluster, &request).await?;
+    if printer.is_structured() {
+        return printer.result(&to_output(response), Rows::default);
     }
-    if is_report_due(&answer, Duration::ZERO) {
-        say("no traffic reported yet; waiting for the proxies' next load reports");
+    if is_report_due(&response, Duration::ZERO) {
+        eprint("no traffic reported yet; waiting for the proxies' next load reports");
     }
-    while is_report_due(&answer, started.elapsed()) {
+    while is_report_due(&response, started.elapsed()) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        answer = fetch(cluster, &request).await?;
+        response = fetch(cluster, &request).await?;
     }
-    remarks(&answer).iter().for_each(|remark| say(remark));
-    if answer.loads.is_empty() {
-        say(&args.scope.nothing());
+    notes(&response).iter().for_each(|note| eprint(note));
+    if response.loads.is_empty() {
+        eprint(&args.scope.empty_message());
     }
-    let apart = printer.format() == Format::Wide;
-    printer.result(&(), || table(args.what.end, apart, &answer.loads))
+    let by_peer = printer.format() == Format::Wide;
+    printer.result(&(), || table(args.what.kind, by_peer, &response.loads))
 }
 
 async fn fetch(cluster: &Cluster, request: &api::LoadsRequest) -> Outcome<api::LoadsResponse> {
@@ -176,36 +176,38 @@ async fn fetch(cluster: &Cluster, request: &api::LoadsRequest) -> Outcome<api::L
 
 /// Returns whether an empty result may only be early: some proxy has not reported in the time
 /// `waited` since the command started, and is expected to do so soon.
-fn is_report_due(answer: &api::LoadsResponse, waited: Duration) -> bool {
+fn is_report_due(response: &api::LoadsResponse, waited: Duration) -> bool {
     let is_due = |reporter: &api::Reporter| {
         let age = Duration::from_millis(reporter.age_millis);
-        reporter.reports && (waited..REPORT_LIMIT).contains(&age)
+        reporter.reports && (waited..REPORT_TIMEOUT).contains(&age)
     };
-    answer.loads.is_empty() && answer.reporters.iter().any(is_due)
+    response.loads.is_empty() && response.reporters.iter().any(is_due)
 }
 
 /// `<namespace>/<name>`, or a name of the namespace that is meant.
 fn request(args: &Stat) -> api::LoadsRequest {
-    let own = match args.scope.all_namespaces {
+    let default_namespace = match args.scope.all_namespaces {
         true => String::new(),
         false => args.scope.namespace.clone(),
     };
-    let named = |text: &Option<String>| match text.as_deref() {
+    let parse_name = |text: &Option<String>| match text.as_deref() {
         None => (String::new(), String::new()),
         Some(text) => match text.split_once('/') {
             Some((namespace, name)) => (namespace.to_owned(), name.to_owned()),
-            None => (own.clone(), text.to_owned()),
+            None => (default_namespace.clone(), text.to_owned()),
         },
     };
     let ((mut client_namespace, mut client), (mut service_namespace, mut service)) =
-        (named(&args.from), named(&args.to));
+        (parse_name(&args.from), parse_name(&args.to));
     let name = args.what.name.clone();
-    match args.what.end {
-        End::Service => {
-            (service_namespace, service) = subject(&own, name, (service_namespace, service));
+    match args.what.kind {
+        StatKind::Service => {
+            (service_namespace, service) =
+                subject(&default_namespace, name, (service_namespace, service));
         }
-        End::Workload => {
-            (client_namespace, client) = subject(&own, name, (client_namespace, client));
+        StatKind::Workload => {
+            (client_namespace, client) =
+                subject(&default_namespace, name, (client_namespace, client));
         }
     }
     api::LoadsRequest {
@@ -218,20 +220,24 @@ fn request(args: &Stat) -> api::LoadsRequest {
 }
 
 /// What the lines are about, unless `--from` or `--to` names the same end.
-fn subject(own: &str, name: Option<String>, flag: (String, String)) -> (String, String) {
+fn subject(
+    default_namespace: &str,
+    name: Option<String>,
+    flag: (String, String),
+) -> (String, String) {
     match name {
-        Some(name) => (own.to_owned(), name),
-        None if flag.1.is_empty() => (own.to_owned(), String::new()),
+        Some(name) => (default_namespace.to_owned(), name),
+        None if flag.1.is_empty() => (default_namespace.to_owned(), String::new()),
         None => flag,
     }
 }
 
-fn for_programs(answer: api::LoadsResponse) -> Answer {
+fn to_output(response: api::LoadsResponse) -> StatOutput {
     let load = |load: api::Load| {
-        let mut sum = Sum::default();
-        sum.add(&load);
-        Load {
-            rates: sum.rates(),
+        let mut totals = LoadTotals::default();
+        totals.add(&load);
+        LoadView {
+            rates: totals.rates(),
             service: load.service,
             port: load.port,
             pod: load.pod,
@@ -248,18 +254,18 @@ fn for_programs(answer: api::LoadsResponse) -> Answer {
             measured_seconds: seconds(load.measured_millis),
         }
     };
-    let reporter = |one: api::Reporter| Reporter {
+    let reporter = |one: api::Reporter| ReporterView {
         age_seconds: one.reports.then(|| seconds(one.age_millis)),
         client: one.client,
         kind: one.kind,
         reports: one.reports,
     };
-    Answer {
-        window_seconds: answer.window_seconds,
-        loads: answer.loads.into_iter().map(load).collect(),
-        reporters: answer.reporters.into_iter().map(reporter).collect(),
-        silent_controllers: answer.silent_controllers,
-        full_controllers: answer.full_controllers,
+    StatOutput {
+        window_seconds: response.window_seconds,
+        loads: response.loads.into_iter().map(load).collect(),
+        reporters: response.reporters.into_iter().map(reporter).collect(),
+        silent_controllers: response.silent_controllers,
+        full_controllers: response.full_controllers,
     }
 }
 
@@ -268,49 +274,49 @@ fn seconds(millis: u64) -> f64 {
 }
 
 /// Whose word the table is, and what is missing in it.
-fn remarks(answer: &api::LoadsResponse) -> Vec<String> {
+fn notes(response: &api::LoadsResponse) -> Vec<String> {
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut mute = Vec::new();
-    for reporter in &answer.reporters {
+    let mut not_reporting = Vec::new();
+    for reporter in &response.reporters {
         match reporter.reports {
             true => *kinds.entry(&reporter.kind).or_default() += 1,
-            false => mute.push(format!("{} ({})", reporter.client, reporter.kind)),
+            false => not_reporting.push(format!("{} ({})", reporter.client, reporter.kind)),
         }
     }
     let counts = kinds.iter().map(|(kind, count)| format!("{count} {kind}"));
     let counts: Vec<String> = counts.collect();
-    let window = answer.window_seconds;
-    let mut remarks = vec![match counts.is_empty() {
+    let window = response.window_seconds;
+    let mut notes = vec![match counts.is_empty() {
         true => format!("no proxy reported traffic in the last {window} s"),
         false => format!("the last {window} s, as reported by {}", counts.join(", ")),
     }];
-    if !mute.is_empty() {
-        let more = match mute.len().saturating_sub(NAMED) {
+    if !not_reporting.is_empty() {
+        let more = match not_reporting.len().saturating_sub(MAX_LISTED) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        mute.truncate(NAMED);
-        remarks.push(format!(
+        not_reporting.truncate(MAX_LISTED);
+        notes.push(format!(
             "connected, but not reporting: {}{more}",
-            mute.join(", ")
+            not_reporting.join(", ")
         ));
     }
-    for controller in &answer.silent_controllers {
-        remarks.push(format!(
+    for controller in &response.silent_controllers {
+        notes.push(format!(
             "{controller} did not respond: the traffic reported to it is missing"
         ));
     }
-    for controller in &answer.full_controllers {
-        remarks.push(format!(
+    for controller in &response.full_controllers {
+        notes.push(format!(
             "{controller} reached its limit for traffic reports: some traffic is missing"
         ));
     }
-    remarks
+    notes
 }
 
 /// A line a service's port (or that of a pod of it), or a client; each pair of them apart where that is asked for.
-fn table(end: End, apart: bool, loads: &[api::Load]) -> Rows {
-    let mut lines: BTreeMap<(String, String), Sum> = BTreeMap::new();
+fn table(end: StatKind, by_peer: bool, loads: &[api::Load]) -> Rows {
+    let mut lines: BTreeMap<(String, String), LoadTotals> = BTreeMap::new();
     for load in loads {
         let mut service = format!("{}:{}", load.service, load.port);
         // One that no service leads to stands there itself.
@@ -323,55 +329,55 @@ fn table(end: End, apart: bool, loads: &[api::Load]) -> Rows {
             "" => "(other namespaces)".to_owned(),
             name => name.to_owned(),
         };
-        let key = match (end, apart) {
-            (End::Service, false) => (service, String::new()),
-            (End::Service, true) => (service, client),
-            (End::Workload, false) => (client, String::new()),
-            (End::Workload, true) => (client, service),
+        let key = match (end, by_peer) {
+            (StatKind::Service, false) => (service, String::new()),
+            (StatKind::Service, true) => (service, client),
+            (StatKind::Workload, false) => (client, String::new()),
+            (StatKind::Workload, true) => (client, service),
         };
         lines.entry(key).or_default().add(load);
     }
-    let (own, other) = match end {
-        End::Service => ("service", "from"),
-        End::Workload => ("workload", "to"),
+    let (subject, other) = match end {
+        StatKind::Service => ("service", "from"),
+        StatKind::Workload => ("workload", "to"),
     };
-    let columns = [own, "success", "rps", "mean", "in progress", "tcp_conn"];
+    let columns = [subject, "success", "rps", "mean", "in progress", "tcp_conn"];
     let mut rows =
         Rows::new(columns).wide([other, "ok", "failed", "dropped", "tcp opened", "tcp failed"]);
-    for ((name, other), sum) in &lines {
-        rows.push(cells(name, other, sum));
+    for ((name, other), totals) in &lines {
+        rows.push(cells(name, other, totals));
     }
     rows
 }
 
-fn cells(name: &str, other: &str, sum: &Sum) -> [String; 12] {
-    let rates = sum.rates();
-    let shown = |value: Option<f64>, show: &dyn Fn(f64) -> String| {
+fn cells(name: &str, other: &str, totals: &LoadTotals) -> [String; 12] {
+    let rates = totals.rates();
+    let cell = |value: Option<f64>, show: &dyn Fn(f64) -> String| {
         value.map_or_else(|| "-".to_owned(), show)
     };
-    let request = |count: u64| match sum.has_requests() {
+    let request = |count: u64| match totals.has_requests() {
         true => count.to_string(),
         false => "-".to_owned(),
     };
-    let connection = |count: u64| match sum.has_connections() {
+    let connection = |count: u64| match totals.has_connections() {
         true => count.to_string(),
         false => "-".to_owned(),
     };
     [
         name.to_owned(),
-        sum.success().unwrap_or_else(|| "-".to_owned()),
-        shown(rates.requests_per_second, &|rate| format!("{rate:.1}")),
-        shown(rates.mean_answer_seconds, &|time| {
+        totals.success().unwrap_or_else(|| "-".to_owned()),
+        cell(rates.requests_per_second, &|rate| format!("{rate:.1}")),
+        cell(rates.mean_answer_seconds, &|time| {
             format!("{:.1}ms", time * 1_000.0)
         }),
-        request(sum.in_progress),
-        connection(sum.open),
+        request(totals.in_progress),
+        connection(totals.open),
         other.to_owned(),
-        request(sum.succeeded),
-        request(sum.failed),
-        request(sum.dropped),
-        connection(sum.opened),
-        connection(sum.unopened),
+        request(totals.succeeded),
+        request(totals.failed),
+        request(totals.dropped),
+        connection(totals.opened),
+        connection(totals.open_failed),
     ]
 }
 

@@ -10,14 +10,14 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::operate::Status as StatusArgs;
 use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, or_dash, say};
+use crate::printer::{Format, Printer, Rows, eprint, or_dash};
 
 /// A controller that has heard from no leader or quorum for this long has missed an election.
-const MAX_SILENCE_MILLIS: u64 = 3_000;
+const MAX_CONTACT_AGE_MILLIS: u64 = 3_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct View {
+struct StatusView {
     controller: String,
     cluster_id: String,
     trust_domain: String,
@@ -45,48 +45,48 @@ struct View {
 pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) -> Outcome {
     let query = async |mut client: Client| {
         if !args.hashes {
-            let status = brief(client.clone()).await?;
+            let status = fetch_brief(client.clone()).await?;
             // The controller omits the mesh hash if the mesh is too large to hash cheaply.
-            if !printer.for_programs() || status.mesh_hash.is_empty() {
+            if !printer.is_structured() || status.mesh_hash.is_empty() {
                 return Ok(status);
             }
         }
         Ok(client.status(api::StatusRequest {}).await?.into_inner())
     };
     let mut views = Vec::new();
-    let mut silent: Option<Status> = None;
-    for answer in each(cluster, query).await {
-        match answer {
-            Ok(status) => views.push(view(status)),
+    let mut last_error: Option<Status> = None;
+    for result in query_all(cluster, query).await {
+        match result {
+            Ok(status) => views.push(to_view(status)),
             Err(status) => {
-                say(&format!("warning: {}", status.message()));
-                silent = Some(status);
+                eprint(&format!("warning: {}", status.message()));
+                last_error = Some(status);
             }
         }
     }
-    if let (true, Some(status)) = (views.is_empty(), silent) {
-        return Err(Failure::from_status("cannot read the status of any controller", &status, &[]).next_if(
+    if let (true, Some(status)) = (views.is_empty(), last_error) {
+        return Err(Failure::from_status("cannot read the status of any controller", &status, &[]).hint_if(
             Exit::Unreachable,
             "run `maille check` to find the cause, or pass --socket on a controller's host to bypass the network",
         ));
     }
     if printer.format() != Format::Table && views.iter().any(|view| view.mesh_hash.is_empty()) {
-        say("hashes are omitted for a mesh of this size; pass --hashes to compute them");
+        eprint("hashes are omitted for a mesh of this size; pass --hashes to compute them");
     }
     printer.result(&views, || table(&views))
 }
 
 /// Runs a query on every controller concurrently.
-pub(super) async fn each<T>(
+pub(super) async fn query_all<T>(
     cluster: &Cluster,
     query: impl AsyncFn(Client) -> Result<T, Status>,
 ) -> Vec<Result<T, Status>> {
-    let one = async |cluster: Cluster| cluster.call_once(&query).await;
-    futures_util::future::join_all(cluster.each().into_iter().map(one)).await
+    let query_one = async |cluster: Cluster| cluster.call_once(&query).await;
+    futures_util::future::join_all(cluster.per_endpoint().into_iter().map(query_one)).await
 }
 
 /// Reads a controller's status at a cost that does not depend on the size of the mesh.
-pub(super) async fn brief(client: Client) -> Result<api::StatusResponse, Status> {
+pub(super) async fn fetch_brief(client: Client) -> Result<api::StatusResponse, Status> {
     let health = health(client, Duration::ZERO).await?;
     Ok(health.into_inner().status.unwrap_or_default())
 }
@@ -105,8 +105,8 @@ pub(super) async fn health(
     }
     let response = client.status(api::StatusRequest {}).await?;
     Ok(response.map(|status| {
-        let silence = status.state.as_ref().map(|state| state.age_millis);
-        let is_recent = silence.is_some_and(|millis| millis < MAX_SILENCE_MILLIS);
+        let age = status.state.as_ref().map(|state| state.age_millis);
+        let is_recent = age.is_some_and(|millis| millis < MAX_CONTACT_AGE_MILLIS);
         api::HealthResponse {
             has_quorum: is_recent && !status.leader.is_empty(),
             status: Some(status),
@@ -115,9 +115,9 @@ pub(super) async fn health(
     }))
 }
 
-fn view(status: api::StatusResponse) -> View {
+fn to_view(status: api::StatusResponse) -> StatusView {
     let state = status.state.unwrap_or_default();
-    View {
+    StatusView {
         controller: state.controller,
         cluster_id: status.cluster_id,
         trust_domain: status.trust_domain,
@@ -142,8 +142,8 @@ fn view(status: api::StatusResponse) -> View {
     }
 }
 
-fn table(views: &[View]) -> Rows {
-    let first = [
+fn table(views: &[StatusView]) -> Rows {
+    let columns = [
         "controller",
         "leader",
         "term",
@@ -153,7 +153,7 @@ fn table(views: &[View]) -> Rows {
         "objects",
         "version",
     ];
-    let mut rows = Rows::new(first).wide([
+    let mut rows = Rows::new(columns).wide([
         "snapshot",
         "purged",
         "disk bytes",

@@ -8,11 +8,11 @@ use xds_api::join_token::{JoinToken, JoinTokenError};
 use crate::args::operate::{Token, TokenAction, TokenCreate};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, or_dash, say, time};
+use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Created {
+struct CreatedToken {
     id: String,
     token: String,
     spiffe_id: String,
@@ -22,7 +22,7 @@ struct Created {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Listed {
+struct TokenView {
     id: String,
     purpose: &'static str,
     spiffe_id: String,
@@ -32,20 +32,20 @@ struct Listed {
 }
 
 #[derive(Serialize)]
-struct Revoked {
+struct RevokedToken {
     revoked: String,
     index: u64,
 }
 
 pub(super) async fn run(args: &Token, cluster: &Cluster, printer: Printer) -> Outcome {
     match &args.action {
-        TokenAction::Create(create) => make(create, cluster, printer).await,
+        TokenAction::Create(create) => create_token(create, cluster, printer).await,
         TokenAction::List => list(cluster, printer).await,
         TokenAction::Revoke { id } => revoke(id, cluster, printer).await,
     }
 }
 
-async fn make(args: &TokenCreate, cluster: &Cluster, printer: Printer) -> Outcome {
+async fn create_token(args: &TokenCreate, cluster: &Cluster, printer: Printer) -> Outcome {
     let purpose = if args.controller {
         Purpose::Controller
     } else {
@@ -60,46 +60,46 @@ async fn make(args: &TokenCreate, cluster: &Cluster, printer: Printer) -> Outcom
         },
         service_account: args.service_account.clone().unwrap_or_default(),
         lifetime_seconds: args.lifetime,
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.create_token(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("cannot create a token", &status, &[]))?;
-    let expires_at = time(answer.expires_at);
-    if !printer.for_programs() {
+    let response =
+        response.map_err(|status| Failure::from_status("cannot create a token", &status, &[]))?;
+    let expires_at = format_time(response.expires_at);
+    if !printer.is_structured() {
         let grants = if args.controller {
             "lets one controller join".to_string()
         } else {
-            format!("grants {} once", answer.spiffe_id)
+            format!("grants {} once", response.spiffe_id)
         };
-        say(&format!(
+        eprint(&format!(
             "token {}: {grants}, expires at {expires_at}; it will not be shown again",
-            answer.id
+            response.id
         ));
     }
-    if args.at.is_empty() && !args.controller && leads_inside(&answer.token) {
-        say(
+    if args.at.is_empty() && !args.controller && is_cluster_internal(&response.token) {
+        eprint(
             "warning: the controller addresses in this token resolve only inside the Kubernetes cluster; for a host outside the cluster, pass --at with an address that it can reach (see docs/guides/install-hosts.md)",
         );
     }
-    let token = reaching(answer.token, &args.at).map_err(|error| {
+    let token = with_controllers(response.token, &args.at).map_err(|error| {
         Failure::failed("cannot write the controllers' addresses into the token").caused_by(error)
     })?;
-    let created = Created {
-        id: answer.id,
+    let created = CreatedToken {
+        id: response.id,
         token,
-        spiffe_id: answer.spiffe_id,
+        spiffe_id: response.spiffe_id,
         expires_at,
-        index: answer.index,
+        index: response.index,
     };
     printer.text(&created, || format!("{}\n", created.token))
 }
 
 /// The same token with other addresses of the controllers, if there are any. They are no part of what it proves.
-fn reaching(token: String, controllers: &[String]) -> Result<String, JoinTokenError> {
+fn with_controllers(token: String, controllers: &[String]) -> Result<String, JoinTokenError> {
     if controllers.is_empty() {
         return Ok(token);
     }
@@ -109,13 +109,18 @@ fn reaching(token: String, controllers: &[String]) -> Result<String, JoinTokenEr
 }
 
 /// Whether the controllers that a token names are a Kubernetes cluster's own affair.
-fn leads_inside(token: &str) -> bool {
+fn is_cluster_internal(token: &str) -> bool {
     let token = token.parse::<JoinToken>();
-    token.is_ok_and(|token| token.controllers.iter().any(|at| at.contains(".svc.")))
+    token.is_ok_and(|token| {
+        token
+            .controllers
+            .iter()
+            .any(|address| address.contains(".svc."))
+    })
 }
 
 async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| {
             Ok(client
                 .list_tokens(api::ListTokensRequest {})
@@ -123,9 +128,9 @@ async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
                 .into_inner())
         })
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("cannot list the tokens", &status, &[]))?;
-    let tokens = answer.tokens.into_iter().map(listed).collect::<Vec<_>>();
+    let response =
+        response.map_err(|status| Failure::from_status("cannot list the tokens", &status, &[]))?;
+    let tokens = response.tokens.into_iter().map(to_view).collect::<Vec<_>>();
     printer.result(&tokens, || {
         let mut rows = Rows::new(["id", "purpose", "identity", "expires", "used"]).wide(["author"]);
         for token in &tokens {
@@ -142,14 +147,14 @@ async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-fn listed(token: api::Token) -> Listed {
+fn to_view(token: api::Token) -> TokenView {
     let purpose = match token.purpose() {
         Purpose::Workload => "workload",
         Purpose::Controller => "controller",
         Purpose::Unspecified => "unknown",
     };
-    let (expires_at, used_at) = (time(token.expires_at), time(token.used_at));
-    Listed {
+    let (expires_at, used_at) = (format_time(token.expires_at), format_time(token.used_at));
+    TokenView {
         id: token.id,
         purpose,
         spiffe_id: token.spiffe_id,
@@ -162,19 +167,19 @@ fn listed(token: api::Token) -> Listed {
 async fn revoke(id: &str, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = api::RevokeTokenRequest {
         id: id.to_string(),
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.revoke_token(request.clone()).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| {
+    let response = response.map_err(|status| {
         Failure::from_status(&format!("cannot revoke token {id}"), &status, &[])
     })?;
     printer.text(
-        &Revoked {
+        &RevokedToken {
             revoked: id.to_string(),
-            index: answer.index,
+            index: response.index,
         },
         || format!("revoked {id}\n"),
     )
@@ -186,8 +191,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_for_a_host_elsewhere_differs_in_nothing_but_the_way() {
-        let made = JoinToken {
+    fn overriding_addresses_changes_nothing_else_in_the_token() {
+        let original = JoinToken {
             id: "t1".to_owned(),
             secret: vec![7; 32],
             spiffe_id: "spiffe://mesh.test/ns/shop/sa/web".to_owned(),
@@ -196,19 +201,19 @@ mod tests {
             ],
             roots_sha256: vec![[9; 32]],
         };
-        let same = reaching(made.to_string(), &[]).unwrap();
-        assert_eq!(same, made.to_string());
-        assert!(leads_inside(&same));
-        let way = ["mesh.example.com:4700".to_owned()];
-        let other = reaching(same, &way).unwrap();
-        assert!(!leads_inside(&other));
+        let same = with_controllers(original.to_string(), &[]).unwrap();
+        assert_eq!(same, original.to_string());
+        assert!(is_cluster_internal(&same));
+        let external = ["mesh.example.com:4700".to_owned()];
+        let other = with_controllers(same, &external).unwrap();
+        assert!(!is_cluster_internal(&other));
         let other: JoinToken = other.parse().unwrap();
-        let controllers = way.to_vec();
+        let controllers = external.to_vec();
         assert_eq!(
             other,
             JoinToken {
                 controllers,
-                ..made
+                ..original
             }
         );
     }

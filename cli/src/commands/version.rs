@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::args::operate::Version;
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, say};
+use crate::printer::{Printer, Rows, eprint};
 
 use super::status;
 
@@ -13,12 +13,12 @@ use super::status;
 #[serde(rename_all = "camelCase")]
 struct Versions {
     client: &'static str,
-    controllers: Vec<Controller>,
+    controllers: Vec<ControllerVersion>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Controller {
+struct ControllerVersion {
     name: String,
     version: String,
     feature_level: u32,
@@ -37,7 +37,7 @@ pub(super) async fn run(
         // Without a cluster the own version is still an answer.
         match open().await {
             Ok(cluster) => versions.controllers = controllers(&cluster).await,
-            Err(failure) => say(&format!("cannot query the controllers: {failure}")),
+            Err(failure) => eprint(&format!("cannot query the controllers: {failure}")),
         }
     }
     printer.result(&versions, || {
@@ -54,19 +54,19 @@ pub(super) async fn run(
     })
 }
 
-async fn controllers(cluster: &Cluster) -> Vec<Controller> {
+async fn controllers(cluster: &Cluster) -> Vec<ControllerVersion> {
     let mut found = Vec::new();
-    for answer in status::each(cluster, status::brief).await {
-        match answer {
+    for result in status::query_all(cluster, status::fetch_brief).await {
+        match result {
             Ok(status) => {
                 let name = status.state.unwrap_or_default().controller;
-                found.push(Controller {
+                found.push(ControllerVersion {
                     name,
                     version: status.version,
                     feature_level: status.feature_level,
                 });
             }
-            Err(status) => say(&format!("warning: {}", status.message())),
+            Err(status) => eprint(&format!("warning: {}", status.message())),
         }
     }
     found

@@ -13,13 +13,13 @@ pub mod tally;
 mod web;
 mod websocket;
 
-pub use banner::GREETED;
+pub use banner::CLOSED_AFTER_GREETING;
 
 use std::os::unix::process::CommandExt;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::args::dev::{App, As};
+use crate::args::dev::{App, RunAs};
 use crate::failure::{Failure, Outcome};
 
 /// Runs one application until its work is done or its standard input ends: whoever started it holds the other end,
@@ -41,7 +41,7 @@ pub async fn run(app: &App) -> Outcome {
 }
 
 /// Replaces this process by another program under another user. Returns only if that failed.
-fn become_user(args: &As) -> Failure {
+fn become_user(args: &RunAs) -> Failure {
     let mut command = std::process::Command::new(&args.command[0]);
     let error = command
         .args(&args.command[1..])
@@ -57,70 +57,70 @@ fn become_user(args: &As) -> Failure {
 
 /// Waits until whoever started this application is gone or has said that it is enough: by the end of standard input, or by SIGTERM, which as the first
 /// process of a container it has to ask for.
-async fn released() {
+async fn shutdown_requested() {
     let terminated = signal(SignalKind::terminate());
     let mut terminated = match terminated {
         Ok(terminated) => terminated,
         // The default stays: the process ends.
-        Err(_) => return input_ended().await,
+        Err(_) => return stdin_closed().await,
     };
     tokio::select! {
         _ = terminated.recv() => {}
-        () = input_ended() => {}
+        () = stdin_closed() => {}
     }
 }
 
-async fn input_ended() {
-    let (ended, end) = tokio::sync::oneshot::channel();
+async fn stdin_closed() {
+    let (closed_tx, closed_rx) = tokio::sync::oneshot::channel();
     // A thread, because a blocking read cannot be given up: it must not hold up the end of the runtime.
-    let reading = std::thread::Builder::new()
+    let reader = std::thread::Builder::new()
         .name("stdin".into())
         .spawn(move || {
             // An error is an end too, and a receiver that is gone has ended before.
-            let _ended = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-            let _gone = ended.send(());
+            let _ignored = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
+            let _ignored = closed_tx.send(());
         });
     // Without the thread nobody could stop this application: then it stops at once.
-    if reading.is_ok() {
-        let _ended = end.await;
+    if reader.is_ok() {
+        let _ignored = closed_rx.await;
     }
 }
 
 /// Serves until released. Says `ready` on standard output once it listens, which is what the demo waits for.
 async fn serve(
     args: &crate::args::dev::Server,
-    each: impl AsyncFn(tokio::net::TcpStream),
+    handler: impl AsyncFn(tokio::net::TcpStream),
 ) -> Outcome {
-    let mut accepting = Vec::new();
+    let mut acceptors = Vec::new();
     for address in &args.listen {
         let listener = tokio::net::TcpListener::bind(address).await;
         let listener = listener.map_err(|error| {
             Failure::failed(format!("cannot listen on {address}")).caused_by(error)
         })?;
-        accepting.push(Box::pin(accept(listener, &each)));
+        acceptors.push(Box::pin(accept(listener, &handler)));
     }
-    crate::printer::data("ready\n")?;
+    crate::printer::print_data("ready\n")?;
     tokio::select! {
-        () = released() => Ok(()),
-        _ = futures_util::future::join_all(accepting) => Ok(()),
+        () = shutdown_requested() => Ok(()),
+        _ = futures_util::future::join_all(acceptors) => Ok(()),
     }
 }
 
 /// Accepts for ever; every connection is a future of this task, so that all end with it.
-async fn accept(listener: tokio::net::TcpListener, each: &impl AsyncFn(tokio::net::TcpStream)) {
+async fn accept(listener: tokio::net::TcpListener, handler: &impl AsyncFn(tokio::net::TcpStream)) {
     use futures_util::StreamExt;
     use futures_util::stream::FuturesUnordered;
 
-    let mut open = FuturesUnordered::new();
+    let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if open.len() < CONNECTION_LIMIT => {
+            accepted = listener.accept(), if connections.len() < CONNECTION_LIMIT => {
                 // Out of descriptors: the connection stays in the backlog and is tried again when one has ended.
                 if let Ok((stream, _)) = accepted {
-                    open.push(each(stream));
+                    connections.push(handler(stream));
                 }
             }
-            Some(()) = open.next() => {}
+            Some(()) = connections.next() => {}
         }
     }
 }

@@ -26,21 +26,21 @@ use tokio::time::Instant;
 
 use crate::args::dev::Dev;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, say};
+use crate::printer::{Printer, Rows, eprint};
 
 use super::app::tally::Tally;
-use super::mesh::Mesh;
+use super::mesh::DemoMesh;
 
 /// What all checks found: the one object that `-o json` prints.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct SuiteReport {
     pub(super) passed: bool,
-    pub(super) checks: Vec<Check>,
+    pub(super) checks: Vec<DemoCheck>,
 }
 
 /// One thing proved, or not.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Check {
+pub(super) struct DemoCheck {
     pub(super) name: String,
     pub(super) passed: bool,
     pub(super) sent: u64,
@@ -51,10 +51,10 @@ pub(super) struct Check {
     pub(super) detail: Value,
 }
 
-impl Check {
+impl DemoCheck {
     /// A check without requests.
-    fn of(name: &str, passed: bool, detail: Value) -> Check {
-        Check {
+    fn new(name: &str, passed: bool, detail: Value) -> DemoCheck {
+        DemoCheck {
             name: name.to_string(),
             passed,
             sent: 0,
@@ -65,13 +65,13 @@ impl Check {
     }
 
     /// A check of calls that should all succeed, and of something more.
-    fn calls(name: &str, tally: &Tally, more: bool, detail: Value) -> Check {
-        let passed = more && tally.sent > 0 && tally.failed == 0 && tally.refused == 0;
+    fn from_tally(name: &str, tally: &Tally, extra_ok: bool, detail: Value) -> DemoCheck {
+        let passed = extra_ok && tally.sent > 0 && tally.failed == 0 && tally.refused == 0;
         let mut detail = detail;
         if !tally.errors.is_empty() {
             detail["errors"] = json!(tally.errors);
         }
-        Check {
+        DemoCheck {
             name: name.to_string(),
             passed,
             sent: tally.sent,
@@ -82,38 +82,38 @@ impl Check {
     }
 
     /// A check that could not be made here. It passes: what cannot be made says nothing against the mesh; and it says why.
-    fn skipped(name: &str, why: &str) -> Check {
-        Check::of(name, true, json!({"skipped": why}))
+    fn skipped(name: &str, reason: &str) -> DemoCheck {
+        DemoCheck::new(name, true, json!({"skipped": reason}))
     }
 }
 
 /// Runs all checks, or those asked for, and prints the report.
-pub(super) async fn run(args: &Dev, mesh: &mut Mesh, printer: Printer) -> Outcome {
+pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh, printer: Printer) -> Outcome {
     let mut checks = Vec::new();
-    for part in PARTS {
-        if part.is_there(mesh) && wanted(args, part.names) {
-            say(&format!("checking: {}", part.title));
-            let begun = Instant::now();
-            let found = part
+    for group in GROUPS {
+        if group.is_applicable(mesh) && is_selected(args, group.names) {
+            eprint(&format!("checking: {}", group.title));
+            let started = Instant::now();
+            let results = group
                 .run(args, mesh)
                 .await
-                .unwrap_or_else(|failure| vec![part.broken(&failure)]);
-            for check in &found {
+                .unwrap_or_else(|failure| vec![group.error_check(&failure)]);
+            for check in &results {
                 let verdict = if check.passed { "ok" } else { "FAILED" };
-                say(&format!(
+                eprint(&format!(
                     "  {verdict} {}: {} sent, {} failed, {} refused",
                     check.name, check.sent, check.failed, check.refused
                 ));
             }
-            say(&format!("  took {:.1} s", begun.elapsed().as_secs_f64()));
-            checks.extend(found);
+            eprint(&format!("  took {:.1} s", started.elapsed().as_secs_f64()));
+            checks.extend(results);
         }
     }
     if checks.is_empty() {
         return Err(Failure::failed("no check matches --only")
-            .next("run without --only to see the names of all checks"));
+            .hint("run without --only to see the names of all checks"));
     }
-    let report = Report {
+    let report = SuiteReport {
         passed: checks.iter().all(|check| check.passed),
         checks,
     };
@@ -134,19 +134,19 @@ pub(super) async fn run(args: &Dev, mesh: &mut Mesh, printer: Printer) -> Outcom
     }
 }
 
-fn wanted(args: &Dev, names: &[&str]) -> bool {
+fn is_selected(args: &Dev, names: &[&str]) -> bool {
     args.only.is_empty()
         || names
             .iter()
-            .any(|name| args.only.iter().any(|only| meant(name, only)))
+            .any(|name| args.only.iter().any(|only| name_matches(name, only)))
 }
 
 /// A name that ends in a dash stands for all that begin so.
-fn meant(name: &str, only: &str) -> bool {
+fn name_matches(name: &str, only: &str) -> bool {
     name.contains(only) || (name.ends_with('-') && only.starts_with(name))
 }
 
-fn table(report: &Report) -> Rows {
+fn table(report: &SuiteReport) -> Rows {
     let mut rows = Rows::new(["check", "result", "sent", "failed", "refused"]).wide(["detail"]);
     for check in &report.checks {
         let verdict = if check.passed { "ok" } else { "FAILED" };
@@ -165,14 +165,14 @@ fn table(report: &Report) -> Rows {
 }
 
 /// Checks that are made together.
-struct Part {
+struct CheckGroup {
     title: &'static str,
     names: &'static [&'static str],
-    which: Which,
+    kind: GroupKind,
 }
 
 #[derive(Clone, Copy)]
-enum Which {
+enum GroupKind {
     Controllers,
     Traffic,
     Wire,
@@ -187,103 +187,103 @@ enum Which {
 }
 
 /// In this order: the outage's idle destination is called first of all and last of all, and strict mode stays on from its check.
-const PARTS: [Part; 11] = [
-    Part {
+const GROUPS: [CheckGroup; 11] = [
+    CheckGroup {
         title: "controllers and leader election",
         names: &["controllers"],
-        which: Which::Controllers,
+        kind: GroupKind::Controllers,
     },
-    Part {
+    CheckGroup {
         title: "every protocol over IPv4 and IPv6",
         names: &traffic::NAMES,
-        which: Which::Traffic,
+        kind: GroupKind::Traffic,
     },
-    Part {
+    CheckGroup {
         title: "encryption on the wire",
         names: &["tls13-on-the-wire"],
-        which: Which::Wire,
+        kind: GroupKind::Wire,
     },
-    Part {
+    CheckGroup {
         title: "weighted traffic split",
         names: &["split-90-10"],
-        which: Which::Split,
+        kind: GroupKind::Split,
     },
-    Part {
+    CheckGroup {
         title: "authorization of a denied identity",
         names: &["denied-identity"],
-        which: Which::Denied,
+        kind: GroupKind::Denied,
     },
-    Part {
+    CheckGroup {
         title: "forged x-forwarded-client-cert header",
         names: &["forged-xfcc"],
-        which: Which::Xfcc,
+        kind: GroupKind::Xfcc,
     },
-    Part {
+    CheckGroup {
         title: "server-first protocol",
         names: &["server-first-first-byte"],
-        which: Which::FirstByte,
+        kind: GroupKind::FirstByte,
     },
-    Part {
+    CheckGroup {
         title: "every client type with every server type",
         names: &[matrix::PREFIX],
-        which: Which::Matrix,
+        kind: GroupKind::Matrix,
     },
-    Part {
+    CheckGroup {
         title: "strict mTLS",
         names: &["strict-refuses-plaintext"],
-        which: Which::Strict,
+        kind: GroupKind::Strict,
     },
-    Part {
+    CheckGroup {
         title: "controller failover",
         names: &failover::NAMES,
-        which: Which::Failover,
+        kind: GroupKind::Failover,
     },
-    Part {
+    CheckGroup {
         title: "outage of all controllers",
         names: &outage::NAMES,
-        which: Which::Outage,
+        kind: GroupKind::Outage,
     },
 ];
 
-impl Part {
-    async fn run(&self, args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
-        match self.which {
-            Which::Controllers => controllers::run(mesh).await,
-            Which::Traffic => traffic::run(args, mesh).await,
-            Which::Wire => encryption::run(mesh).await,
-            Which::Split => split::run(args, mesh).await,
-            Which::Denied => denied::run(mesh).await,
-            Which::Xfcc => xfcc::run(mesh).await,
-            Which::FirstByte => first_byte::run(mesh).await,
-            Which::Matrix => matrix::run(args, mesh).await,
-            Which::Strict => strict::run(mesh).await,
-            Which::Failover => failover::run(args, mesh).await,
-            Which::Outage => outage::run(args, mesh).await,
+impl CheckGroup {
+    async fn run(&self, args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
+        match self.kind {
+            GroupKind::Controllers => controllers::run(mesh).await,
+            GroupKind::Traffic => traffic::run(args, mesh).await,
+            GroupKind::Wire => encryption::run(mesh).await,
+            GroupKind::Split => split::run(args, mesh).await,
+            GroupKind::Denied => denied::run(mesh).await,
+            GroupKind::Xfcc => xfcc::run(mesh).await,
+            GroupKind::FirstByte => first_byte::run(mesh).await,
+            GroupKind::Matrix => matrix::run(args, mesh).await,
+            GroupKind::Strict => strict::run(mesh).await,
+            GroupKind::Failover => failover::run(args, mesh).await,
+            GroupKind::Outage => outage::run(args, mesh).await,
         }
     }
 
-    fn is_there(&self, mesh: &Mesh) -> bool {
-        !matches!(self.which, Which::Matrix) || mesh.sets.len() > 1
+    fn is_applicable(&self, mesh: &DemoMesh) -> bool {
+        !matches!(self.kind, GroupKind::Matrix) || mesh.sets.len() > 1
     }
 
-    fn broken(&self, failure: &Failure) -> Check {
-        Check::of(self.names[0], false, json!({"error": failure.to_string()}))
+    fn error_check(&self, failure: &Failure) -> DemoCheck {
+        DemoCheck::new(self.names[0], false, json!({"error": failure.to_string()}))
     }
 }
 
 /// Looks again and again until something has come about; gives the last look when the time is up.
-async fn until<T>(
+async fn poll_until<T>(
     limit: Duration,
-    mut look: impl AsyncFnMut() -> Outcome<(bool, T)>,
+    mut probe: impl AsyncFnMut() -> Outcome<(bool, T)>,
 ) -> Outcome<(bool, T)> {
     /// Between two looks.
-    const PAUSE: Duration = Duration::from_millis(100);
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
     let deadline = Instant::now() + limit;
     loop {
-        let (come_about, seen) = look().await?;
-        if come_about || Instant::now() >= deadline {
-            return Ok((come_about, seen));
+        let (done, value) = probe().await?;
+        if done || Instant::now() >= deadline {
+            return Ok((done, value));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

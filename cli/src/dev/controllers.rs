@@ -13,50 +13,50 @@ use crate::cluster::{Client, Cluster, Endpoint};
 use crate::failure::{Failure, Outcome};
 
 use super::demo::TRUST_DOMAIN;
-use super::layout::{CONTROLLERS, Layout, Use};
+use super::layout::{CONTROLLERS, Layout, PortRole};
 use super::namespaces::HUB;
-use super::process::{Launch, Launcher, Process};
+use super::process::{LaunchSpec, Launcher, Process};
 use super::run_directory::RunDirectory;
 
 /// Founding a cluster takes a second; a busy machine may need longer.
-const FOUNDING_LIMIT: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Handing leadership over, ending streams, flushing.
-const STOP_LIMIT: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a call may try in the ordinary course of the demo.
-const PATIENCE: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long one controller is given to answer when all are asked for their view. Each hashes all that it serves: seconds in a debug build on a busy
 /// machine, and whoever asks again before it has answered only makes it slower.
-const GLANCE: Duration = Duration::from_secs(8);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Between two looks at whether something has come about.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Entries by which views differ under steady writes, because they are of different moments.
-const LAG: u64 = 500;
+const MAX_LAG: u64 = 500;
 
 /// One controller.
 #[derive(Debug)]
-pub(crate) struct Controller {
+pub(crate) struct DemoController {
     pub(crate) name: &'static str,
     socket: PathBuf,
-    launch: Launch,
+    launch: LaunchSpec,
     process: Option<Process>,
 }
 
 /// All of them.
 #[derive(Debug)]
-pub(crate) struct Controllers {
-    pub(crate) members: Vec<Controller>,
+pub(crate) struct DemoCluster {
+    pub(crate) members: Vec<DemoController>,
     launcher: Launcher,
 }
 
-impl Controllers {
+impl DemoCluster {
     /// Makes secrets and configuration, starts all three and waits until they have founded a cluster.
-    pub(crate) async fn found(
+    pub(crate) async fn bootstrap(
         run: &RunDirectory,
         layout: &Layout,
         launcher: &Launcher,
-    ) -> Outcome<Controllers> {
-        let binary = binaries::binary("maille-controller")?;
+    ) -> Outcome<DemoCluster> {
+        let binary = binaries::locate("maille-controller")?;
         let secrets = run.path().join("secrets");
         let admin = run.path().join("admin");
         let mut arguments = vec![
@@ -71,12 +71,12 @@ impl Controllers {
             arguments.extend([
                 OsString::from("--endpoint"),
                 layout
-                    .controller(member, Use::ControllerAdmin)
+                    .controller(member, PortRole::ControllerAdmin)
                     .to_string()
                     .into(),
             ]);
         }
-        let init = Launch {
+        let init = LaunchSpec {
             name: "init".into(),
             host: HUB.into(),
             uid: None,
@@ -86,9 +86,9 @@ impl Controllers {
         launcher.run(&init).await?;
         let members = CONTROLLERS
             .iter()
-            .map(|member| controller(run, layout, &binary, *member))
+            .map(|member| configure(run, layout, &binary, *member))
             .collect::<Outcome<Vec<_>>>()?;
-        let mut controllers = Controllers {
+        let mut controllers = DemoCluster {
             members,
             launcher: launcher.clone(),
         };
@@ -102,7 +102,7 @@ impl Controllers {
     /// Starts one.
     pub(crate) fn start(&mut self, index: usize) -> Outcome {
         let member = &mut self.members[index];
-        member.process = Some(self.launcher.daemon(&member.launch)?);
+        member.process = Some(self.launcher.spawn_daemon(&member.launch)?);
         Ok(())
     }
 
@@ -117,7 +117,7 @@ impl Controllers {
     /// Restarts one as an operator does: it hands leadership over and ends, and is started again. Returns once all are ready.
     pub(crate) async fn restart(&mut self, index: usize) -> Outcome {
         if let Some(mut process) = self.members[index].process.take() {
-            process.stop(STOP_LIMIT).await?;
+            process.stop(STOP_TIMEOUT).await?;
         }
         self.start(index)?;
         self.ready().await
@@ -125,25 +125,25 @@ impl Controllers {
 
     /// The cluster, by the sockets of all its controllers.
     pub(crate) fn cluster(&self) -> Cluster {
-        self.cluster_with(PATIENCE)
+        self.cluster_with_timeout(CALL_TIMEOUT)
     }
 
     /// The same with another patience.
-    fn cluster_with(&self, patience: Duration) -> Cluster {
-        Cluster::at(
+    fn cluster_with_timeout(&self, timeout: Duration) -> Cluster {
+        Cluster::new(
             self.members
                 .iter()
                 .map(|member| Endpoint::Socket(member.socket.clone()))
                 .collect(),
-            patience,
+            timeout,
         )
     }
 
     /// One controller alone.
-    pub(crate) fn only(&self, index: usize, patience: Duration) -> Cluster {
-        Cluster::at(
+    pub(crate) fn single(&self, index: usize, timeout: Duration) -> Cluster {
+        Cluster::new(
             vec![Endpoint::Socket(self.members[index].socket.clone())],
-            patience,
+            timeout,
         )
     }
 
@@ -156,50 +156,52 @@ impl Controllers {
     }
 
     /// Asks every controller that runs, all at the same time.
-    async fn each<T>(
+    async fn query_all<T>(
         &self,
-        ask: impl AsyncFn(Client) -> Result<T, Status>,
+        query: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Vec<Result<T, Status>> {
         let running =
             (0..self.members.len()).filter(|index| self.members[*index].process.is_some());
-        let asking = running.map(|index| {
-            let (cluster, ask) = (self.only(index, GLANCE), &ask);
-            async move { cluster.call_once(async |client| ask(client).await).await }
+        let calls = running.map(|index| {
+            let (cluster, query) = (self.single(index, STATUS_TIMEOUT), &query);
+            async move { cluster.call_once(async |client| query(client).await).await }
         });
-        futures_util::future::join_all(asking).await
+        futures_util::future::join_all(calls).await
     }
 
     /// What every controller that runs says of itself. The more the mesh holds, the longer that takes.
-    pub(crate) async fn views(&self) -> Vec<Result<api::StatusResponse, Status>> {
-        self.each(async |mut client| Ok(client.status(api::StatusRequest {}).await?.into_inner()))
-            .await
+    pub(crate) async fn statuses(&self) -> Vec<Result<api::StatusResponse, Status>> {
+        self.query_all(async |mut client| {
+            Ok(client.status(api::StatusRequest {}).await?.into_inner())
+        })
+        .await
     }
 
     /// Whom each of them follows; nobody where it says nothing.
     async fn leaders(&self) -> Vec<String> {
-        let answers = self.each(async |mut client| {
-            let answer = client.members(api::MembersRequest {}).await?.into_inner();
-            let leader = answer.members.into_iter().find(|member| member.leader);
+        let responses = self.query_all(async |mut client| {
+            let response = client.members(api::MembersRequest {}).await?.into_inner();
+            let leader = response.members.into_iter().find(|member| member.leader);
             Ok(leader.map(|leader| leader.name).unwrap_or_default())
         });
-        let answers = answers.await.into_iter();
-        answers.map(Result::unwrap_or_default).collect()
+        let responses = responses.await.into_iter();
+        responses.map(Result::unwrap_or_default).collect()
     }
 
     /// The one whom all of these name.
-    fn agreed(&self, leaders: &[String]) -> Option<usize> {
+    fn common_leader(&self, leaders: &[String]) -> Option<usize> {
         let first = leaders.first()?;
-        let is_agreed = leaders.iter().all(|leader| leader == first);
+        let is_unanimous = leaders.iter().all(|leader| leader == first);
         let mut members = self.members.iter();
-        members.position(|member| is_agreed && member.name == *first)
+        members.position(|member| is_unanimous && member.name == *first)
     }
 
     /// The leader that all running controllers name, once they agree.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
-        let deadline = Instant::now() + FOUNDING_LIMIT;
+        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         loop {
             let leaders = self.leaders().await;
-            if let Some(index) = self.agreed(&leaders) {
+            if let Some(index) = self.common_leader(&leaders) {
                 return Ok(index);
             }
             if Instant::now() > deadline {
@@ -207,19 +209,19 @@ impl Controllers {
                     "the controllers do not agree on a leader: {leaders:?}"
                 )));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until every controller runs, follows the same leader and has applied what the leader has committed.
     pub(crate) async fn ready(&mut self) -> Outcome {
-        let deadline = Instant::now() + FOUNDING_LIMIT;
+        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         loop {
             for member in &mut self.members {
                 if member
                     .process
                     .as_mut()
-                    .is_some_and(|process| process.ended().is_some())
+                    .is_some_and(|process| process.exit_status().is_some())
                 {
                     let process = member.process.take();
                     return Err(process.map_or_else(
@@ -228,38 +230,38 @@ impl Controllers {
                     ));
                 }
             }
-            let is_late = Instant::now() > deadline;
+            let timed_out = Instant::now() > deadline;
             // What they say of themselves is worth its time only once they follow one leader.
-            if is_late || self.agreed(&self.leaders().await).is_some() {
-                let views = self.views().await;
-                if settled(&views) {
+            if timed_out || self.common_leader(&self.leaders().await).is_some() {
+                let views = self.statuses().await;
+                if is_converged(&views) {
                     return Ok(());
                 }
-                if is_late {
+                if timed_out {
                     return Err(self.unready(&views));
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn unready(&self, views: &[Result<api::StatusResponse, Status>]) -> Failure {
-        let what = format!("is not ready; controller status: {views:?}");
-        let silent = self
+        let message = format!("is not ready; controller status: {views:?}");
+        let culprit = self
             .members
             .iter()
             .zip(views)
             .find(|(_, view)| view.is_err())
             .map_or(&self.members[0], |(member, _)| member);
-        silent.process.as_ref().map_or_else(
-            || Failure::failed(what.clone()),
-            |process| process.failure(&what),
+        culprit.process.as_ref().map_or_else(
+            || Failure::failed(message.clone()),
+            |process| process.failure(&message),
         )
     }
 }
 
 /// Whether all answer, name one leader and stand at one index.
-fn settled(views: &[Result<api::StatusResponse, Status>]) -> bool {
+fn is_converged(views: &[Result<api::StatusResponse, Status>]) -> bool {
     let Ok(views) = views
         .iter()
         .map(Result::as_ref)
@@ -280,27 +282,27 @@ fn settled(views: &[Result<api::StatusResponse, Status>]) -> bool {
         && committed > 0
         && views
             .iter()
-            .all(|view| view.applied + LAG >= committed && !view.sealed)
+            .all(|view| view.applied + MAX_LAG >= committed && !view.sealed)
 }
 
-fn controller(
+fn configure(
     run: &RunDirectory,
     layout: &Layout,
     binary: &std::path::Path,
     member: (&'static str, super::namespaces::Host),
-) -> Outcome<Controller> {
+) -> Outcome<DemoController> {
     let name = member.0;
     let address = |usage| layout.controller(member, usage);
     let socket = run.path().join(name).join("admin.sock");
-    let peers = CONTROLLERS.map(|other| layout.controller(other, Use::Peers).to_string());
+    let peers = CONTROLLERS.map(|other| layout.controller(other, PortRole::Peers).to_string());
     let config = serde_json::json!({
         "name": name,
         "dataDir": run.path().join(name).join("data"),
         "secrets": run.path().join("secrets"),
         "trustDomain": TRUST_DOMAIN,
         "listen": {
-            "xds": address(Use::Xds).to_string(), "peers": address(Use::Peers).to_string(),
-            "admin": address(Use::ControllerAdmin).to_string(), "health": address(Use::Health).to_string(),
+            "xds": address(PortRole::Xds).to_string(), "peers": address(PortRole::Peers).to_string(),
+            "admin": address(PortRole::ControllerAdmin).to_string(), "health": address(PortRole::Health).to_string(),
         },
         "adminSocket": socket,
         "peers": peers,
@@ -309,14 +311,14 @@ fn controller(
     // JSON is YAML too.
     let config = run.write(&format!("{name}/controller.yaml"), &format!("{config:#}\n"))?;
     let arguments = ["run".into(), "--config".into(), config.into()].to_vec();
-    let launch = Launch {
+    let launch = LaunchSpec {
         name: name.to_string(),
         host: HUB.into(),
         uid: None,
         program: binary.to_path_buf(),
         arguments,
     };
-    Ok(Controller {
+    Ok(DemoController {
         name,
         socket,
         launch,

@@ -6,9 +6,9 @@ mod proxyless;
 use super::namespaces::Host;
 
 pub(crate) use objects::{
-    NO_GUESTS, NO_STRANGERS, PRIVATE, document, objects, settings, upstreams, written,
+    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, objects, settings, test_object, to_yaml, upstreams,
 };
-pub(crate) use proxyless::{FRESH_TO_PROGRAMS, Programs, SPLIT, programs};
+pub(crate) use proxyless::{FRESH_PROXYLESS, ProxylessApps, SPLIT, proxyless_apps};
 
 /// The namespace of everything.
 pub(crate) const NAMESPACE: &str = "demo";
@@ -17,7 +17,7 @@ pub(crate) const TRUST_DOMAIN: &str = "demo.maille.dev";
 
 /// A port of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Port {
+pub(crate) struct WorkloadPort {
     pub(crate) name: &'static str,
     pub(crate) number: u16,
     /// As the sidecar's configuration names it.
@@ -26,7 +26,7 @@ pub(crate) struct Port {
 
 /// What a sidecar is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum DataPlane {
     /// `maille-proxy run`.
     Native,
     /// Envoy, with `maille-proxy agent` beside it.
@@ -35,13 +35,13 @@ pub(crate) enum Kind {
     Grpc,
 }
 
-impl Kind {
+impl DataPlane {
     /// As the names of checks say it.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Native => "native",
-            Kind::Envoy => "envoy",
-            Kind::Grpc => "grpc",
+            DataPlane::Native => "native",
+            DataPlane::Envoy => "envoy",
+            DataPlane::Grpc => "grpc",
         }
     }
 }
@@ -51,39 +51,39 @@ impl Kind {
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
     pub(crate) account: &'static str,
-    pub(crate) kind: Kind,
+    pub(crate) kind: DataPlane,
     /// The application that it serves with, of those of `maille dev-app`.
     pub(crate) app: Option<&'static str>,
     pub(crate) labels: &'static [(&'static str, &'static str)],
-    pub(crate) ports: &'static [Port],
+    pub(crate) ports: &'static [WorkloadPort],
     pub(crate) host: Host,
     /// Only the checks need it.
-    pub(crate) spare: bool,
+    pub(crate) check_only: bool,
 }
 
-const fn port(name: &'static str, number: u16, protocol: &'static str) -> Port {
-    Port {
+const fn port(name: &'static str, number: u16, protocol: &'static str) -> WorkloadPort {
+    WorkloadPort {
         name,
         number,
         protocol,
     }
 }
 
-const HTTP: Port = port("http", 8080, "http1");
-const HTTP2: Port = port("http2", 8081, "http2");
+const HTTP: WorkloadPort = port("http", 8080, "http1");
+const HTTP2: WorkloadPort = port("http2", 8081, "http2");
 /// The application's own TLS.
-pub(crate) const SECURE: Port = port("secure", 8443, "tls");
-const GRPC: Port = port("grpc", 9000, "grpc");
+pub(crate) const SECURE: WorkloadPort = port("secure", 8443, "tls");
+const GRPC: WorkloadPort = port("grpc", 9000, "grpc");
 /// Its protocol is found out: nobody tells the mesh that this server speaks first.
-const BANNER: Port = port("banner", 7100, "detect");
+const BANNER: WorkloadPort = port("banner", 7100, "detect");
 /// A second port of the banner's application, which the mesh does not know: for a direct connection beside one through the mesh.
 pub(crate) const BANNER_DIRECT: u16 = 7101;
-const API_PORTS: &[Port] = &[HTTP, HTTP2, SECURE];
+const API_PORTS: &[WorkloadPort] = &[HTTP, HTTP2, SECURE];
 
 /// What is there once for each kind of sidecar.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Set {
-    pub(crate) kind: Kind,
+pub(crate) struct WorkloadSet {
+    pub(crate) kind: DataPlane,
     /// The web front.
     pub(crate) web: Workload,
     /// The API's two versions.
@@ -93,14 +93,14 @@ pub(crate) struct Set {
     /// The server-first TCP service.
     pub(crate) banner: Workload,
     /// Calls, and may call nothing. Serves nothing.
-    pub(crate) stranger: Workload,
+    pub(crate) denied_client: Workload,
 }
 
 /// The sets of a demo: the first is always there.
-static SETS: [Set; 2] = [
+static SETS: [WorkloadSet; 2] = [
     NATIVE,
-    Set {
-        kind: Kind::Envoy,
+    WorkloadSet {
+        kind: DataPlane::Envoy,
         web: envoy(WEB, "web-envoy", "web-envoy", &[("app", "web-envoy")], 31),
         api: [
             envoy(
@@ -132,7 +132,7 @@ static SETS: [Set; 2] = [
             &[("app", "banner-envoy")],
             35,
         ),
-        stranger: envoy(
+        denied_client: envoy(
             STRANGER,
             "stranger-envoy",
             "stranger-envoy",
@@ -142,22 +142,23 @@ static SETS: [Set; 2] = [
     },
 ];
 
-const NATIVE: Set = Set {
-    kind: Kind::Native,
+const NATIVE: WorkloadSet = WorkloadSet {
+    kind: DataPlane::Native,
     web: WEB,
     api: [API_V1, API_V2],
     greeter: GREETER,
     banner: BANNER_HOST,
-    stranger: STRANGER,
+    denied_client: STRANGER,
 };
 
 /// The web front.
-pub(crate) const WEB: Workload = serving("web", "web", "web", &[("app", "web")], &[HTTP], 21);
+pub(crate) const WEB: Workload =
+    server_workload("web", "web", "web", &[("app", "web")], &[HTTP], 21);
 /// The API's first version.
 pub(crate) const API_V1: Workload = api("api-v1", &[("app", "api"), ("version", "v1")], 22);
 /// The API's second version.
 pub(crate) const API_V2: Workload = api("api-v2", &[("app", "api"), ("version", "v2")], 23);
-const GREETER: Workload = serving(
+const GREETER: Workload = server_workload(
     "greeter",
     "greeter",
     "greeter",
@@ -166,7 +167,7 @@ const GREETER: Workload = serving(
     24,
 );
 /// The server-first TCP service.
-pub(crate) const BANNER_HOST: Workload = serving(
+pub(crate) const BANNER_HOST: Workload = server_workload(
     "banner",
     "banner",
     "banner",
@@ -175,51 +176,51 @@ pub(crate) const BANNER_HOST: Workload = serving(
     25,
 );
 /// Calls, and may not call the API's private part. Serves nothing.
-pub(crate) const GUEST: Workload = calling("guest", &[("app", "guest")], 26);
-const STRANGER: Workload = calling("stranger", &[("app", "stranger")], 28);
+pub(crate) const GUEST: Workload = client_workload("guest", &[("app", "guest")], 26);
+const STRANGER: Workload = client_workload("stranger", &[("app", "stranger")], 28);
 /// Takes the place of `api-v1` while the checks replace an endpoint.
 const API_V1_SPARE: Workload = Workload {
-    spare: true,
+    check_only: true,
     ..api("api-v1b", &[("app", "api"), ("version", "v1")], 27)
 };
 
 type Labels = &'static [(&'static str, &'static str)];
 
-const fn serving(
+const fn server_workload(
     name: &'static str,
     account: &'static str,
     app: &'static str,
     labels: Labels,
-    ports: &'static [Port],
+    ports: &'static [WorkloadPort],
     host: u8,
 ) -> Workload {
     Workload {
         name,
         account,
-        kind: Kind::Native,
+        kind: DataPlane::Native,
         app: Some(app),
         labels,
         ports,
         host: Host(host),
-        spare: false,
+        check_only: false,
     }
 }
 
 const fn api(name: &'static str, labels: Labels, host: u8) -> Workload {
-    serving(name, "api", "api", labels, API_PORTS, host)
+    server_workload(name, "api", "api", labels, API_PORTS, host)
 }
 
-const fn calling(name: &'static str, labels: Labels, host: u8) -> Workload {
+const fn client_workload(name: &'static str, labels: Labels, host: u8) -> Workload {
     Workload {
         app: None,
-        spare: true,
-        ..serving(name, name, "", labels, &[], host)
+        check_only: true,
+        ..server_workload(name, name, "", labels, &[], host)
     }
 }
 
 /// The same behind Envoy.
 const fn envoy(
-    like: Workload,
+    template: Workload,
     name: &'static str,
     account: &'static str,
     labels: Labels,
@@ -228,32 +229,35 @@ const fn envoy(
     Workload {
         name,
         account,
-        kind: Kind::Envoy,
+        kind: DataPlane::Envoy,
         labels,
         host: Host(host),
-        ..like
+        ..template
     }
 }
 
 /// The native set, and with `envoy` the same again behind Envoy.
-pub(crate) fn sets(envoy: bool) -> &'static [Set] {
+pub(crate) fn sets(envoy: bool) -> &'static [WorkloadSet] {
     if envoy { &SETS } else { &SETS[..1] }
 }
 
 /// All workloads of a demo.
-pub(crate) fn workloads(sets: &[Set]) -> Vec<Workload> {
-    let mut all = sets.iter().flat_map(Set::workloads).collect::<Vec<_>>();
-    all.extend(programs(sets).iter().flat_map(|all| all.workloads()));
+pub(crate) fn workloads(sets: &[WorkloadSet]) -> Vec<Workload> {
+    let mut all = sets
+        .iter()
+        .flat_map(WorkloadSet::workloads)
+        .collect::<Vec<_>>();
+    all.extend(proxyless_apps(sets).iter().flat_map(|all| all.workloads()));
     all.extend([GUEST, API_V1_SPARE]);
     all
 }
 
 /// Workloads of which one runs at a time, and takes the other's place while the checks replace endpoints. The first of each begins.
-pub(crate) fn in_turn(sets: &[Set]) -> Vec<[Workload; 2]> {
-    let of_programs = programs(sets).map(|all| [all.greeter, all.greeter_spare]);
+pub(crate) fn replaceable_pairs(sets: &[WorkloadSet]) -> Vec<[Workload; 2]> {
+    let proxyless = proxyless_apps(sets).map(|all| [all.greeter, all.greeter_spare]);
     [[API_V1, API_V1_SPARE]]
         .into_iter()
-        .chain(of_programs)
+        .chain(proxyless)
         .collect()
 }
 
@@ -264,15 +268,15 @@ impl Workload {
     }
 
     /// The set that it belongs to, or is like.
-    pub(crate) fn set(&self) -> &'static Set {
+    pub(crate) fn set(&self) -> &'static WorkloadSet {
         match self.kind {
-            Kind::Native | Kind::Grpc => &SETS[0],
-            Kind::Envoy => &SETS[1],
+            DataPlane::Native | DataPlane::Grpc => &SETS[0],
+            DataPlane::Envoy => &SETS[1],
         }
     }
 }
 
-impl Set {
+impl WorkloadSet {
     fn workloads(&self) -> Vec<Workload> {
         let [first, second] = self.api;
         vec![
@@ -281,40 +285,40 @@ impl Set {
             second,
             self.greeter,
             self.banner,
-            self.stranger,
+            self.denied_client,
         ]
     }
 
     /// The API over HTTP/1, behind the 90/10 route.
-    pub(crate) const fn api_http(&self) -> Target {
-        Target::of(&self.api[0], HTTP)
+    pub(crate) const fn api_http(&self) -> ServicePort {
+        ServicePort::new(&self.api[0], HTTP)
     }
 
     /// The API over HTTP/2.
-    pub(crate) const fn api_http2(&self) -> Target {
-        Target::of(&self.api[0], HTTP2)
+    pub(crate) const fn api_http2(&self) -> ServicePort {
+        ServicePort::new(&self.api[0], HTTP2)
     }
 
     /// The API over its own TLS.
-    pub(crate) const fn api_secure(&self) -> Target {
-        Target::of(&self.api[0], SECURE)
+    pub(crate) const fn api_tls(&self) -> ServicePort {
+        ServicePort::new(&self.api[0], SECURE)
     }
 
     /// The gRPC service.
-    pub(crate) const fn greeter_grpc(&self) -> Target {
-        Target::of(&self.greeter, GRPC)
+    pub(crate) const fn greeter_grpc(&self) -> ServicePort {
+        ServicePort::new(&self.greeter, GRPC)
     }
 
     /// The server-first service.
-    pub(crate) const fn banner_tcp(&self) -> Target {
-        Target::of(&self.banner, BANNER)
+    pub(crate) const fn banner_tcp(&self) -> ServicePort {
+        ServicePort::new(&self.banner, BANNER)
     }
 
-    fn targets(&self) -> [Target; 5] {
+    fn targets(&self) -> [ServicePort; 5] {
         [
             self.api_http(),
             self.api_http2(),
-            self.api_secure(),
+            self.api_tls(),
             self.greeter_grpc(),
             self.banner_tcp(),
         ]
@@ -323,22 +327,22 @@ impl Set {
 
 /// A port of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Target {
+pub(crate) struct ServicePort {
     pub(crate) service: &'static str,
     pub(crate) port: u16,
 }
 
-impl Target {
+impl ServicePort {
     /// Services are called as the accounts of those who serve them.
-    const fn of(workload: &Workload, port: Port) -> Target {
-        Target {
+    const fn new(workload: &Workload, port: WorkloadPort) -> ServicePort {
+        ServicePort {
             service: workload.account,
             port: port.number,
         }
     }
 
-    const fn like_the_api(service: &'static str) -> Target {
-        Target {
+    const fn api_alias(service: &'static str) -> ServicePort {
+        ServicePort {
             service,
             port: HTTP.number,
         }
@@ -346,27 +350,27 @@ impl Target {
 }
 
 /// The API over HTTP/1, behind the 90/10 route.
-pub(crate) const API: Target = NATIVE.api_http();
+pub(crate) const API: ServicePort = NATIVE.api_http();
 /// The API over HTTP/2.
-pub(crate) const API_H2: Target = NATIVE.api_http2();
+pub(crate) const API_H2: ServicePort = NATIVE.api_http2();
 /// The gRPC service.
-pub(crate) const GREETER_GRPC: Target = NATIVE.greeter_grpc();
+pub(crate) const GREETER_GRPC: ServicePort = NATIVE.greeter_grpc();
 /// The server-first service.
-pub(crate) const BANNER_TCP: Target = NATIVE.banner_tcp();
+pub(crate) const BANNER_TCP: ServicePort = NATIVE.banner_tcp();
 /// A destination that the outage check calls once and then leaves alone until no controller is there.
-pub(crate) const IDLE: Target = Target::like_the_api("idle");
+pub(crate) const IDLE: ServicePort = ServicePort::api_alias("idle");
 
 /// Destinations that the failover check has never called before: one for each disturbance.
-pub(crate) const FRESH: [Target; 4] = [
-    Target::like_the_api("fresh-0"),
-    Target::like_the_api("fresh-1"),
-    Target::like_the_api("fresh-2"),
-    Target::like_the_api("fresh-3"),
+pub(crate) const FRESH: [ServicePort; 4] = [
+    ServicePort::api_alias("fresh-0"),
+    ServicePort::api_alias("fresh-1"),
+    ServicePort::api_alias("fresh-2"),
+    ServicePort::api_alias("fresh-3"),
 ];
 
 /// Every destination that a client of the demo calls.
-pub(crate) fn targets(sets: &[Set]) -> Vec<Target> {
-    let programs = programs(sets).map(Programs::greeter_grpc);
-    let all = sets.iter().flat_map(Set::targets).chain(programs);
+pub(crate) fn targets(sets: &[WorkloadSet]) -> Vec<ServicePort> {
+    let programs = proxyless_apps(sets).map(ProxylessApps::greeter_grpc);
+    let all = sets.iter().flat_map(WorkloadSet::targets).chain(programs);
     all.chain([IDLE]).chain(FRESH).collect()
 }

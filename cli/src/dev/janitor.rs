@@ -16,15 +16,15 @@ use super::namespaces::Namespaces;
 use super::run_directory::RunDirectory;
 
 /// How long a killed process may take to vanish before we say so.
-const DEATH_LIMIT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the process that cleans up after a run that was killed. It waits for the end of its standard input, whose other end this process holds.
 pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
-    let own = std::env::current_exe()
+    let exe = std::env::current_exe()
         .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;
-    tokio::process::Command::new(own)
+    tokio::process::Command::new(exe)
         .args(["dev-janitor", "--run"])
         .arg(run.path())
         .stdin(Stdio::piped())
@@ -43,8 +43,8 @@ pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
 pub async fn wait_and_clean(args: &DevJanitor) -> Outcome {
     let mut rest = Vec::new();
     // An error means that the other end is gone as well.
-    let _gone = std::io::stdin().lock().read_to_end(&mut rest);
-    match RunDirectory::at(&args.run) {
+    let _ignored = std::io::stdin().lock().read_to_end(&mut rest);
+    match RunDirectory::open(&args.run) {
         Some(run) => clean(&run, false).await,
         None => Ok(()),
     }
@@ -54,12 +54,12 @@ pub async fn wait_and_clean(args: &DevJanitor) -> Outcome {
 pub(crate) async fn clean_abandoned(root: &Path) -> Outcome {
     let mut result = Ok(());
     for run in RunDirectory::abandoned(root) {
-        crate::printer::say(&format!("cleaning up abandoned run {}", run.id()));
+        crate::printer::eprint(&format!("cleaning up abandoned run {}", run.id()));
         result = result.and(clean(&run, false).await);
     }
     if rustix::process::geteuid().is_root() {
         for namespaces in Namespaces::abandoned() {
-            end(&namespaces.processes().await);
+            kill_all(&namespaces.processes().await);
             result = result.and(namespaces.remove().await);
         }
     }
@@ -68,17 +68,17 @@ pub(crate) async fn clean_abandoned(root: &Path) -> Outcome {
 
 /// Takes one run away. Everything is tried, whatever fails; the first failure is told.
 pub(crate) async fn clean(run: &RunDirectory, keep: bool) -> Outcome {
-    let namespaces = Namespaces::of(run.id());
-    let ended = end_all(run, &namespaces).await;
+    let namespaces = Namespaces::new(run.id());
+    let killed = kill_and_wait(run, &namespaces).await;
     let removed = namespaces.remove().await;
     let files = run.remove(keep).map_err(|error| {
         Failure::failed(format!("cannot remove {}", run.path().display())).caused_by(error)
     });
-    ended.and(removed).and(files)
+    killed.and(removed).and(files)
 }
 
-async fn end_all(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
-    let deadline = Instant::now() + DEATH_LIMIT;
+async fn kill_and_wait(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         let mut pids = namespaces.processes().await;
         pids.extend(run.processes().iter().map(|process| process.pid));
@@ -93,14 +93,14 @@ async fn end_all(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
                 pids.join(", ")
             )));
         }
-        end(&pids);
-        tokio::time::sleep(LOOK).await;
+        kill_all(&pids);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn end(pids: &[u32]) {
+fn kill_all(pids: &[u32]) {
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid as i32)) {
         // It may have ended meanwhile; the caller looks again.
-        let _ended = kill_process(pid, Signal::KILL);
+        let _ignored = kill_process(pid, Signal::KILL);
     }
 }

@@ -11,32 +11,32 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::dev::{Family, Protocol};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::say;
+use crate::printer::eprint;
 
 use super::app::tally::Tally;
-use super::controllers::Controllers;
-use super::demo::{self, Kind, Set, Target, Workload};
+use super::controllers::DemoCluster;
+use super::demo::{self, DataPlane, ServicePort, Workload, WorkloadSet};
 use super::layout::{CONTROLLERS, Layout};
 use super::namespaces::{HUB, Namespaces};
-use super::process::App;
-use super::sidecars::{Ground, Sidecar};
+use super::process::AppProcess;
+use super::sidecars::{DemoContext, Sidecar};
 
 /// From the last sidecar's readiness until all its callers know: a few exchanges with the controllers.
-const SETTLE_LIMIT: Duration = Duration::from_secs(45);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The trickle that keeps the picture alive, in pages a second: each is three calls behind the front.
-const TRICKLE: u32 = 10;
+const BACKGROUND_RATE: u32 = 10;
 
 /// For a limited number of calls: ten seconds for each that hangs, and a machine that is busy.
-pub(crate) const COUNT_LIMIT: Duration = Duration::from_secs(180);
+pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Everything that runs.
 #[derive(Debug)]
-pub(crate) struct Mesh {
-    pub(crate) sets: &'static [Set],
-    pub(crate) ground: Ground,
-    pub(crate) controllers: Controllers,
+pub(crate) struct DemoMesh {
+    pub(crate) sets: &'static [WorkloadSet],
+    pub(crate) context: DemoContext,
+    pub(crate) controllers: DemoCluster,
     pub(crate) sidecars: BTreeMap<&'static str, Sidecar>,
-    pub(crate) apps: BTreeMap<&'static str, App>,
+    pub(crate) apps: BTreeMap<&'static str, AppProcess>,
     clients: u32,
     /// One writer for as long as the demo runs: a controller that stood still may pass an old write on, and a later one stays.
     writer: String,
@@ -49,12 +49,12 @@ pub(crate) enum Caller {
     /// A workload, through its sidecar.
     Workload(Workload),
     /// Somebody on the same network without a sidecar.
-    Outsider,
+    External,
 }
 
 /// The load that a client is to make.
 #[derive(Clone, Debug)]
-pub(crate) struct Load {
+pub(crate) struct LoadSpec {
     pub(crate) protocol: Protocol,
     pub(crate) target: String,
     pub(crate) family: Option<Family>,
@@ -67,18 +67,18 @@ pub(crate) struct Load {
     pub(crate) reconnect: bool,
 }
 
-impl Load {
+impl LoadSpec {
     /// `count` calls as fast as answers come.
-    pub(crate) fn of(protocol: Protocol, target: impl Into<String>, count: u64) -> Load {
-        Load {
+    pub(crate) fn batch(protocol: Protocol, target: impl Into<String>, count: u64) -> LoadSpec {
+        LoadSpec {
             count: Some(count),
-            ..Load::steady(protocol, target, 0)
+            ..LoadSpec::steady(protocol, target, 0)
         }
     }
 
     /// Calls at a rate until stopped.
-    pub(crate) fn steady(protocol: Protocol, target: impl Into<String>, rate: u32) -> Load {
-        Load {
+    pub(crate) fn steady(protocol: Protocol, target: impl Into<String>, rate: u32) -> LoadSpec {
+        LoadSpec {
             protocol,
             target: target.into(),
             family: None,
@@ -94,21 +94,21 @@ impl Load {
 
     fn arguments(&self) -> Vec<String> {
         use clap::ValueEnum;
-        let word = |value: Option<clap::builder::PossibleValue>| {
+        let value_name = |value: Option<clap::builder::PossibleValue>| {
             value
                 .map(|value| value.get_name().to_string())
                 .unwrap_or_default()
         };
         let mut arguments = vec!["client".to_string(), "--progress".into()];
         let mut flag = |name: &str, value: String| arguments.extend([format!("--{name}"), value]);
-        flag("protocol", word(self.protocol.to_possible_value()));
+        flag("protocol", value_name(self.protocol.to_possible_value()));
         flag("target", self.target.clone());
         flag("path", self.path.clone());
         flag("body", self.body.clone());
         flag("rate", self.rate.to_string());
         flag("connections", self.connections.to_string());
         if let Some(family) = self.family {
-            flag("family", word(family.to_possible_value()));
+            flag("family", value_name(family.to_possible_value()));
         }
         if let Some(count) = self.count {
             flag("count", count.to_string());
@@ -123,31 +123,36 @@ impl Load {
     }
 }
 
-impl Mesh {
+impl DemoMesh {
     /// Builds everything. `spares`: also what only the checks need.
-    pub(crate) async fn start(ground: Ground, sets: &'static [Set], spares: bool) -> Outcome<Mesh> {
-        let begun = Instant::now();
+    pub(crate) async fn start(
+        context: DemoContext,
+        sets: &'static [WorkloadSet],
+        for_checks: bool,
+    ) -> Outcome<DemoMesh> {
+        let started = Instant::now();
         let mut workloads = demo::workloads(sets);
-        workloads.retain(|workload| spares || !workload.spare);
-        if ground.layout.namespaces() {
-            let namespaces = Namespaces::of(ground.run.id());
-            say(&format!(
+        workloads.retain(|workload| for_checks || !workload.check_only);
+        if context.layout.has_namespaces() {
+            let namespaces = Namespaces::new(context.run.id());
+            eprint(&format!(
                 "creating {} network namespaces",
                 workloads.len() + 1
             ));
             namespaces
-                .make_hub(&CONTROLLERS.map(|(_, host)| host))
+                .create_hub(&CONTROLLERS.map(|(_, host)| host))
                 .await?;
             for workload in &workloads {
-                namespaces.make_host(workload.name, workload.host).await?;
+                namespaces.create_host(workload.name, workload.host).await?;
             }
         }
-        say("starting a cluster of three controllers");
-        let controllers = Controllers::found(&ground.run, &ground.layout, &ground.launcher).await?;
-        let mut mesh = Mesh {
+        eprint("starting a cluster of three controllers");
+        let controllers =
+            DemoCluster::bootstrap(&context.run, &context.layout, &context.launcher).await?;
+        let mut mesh = DemoMesh {
             sets,
-            ground,
-            writer: controllers.cluster().writer().to_string(),
+            context,
+            writer: controllers.cluster().client_id().to_string(),
             controllers,
             sidecars: BTreeMap::new(),
             apps: BTreeMap::new(),
@@ -155,27 +160,27 @@ impl Mesh {
             sequence: 0,
         };
         let mut objects = demo::objects(sets);
-        objects.push(demo::settings(false, spares));
+        objects.push(demo::settings(false, for_checks));
         objects.extend(
             workloads
                 .iter()
-                .map(|workload| (workload, mesh.ground.layout.listeners(workload)))
+                .map(|workload| (workload, mesh.context.layout.listeners(workload)))
                 .filter(|(_, listeners)| !listeners.is_empty())
                 .map(|(workload, listeners)| demo::upstreams(workload, &listeners)),
         );
         mesh.apply(&objects).await?;
-        say(&format!(
+        eprint(&format!(
             "starting {} workloads, each with a sidecar",
             workloads.len()
         ));
         for workload in &workloads {
-            mesh.open(workload).await?;
+            mesh.redirect(workload).await?;
         }
-        let later = demo::in_turn(sets)
+        let standby = demo::replaceable_pairs(sets)
             .into_iter()
             .map(|[_, second]| second.name);
-        let later = later.collect::<Vec<_>>();
-        workloads.retain(|workload| !later.contains(&workload.name));
+        let standby = standby.collect::<Vec<_>>();
+        workloads.retain(|workload| !standby.contains(&workload.name));
         for workload in &workloads {
             mesh.run_workload(workload).await?;
         }
@@ -185,20 +190,20 @@ impl Mesh {
         for set in sets {
             mesh.settle(&set.web).await?;
         }
-        say(&format!(
+        eprint(&format!(
             "the mesh is up after {:.1} s",
-            begun.elapsed().as_secs_f64()
+            started.elapsed().as_secs_f64()
         ));
         Ok(mesh)
     }
 
-    async fn open(&mut self, workload: &Workload) -> Outcome {
-        self.ground.redirect(workload).await
+    async fn redirect(&mut self, workload: &Workload) -> Outcome {
+        self.context.redirect(workload).await
     }
 
     /// Starts a workload's application and sidecar.
     pub(crate) async fn run_workload(&mut self, workload: &Workload) -> Outcome {
-        if workload.kind == Kind::Grpc {
+        if workload.kind == DataPlane::Grpc {
             // A program is told by the agent's configuration.
             self.run_sidecar(workload).await?;
             return self.run_application(workload).await;
@@ -208,18 +213,18 @@ impl Mesh {
     }
 
     async fn run_application(&mut self, workload: &Workload) -> Outcome {
-        if let Some(app) = self.ground.application(workload).await? {
+        if let Some(app) = self.context.start_application(workload).await? {
             self.apps.insert(workload.name, app);
         }
         Ok(())
     }
 
     async fn run_sidecar(&mut self, workload: &Workload) -> Outcome {
-        if let Some(known) = self.sidecars.get_mut(workload.name) {
-            return known.start(&self.ground.launcher);
+        if let Some(existing) = self.sidecars.get_mut(workload.name) {
+            return existing.start(&self.context.launcher);
         }
         let cluster = self.controllers.cluster();
-        let sidecar = self.ground.sidecar(workload, &cluster).await?;
+        let sidecar = self.context.start_sidecar(workload, &cluster).await?;
         self.sidecars.insert(workload.name, sidecar);
         Ok(())
     }
@@ -227,13 +232,13 @@ impl Mesh {
     /// Waits until a workload's sidecar is ready.
     pub(crate) async fn await_ready(&mut self, workload: &Workload) -> Outcome {
         match self.sidecars.get_mut(workload.name) {
-            Some(sidecar) => self.ground.ready(sidecar).await,
+            Some(sidecar) => self.context.ready(sidecar).await,
             None => Err(Failure::failed(format!("{} has no sidecar", workload.name))),
         }
     }
 
     /// Has workloads drain and end, all at the same time: first the sidecars, which say so to all callers, then the applications.
-    pub(crate) async fn end_workloads(&mut self, workloads: &[Workload]) -> Outcome {
+    pub(crate) async fn stop_workloads(&mut self, workloads: &[Workload]) -> Outcome {
         let sidecars = self.sidecars.values_mut().filter(|sidecar| {
             let name = sidecar.workload.name;
             workloads.iter().any(|workload| workload.name == name)
@@ -241,7 +246,7 @@ impl Mesh {
         try_join_all(sidecars.map(Sidecar::drain)).await?;
         for workload in workloads {
             match self.apps.remove(workload.name) {
-                Some(app) if workload.kind == Kind::Grpc => app.terminate().await?,
+                Some(app) if workload.kind == DataPlane::Grpc => app.terminate().await?,
                 Some(app) => drop(app.stop().await?),
                 None => {}
             }
@@ -250,14 +255,14 @@ impl Mesh {
     }
 
     /// Waits until the front's pages are whole: every part of the mesh has done its work then.
-    async fn settle(&mut self, front: &Workload) -> Outcome {
-        let deadline = Instant::now() + SETTLE_LIMIT;
+    async fn settle(&mut self, frontend: &Workload) -> Outcome {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            let load = Load {
+            let load = LoadSpec {
                 connections: 1,
-                ..Load::of(Protocol::Http1, self.front(front), 3)
+                ..LoadSpec::batch(Protocol::Http1, self.frontend_address(frontend), 3)
             };
-            let tally = self.count(Caller::Outsider, load).await?;
+            let tally = self.run_load(Caller::External, load).await?;
             if tally.failed == 0 && tally.refused == 0 {
                 return Ok(());
             }
@@ -266,77 +271,77 @@ impl Mesh {
                     "requests to the demo application fail: {:?}",
                     tally.errors
                 ))
-                .next("run again with `--keep` to keep the logs"));
+                .hint("run again with `--keep` to keep the logs"));
             }
         }
     }
 
     /// Where a front is visited: in namespaces through its sidecar's redirection, on loopback at the application itself.
-    fn front(&self, web: &Workload) -> String {
-        match self.ground.layout {
-            Layout::Namespaces => self.ground.layout.outside(web, 8080),
-            Layout::Loopback(_) => self.ground.layout.application(web, 8080).to_string(),
+    fn frontend_address(&self, web: &Workload) -> String {
+        match self.context.layout {
+            Layout::Namespaces => self.context.layout.external_address(web, 8080),
+            Layout::Loopback(_) => self.context.layout.application(web, 8080).to_string(),
         }
     }
 
     /// Starts the trickle of visits to a front.
-    pub(crate) fn trickle(&mut self, web: &Workload) -> Outcome<App> {
-        let load = Load {
+    pub(crate) fn start_visitor(&mut self, web: &Workload) -> Outcome<AppProcess> {
+        let load = LoadSpec {
             connections: 2,
-            ..Load::steady(Protocol::Http1, self.front(web), TRICKLE)
+            ..LoadSpec::steady(Protocol::Http1, self.frontend_address(web), BACKGROUND_RATE)
         };
-        self.client(Caller::Outsider, &load)
+        self.start_client(Caller::External, &load)
     }
 
     /// What a workload's application calls to reach a destination.
-    pub(crate) fn target(&self, client: &Workload, target: Target, family: Family) -> String {
-        self.ground.layout.target(client, target, family)
+    pub(crate) fn target(&self, client: &Workload, target: ServicePort, family: Family) -> String {
+        self.context.layout.target(client, target, family)
     }
 
     /// Starts a client.
-    pub(crate) fn client(&mut self, caller: Caller, load: &Load) -> Outcome<App> {
+    pub(crate) fn start_client(&mut self, caller: Caller, load: &LoadSpec) -> Outcome<AppProcess> {
         self.clients += 1;
         let host = match caller {
             Caller::Workload(workload) => workload.name,
-            Caller::Outsider => HUB,
+            Caller::External => HUB,
         };
         let mut arguments = load.arguments();
         if load.protocol == Protocol::Tls {
-            let certificate = self.ground.certificate.display().to_string();
+            let certificate = self.context.certificate.display().to_string();
             arguments.extend(["--trust".into(), certificate]);
         }
-        self.ground
+        self.context
             .launcher
             .app(host, &format!("client-{}", self.clients), &arguments)
     }
 
     /// Makes a limited number of calls and gives their count.
-    pub(crate) async fn count(&mut self, caller: Caller, load: Load) -> Outcome<Tally> {
-        self.client(caller, &load)?.done(COUNT_LIMIT).await
+    pub(crate) async fn run_load(&mut self, caller: Caller, load: LoadSpec) -> Outcome<Tally> {
+        self.start_client(caller, &load)?.wait(BATCH_TIMEOUT).await
     }
 
     /// The same by a program with gRPC's xDS in it.
-    pub(crate) async fn count_grpc(
+    pub(crate) async fn run_grpc_load(
         &mut self,
         caller: &Workload,
-        target: Target,
-        load: Load,
+        target: ServicePort,
+        load: LoadSpec,
     ) -> Outcome<Tally> {
-        self.client_grpc(caller, target, &load)?
-            .done(COUNT_LIMIT)
+        self.start_grpc_client(caller, target, &load)?
+            .wait(BATCH_TIMEOUT)
             .await
     }
 
     /// Starts such a program.
-    pub(crate) fn client_grpc(
+    pub(crate) fn start_grpc_client(
         &mut self,
         caller: &Workload,
-        target: Target,
-        load: &Load,
-    ) -> Outcome<App> {
+        target: ServicePort,
+        load: &LoadSpec,
+    ) -> Outcome<AppProcess> {
         self.clients += 1;
         let name = format!("client-{}", self.clients);
-        self.ground.call_grpc(caller, target, (&name, load))
+        self.context.call_grpc(caller, target, (&name, load))
     }
 
     /// Applies objects through any controller.
@@ -357,7 +362,7 @@ async fn apply(
 ) -> Outcome<u64> {
     let documents = vec![api::Document {
         file: "demo".into(),
-        text: demo::document(objects),
+        text: demo::to_yaml(objects),
     }];
     let request = api::ApplyRequest {
         documents,
@@ -366,10 +371,10 @@ async fn apply(
         sequence,
         ..Default::default()
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))
         .await;
-    Ok(answer
+    Ok(response
         .map_err(|status| {
             Failure::from_status(
                 "cannot apply the demo's resources",
@@ -390,12 +395,12 @@ mod tests {
     use crate::args::{Arguments, Command};
 
     #[test]
-    fn a_load_is_what_the_client_reads() {
-        let load = Load {
+    fn load_arguments_round_trip_through_the_client_parser() {
+        let load = LoadSpec {
             family: Some(Family::V6),
             headers: vec!["a: b".into()],
             reconnect: true,
-            ..Load::of(Protocol::GrpcStream, "x:1", 7)
+            ..LoadSpec::batch(Protocol::GrpcStream, "x:1", 7)
         };
         let line = ["maille", "dev-app"]
             .map(String::from)

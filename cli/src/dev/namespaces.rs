@@ -14,11 +14,11 @@ use super::run_directory::ProcessId;
 /// What every name of ours starts with.
 const PREFIX: &str = "maille";
 /// Where `ip netns` keeps namespaces by name.
-const NAMED: &str = "/run/netns";
+const NETNS_DIR: &str = "/run/netns";
 /// Where `ip netns exec` finds files that stand over those in /etc.
-const FILES: &str = "/etc/netns";
+const NETNS_ETC_DIR: &str = "/etc/netns";
 /// In a namespace's resolv.conf: whose the namespace is.
-const OWNER: &str = "# maille dev ";
+const OWNER_PREFIX: &str = "# maille dev ";
 /// The bridge, in the namespace that is its own.
 const BRIDGE: &str = "br0";
 /// The namespace of the bridge, of the controllers, and of whoever is outside the mesh.
@@ -51,7 +51,7 @@ pub(crate) struct Namespaces {
 
 impl Namespaces {
     /// Those of the run with this id.
-    pub(crate) fn of(run: &str) -> Namespaces {
+    pub(crate) fn new(run: &str) -> Namespaces {
         Namespaces {
             run: run.to_string(),
         }
@@ -63,18 +63,18 @@ impl Namespaces {
     }
 
     /// Makes the hub: the bridge, with an address for each of `residents` (the controllers).
-    pub(crate) async fn make_hub(&self, residents: &[Host]) -> Outcome {
+    pub(crate) async fn create_hub(&self, hosts: &[Host]) -> Outcome {
         self.add(HUB).await?;
         let mut script =
             format!("link set lo up\nlink add {BRIDGE} type bridge\nlink set {BRIDGE} up\n");
-        for host in [Host::BRIDGE].iter().chain(residents) {
+        for host in [Host::BRIDGE].iter().chain(hosts) {
             script.push_str(&addresses(*host, BRIDGE));
         }
         self.batch(HUB, &script).await
     }
 
     /// Makes a host and joins it to the hub.
-    pub(crate) async fn make_host(&self, name: &str, host: Host) -> Outcome {
+    pub(crate) async fn create_host(&self, name: &str, host: Host) -> Outcome {
         self.add(name).await?;
         let peer = self.name(name);
         self.batch(HUB, &format!("link add v{} type veth peer name eth0 netns {peer}\nlink set v{} master {BRIDGE} up\n", host.0, host.0)).await?;
@@ -100,16 +100,18 @@ impl Namespaces {
     async fn add(&self, host: &str) -> Outcome {
         let name = self.name(host);
         // First the file: it says whose the namespace is, should this process be killed in between.
-        let owner = ProcessId::own().map(ProcessId::text).unwrap_or_default();
+        let owner = ProcessId::current()
+            .map(ProcessId::encode)
+            .unwrap_or_default();
         let text = format!(
-            "{OWNER}{owner}\nnameserver {}\noptions timeout:2 attempts:2\n",
+            "{OWNER_PREFIX}{owner}\nnameserver {}\noptions timeout:2 attempts:2\n",
             Host::BRIDGE.v4()
         );
-        let folder = Path::new(FILES).join(&name);
-        let written = std::fs::create_dir_all(&folder)
-            .and_then(|()| std::fs::write(folder.join("resolv.conf"), text));
-        written.map_err(|error| {
-            Failure::failed(format!("cannot write {}", folder.display())).caused_by(error)
+        let dir = Path::new(NETNS_ETC_DIR).join(&name);
+        let result = std::fs::create_dir_all(&dir)
+            .and_then(|()| std::fs::write(dir.join("resolv.conf"), text));
+        result.map_err(|error| {
+            Failure::failed(format!("cannot write {}", dir.display())).caused_by(error)
         })?;
         ip(&["netns", "add", &name]).await
     }
@@ -122,16 +124,16 @@ impl Namespaces {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| missing(&error))?;
+        let mut child = command.spawn().map_err(|error| spawn_failure(&error))?;
         if let Some(mut input) = child.stdin.take() {
             // If it has ended early its exit says why.
-            let _ended = input.write_all(script.as_bytes()).await;
+            let _ignored = input.write_all(script.as_bytes()).await;
         }
         let output = child
             .wait_with_output()
             .await
             .map_err(|error| Failure::failed("cannot wait for `ip`").caused_by(error))?;
-        judge(&format!("cannot set up network namespace {name}"), &output)
+        check_status(&format!("cannot set up network namespace {name}"), &output)
     }
 
     /// The pids of all processes inside.
@@ -157,28 +159,28 @@ impl Namespaces {
     pub(crate) async fn remove(&self) -> Outcome {
         let mut result = Ok(());
         for name in self.existing() {
-            if Path::new(NAMED).join(&name).exists() {
+            if Path::new(NETNS_DIR).join(&name).exists() {
                 result = result.and(ip(&["netns", "delete", &name]).await);
             }
-            let folder = Path::new(FILES).join(&name);
-            let removed = std::fs::remove_dir_all(&folder)
-                .or_else(|error| if folder.exists() { Err(error) } else { Ok(()) });
+            let dir = Path::new(NETNS_ETC_DIR).join(&name);
+            let removed = std::fs::remove_dir_all(&dir)
+                .or_else(|error| if dir.exists() { Err(error) } else { Ok(()) });
             result = result.and(removed.map_err(|error| {
-                Failure::failed(format!("cannot remove {}", folder.display())).caused_by(error)
+                Failure::failed(format!("cannot remove {}", dir.display())).caused_by(error)
             }));
         }
         // If it was made for us alone it is empty now, and goes too.
-        if std::fs::read_dir(FILES).is_ok_and(|mut rest| rest.next().is_none()) {
-            let _not_ours = std::fs::remove_dir(FILES);
+        if std::fs::read_dir(NETNS_ETC_DIR).is_ok_and(|mut rest| rest.next().is_none()) {
+            let _ignored = std::fs::remove_dir(NETNS_ETC_DIR);
         }
         result
     }
 
     fn existing(&self) -> Vec<String> {
         let prefix = self.name("");
-        let mut names = [NAMED, FILES]
+        let mut names = [NETNS_DIR, NETNS_ETC_DIR]
             .iter()
-            .flat_map(|folder| list(Path::new(folder)))
+            .flat_map(|dir| list(Path::new(dir)))
             .filter(|name| name.starts_with(&prefix))
             .collect::<Vec<_>>();
         names.sort();
@@ -188,10 +190,10 @@ impl Namespaces {
 
     /// The runs that have namespaces and no owner any more.
     pub(crate) fn abandoned() -> Vec<Namespaces> {
-        let mut runs = list(Path::new(FILES))
+        let mut runs = list(Path::new(NETNS_ETC_DIR))
             .into_iter()
-            .filter(|name| !owned(name))
-            .filter_map(|name| run_of(&name))
+            .filter(|name| !has_owner(name))
+            .filter_map(|name| parse_run_id(&name))
             .collect::<Vec<_>>();
         runs.sort();
         runs.dedup();
@@ -208,37 +210,38 @@ fn addresses(host: Host, interface: &str) -> String {
     )
 }
 
-fn list(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn list(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect()
 }
 
 /// `maille-<run>-<host>` → `<run>`.
-fn run_of(name: &str) -> Option<String> {
+fn parse_run_id(name: &str) -> Option<String> {
     let (run, host) = name
         .strip_prefix(PREFIX)?
         .strip_prefix('-')?
         .split_once('-')?;
-    let ours =
+    let is_valid =
         run.len() == 4 && run.bytes().all(|byte| byte.is_ascii_hexdigit()) && !host.is_empty();
-    ours.then(|| run.to_string())
+    is_valid.then(|| run.to_string())
 }
 
-fn owned(name: &str) -> bool {
-    let Ok(text) = std::fs::read_to_string(Path::new(FILES).join(name).join("resolv.conf")) else {
+fn has_owner(name: &str) -> bool {
+    let Ok(text) = std::fs::read_to_string(Path::new(NETNS_ETC_DIR).join(name).join("resolv.conf"))
+    else {
         return false;
     };
     // Without our mark it is somebody else's, and so not ours to remove.
     let Some(owner) = text
         .lines()
         .next()
-        .and_then(|line| line.strip_prefix(OWNER))
+        .and_then(|line| line.strip_prefix(OWNER_PREFIX))
     else {
         return true;
     };
-    ProcessId::parse(owner).is_some_and(ProcessId::alive)
+    ProcessId::parse(owner).is_some_and(ProcessId::is_alive)
 }
 
 async fn ip(arguments: &[&str]) -> Outcome {
@@ -246,31 +249,31 @@ async fn ip(arguments: &[&str]) -> Outcome {
         .args(arguments)
         .output()
         .await
-        .map_err(|error| missing(&error))?;
-    judge(&format!("`ip {}` failed", arguments.join(" ")), &output)
+        .map_err(|error| spawn_failure(&error))?;
+    check_status(&format!("`ip {}` failed", arguments.join(" ")), &output)
 }
 
-fn judge(doing: &str, output: &Output) -> Outcome {
+fn check_status(context: &str, output: &Output) -> Outcome {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_string();
-    Err(Failure::failed(format!("{doing}: {said}")))
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_string();
+    Err(Failure::failed(format!("{context}: {stderr}")))
 }
 
-fn missing(error: &std::io::Error) -> Failure {
+fn spawn_failure(error: &std::io::Error) -> Failure {
     Failure::new(Exit::NotFound, format!("cannot run `ip`: {error}"))
-        .next("install iproute2, or pass --no-netns")
+        .hint("install iproute2, or pass --no-netns")
 }
 
 /// The programs that the namespaces need, and are not installed.
-pub(crate) fn missing_programs() -> Vec<&'static str> {
-    let found = |program: &str| {
+pub(crate) fn missing_packages() -> Vec<&'static str> {
+    let is_installed = |program: &str| {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::env::split_paths(&path)
+        let dirs = std::env::split_paths(&path)
             .chain(["/usr/sbin", "/sbin"].map(PathBuf::from))
             .collect::<Vec<_>>();
-        folders.iter().any(|folder| folder.join(program).is_file())
+        dirs.iter().any(|dir| dir.join(program).is_file())
     };
     [
         ("ip", "iproute2"),
@@ -278,7 +281,7 @@ pub(crate) fn missing_programs() -> Vec<&'static str> {
         ("ip6tables-restore", "iptables"),
     ]
     .into_iter()
-    .filter(|(program, _)| !found(program))
+    .filter(|(program, _)| !is_installed(program))
     .map(|(_, package)| package)
     .collect()
 }
@@ -288,9 +291,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_ours_belong_to_a_run() {
-        let check =
-            |name: &str, run: Option<&str>| assert_eq!(run_of(name).as_deref(), run, "{name}");
+    fn run_id_is_parsed_only_from_demo_namespace_names() {
+        let check = |name: &str, run: Option<&str>| {
+            assert_eq!(parse_run_id(name).as_deref(), run, "{name}")
+        };
         check("maille-0a1f-web", Some("0a1f"));
         check("maille-0a1f-api-v1", Some("0a1f"));
         check("maille-0a1f-", None);

@@ -15,12 +15,12 @@ use tokio::sync::watch;
 
 use crate::failure::{Failure, Outcome};
 
-use super::app::tally::{Line, Tally};
+use super::app::tally::{Tally, TallyReport};
 use super::namespaces::Namespaces;
 use super::run_directory::RunDirectory;
 
 /// An application needs no longer than this to listen, or to end once it may.
-const APP_LIMIT: Duration = Duration::from_secs(30);
+const APP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of a log is quoted in an error.
 const QUOTED_LINES: usize = 12;
 
@@ -29,12 +29,12 @@ const QUOTED_LINES: usize = 12;
 pub(crate) struct Launcher {
     run: RunDirectory,
     namespaces: Option<Namespaces>,
-    own: PathBuf,
+    exe: PathBuf,
 }
 
 /// What to start.
 #[derive(Clone, Debug)]
-pub(crate) struct Launch {
+pub(crate) struct LaunchSpec {
     /// Names the log file.
     pub(crate) name: String,
     /// The host (namespace) to run in.
@@ -56,18 +56,18 @@ pub(crate) struct Process {
 impl Launcher {
     /// Without namespaces every host is this machine.
     pub(crate) fn new(run: &RunDirectory, namespaces: Option<Namespaces>) -> Outcome<Launcher> {
-        let own = std::env::current_exe().map_err(|error| {
+        let exe = std::env::current_exe().map_err(|error| {
             Failure::failed("cannot find the path of this binary").caused_by(error)
         })?;
         Ok(Launcher {
             run: run.clone(),
             namespaces,
-            own,
+            exe,
         })
     }
 
     /// Starts a program that writes nothing but a log.
-    pub(crate) fn daemon(&self, launch: &Launch) -> Outcome<Process> {
+    pub(crate) fn spawn_daemon(&self, launch: &LaunchSpec) -> Outcome<Process> {
         let (mut command, log) = self.command(launch)?;
         let output = log_file(&log)?;
         // An Envoy opens its standard output anew, and so must be allowed to.
@@ -84,23 +84,23 @@ impl Launcher {
     }
 
     /// Starts an application of the demo.
-    pub(crate) fn app(&self, host: &str, name: &str, arguments: &[String]) -> Outcome<App> {
+    pub(crate) fn app(&self, host: &str, name: &str, arguments: &[String]) -> Outcome<AppProcess> {
         let arguments = std::iter::once("dev-app".to_string())
             .chain(arguments.iter().cloned())
             .map(OsString::from)
             .collect();
-        let launch = Launch {
+        let launch = LaunchSpec {
             name: name.to_string(),
             host: host.to_string(),
             uid: None,
-            program: self.own.clone(),
+            program: self.exe.clone(),
             arguments,
         };
-        self.talking(&launch)
+        self.spawn_app(&launch)
     }
 
     /// Starts a program that talks as applications of the demo do.
-    pub(crate) fn talking(&self, launch: &Launch) -> Outcome<App> {
+    pub(crate) fn spawn_app(&self, launch: &LaunchSpec) -> Outcome<AppProcess> {
         let (mut command, log) = self.command(launch)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = self.spawn(launch, command, log)?;
@@ -111,11 +111,11 @@ impl Launcher {
                 launch.name
             )));
         };
-        Ok(App::new(process, input, output))
+        Ok(AppProcess::new(process, input, output))
     }
 
     /// Runs a program to its end and gives back what it said.
-    pub(crate) async fn run(&self, launch: &Launch) -> Outcome<String> {
+    pub(crate) async fn run(&self, launch: &LaunchSpec) -> Outcome<String> {
         let (mut command, log) = self.command(launch)?;
         let output = command
             .stdin(Stdio::null())
@@ -125,35 +125,35 @@ impl Launcher {
         let output = output.map_err(|error| {
             Failure::failed(format!("cannot start {}", launch.program.display())).caused_by(error)
         })?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
-        std::fs::write(&log, format!("{said}{complaint}")).map_err(|error| {
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        std::fs::write(&log, format!("{stdout}{stderr}")).map_err(|error| {
             Failure::failed(format!("cannot write {}", log.display())).caused_by(error)
         })?;
         if output.status.success() {
-            return Ok(said);
+            return Ok(stdout);
         }
         Err(Failure::failed(format!(
             "{} failed ({}): {}",
             launch.name,
             output.status,
-            complaint.trim()
+            stderr.trim()
         )))
     }
 
-    fn command(&self, launch: &Launch) -> Outcome<(Command, PathBuf)> {
+    fn command(&self, launch: &LaunchSpec) -> Outcome<(Command, PathBuf)> {
         let log = self
             .run
             .path()
             .join("logs")
             .join(format!("{}.log", launch.name));
-        let folder = log.parent().map_or(Ok(()), std::fs::create_dir_all);
-        folder.map_err(|error| {
+        let dir = log.parent().map_or(Ok(()), std::fs::create_dir_all);
+        dir.map_err(|error| {
             Failure::failed(format!("cannot create the directory for {}", log.display()))
                 .caused_by(error)
         })?;
         let program = if launch.uid.is_some() {
-            &self.own
+            &self.exe
         } else {
             &launch.program
         };
@@ -176,7 +176,7 @@ impl Launcher {
         Ok((command, log))
     }
 
-    fn spawn(&self, launch: &Launch, mut command: Command, log: PathBuf) -> Outcome<Process> {
+    fn spawn(&self, launch: &LaunchSpec, mut command: Command, log: PathBuf) -> Outcome<Process> {
         let child = command.spawn().map_err(|error| {
             Failure::failed(format!("cannot start {}", launch.program.display())).caused_by(error)
         })?;
@@ -200,7 +200,7 @@ fn log_file(path: &Path) -> Outcome<File> {
 
 impl Process {
     /// Whether it has ended by itself.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
@@ -208,7 +208,7 @@ impl Process {
     pub(crate) fn signal(&self, signal: Signal) {
         if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)) {
             // It may have ended meanwhile; whoever waits for it learns that.
-            let _ended = kill_process(pid, signal);
+            let _ignored = kill_process(pid, signal);
         }
     }
 
@@ -244,9 +244,9 @@ impl Process {
     }
 
     /// A failure of this process, with the end of its log.
-    pub(crate) fn failure(&self, what: &str) -> Failure {
-        let quoted = quoted(&self.log());
-        Failure::failed(format!("{} {what}{quoted}", self.name)).next(format!(
+    pub(crate) fn failure(&self, problem: &str) -> Failure {
+        let tail = log_tail(&self.log());
+        Failure::failed(format!("{} {problem}{tail}", self.name)).hint(format!(
             "the full log is {} (pass --keep to keep it)",
             self.log.display()
         ))
@@ -254,9 +254,9 @@ impl Process {
 }
 
 /// The end of a log, without the lines of an access log: no others are JSON in the demo.
-fn quoted(log: &str) -> String {
-    let own = log.lines().filter(|line| !line.starts_with("{\""));
-    let lines = own.rev().take(QUOTED_LINES).collect::<Vec<_>>();
+fn log_tail(log: &str) -> String {
+    let relevant = log.lines().filter(|line| !line.starts_with("{\""));
+    let lines = relevant.rev().take(QUOTED_LINES).collect::<Vec<_>>();
     lines
         .into_iter()
         .rev()
@@ -266,27 +266,27 @@ fn quoted(log: &str) -> String {
 
 /// A running application of the demo.
 #[derive(Debug)]
-pub(crate) struct App {
+pub(crate) struct AppProcess {
     process: Process,
     input: Option<ChildStdin>,
-    output: watch::Receiver<Said>,
+    output: watch::Receiver<AppOutput>,
 }
 
 /// What an application has printed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct AppOutput {
     /// It listens.
     pub(crate) ready: bool,
     /// The last counts, by whom it called.
-    pub(crate) lines: BTreeMap<String, Line>,
+    pub(crate) lines: BTreeMap<String, TallyReport>,
 }
 
-impl App {
-    fn new(process: Process, input: ChildStdin, output: ChildStdout) -> App {
-        let (sender, receiver) = watch::channel(Said::default());
+impl AppProcess {
+    fn new(process: Process, input: ChildStdin, output: ChildStdout) -> AppProcess {
+        let (sender, receiver) = watch::channel(AppOutput::default());
         // Ends with the application's output.
-        tokio::spawn(listen(output, sender));
-        App {
+        tokio::spawn(read_output(output, sender));
+        AppProcess {
             process,
             input: Some(input),
             output: receiver,
@@ -295,22 +295,22 @@ impl App {
 
     /// Waits until it listens.
     pub(crate) async fn ready(&mut self) -> Outcome {
-        let waiting =
-            tokio::time::timeout(APP_LIMIT, self.output.wait_for(|said| said.ready)).await;
-        match waiting {
+        let result =
+            tokio::time::timeout(APP_TIMEOUT, self.output.wait_for(|state| state.ready)).await;
+        match result {
             Ok(Ok(_)) => Ok(()),
             _ => Err(self.process.failure("did not start")),
         }
     }
 
     /// What it has printed so far.
-    pub(crate) fn said(&self) -> Said {
+    pub(crate) fn last_output(&self) -> AppOutput {
         self.output.borrow().clone()
     }
 
     /// Waits for the next line of counts and gives the calls so far.
     pub(crate) async fn next_tally(&mut self) -> Outcome<Tally> {
-        match tokio::time::timeout(APP_LIMIT, self.output.changed()).await {
+        match tokio::time::timeout(APP_TIMEOUT, self.output.changed()).await {
             Ok(Ok(())) => Ok(self.tally()),
             _ => Err(self.process.failure("printed no request counts")),
         }
@@ -327,7 +327,7 @@ impl App {
     }
 
     /// Waits until a client with a limited number of calls has made them.
-    pub(crate) async fn done(mut self, limit: Duration) -> Outcome<Tally> {
+    pub(crate) async fn wait(mut self, limit: Duration) -> Outcome<Tally> {
         match tokio::time::timeout(limit, self.process.child.wait()).await {
             Ok(Ok(status)) if status.success() => {}
             Ok(Ok(status)) => return Err(self.process.failure(&format!("failed ({status})"))),
@@ -349,34 +349,34 @@ impl App {
                 return Err(self.process.failure(&message));
             }
         }
-        self.drained().await;
+        self.drain_output().await;
         Ok(self.tally())
     }
 
     /// Tells it to stop, waits until the calls under way are answered, and gives its last counts.
     pub(crate) async fn stop(mut self) -> Outcome<Tally> {
         self.input = None;
-        self.done(APP_LIMIT).await
+        self.wait(APP_TIMEOUT).await
     }
 
     /// Ends a server that does not heed its input. Nobody may call it any more.
     pub(crate) async fn terminate(mut self) -> Outcome {
-        self.process.stop(APP_LIMIT).await
+        self.process.stop(APP_TIMEOUT).await
     }
 
     /// Waits until all of its output is read: the channel closes with it.
-    async fn drained(&mut self) {
+    async fn drain_output(&mut self) {
         while self.output.changed().await.is_ok() {}
     }
 }
 
-async fn listen(output: ChildStdout, said: watch::Sender<Said>) {
+async fn read_output(output: ChildStdout, state: watch::Sender<AppOutput>) {
     let mut lines = BufReader::new(output).lines();
     // An error is the end of the output too.
     while let Ok(Some(text)) = lines.next_line().await {
-        said.send_modify(|said| match serde_json::from_str::<Line>(&text) {
-            Ok(line) => drop(said.lines.insert(line.to.clone(), line)),
-            Err(_) => said.ready |= text == "ready",
+        state.send_modify(|state| match serde_json::from_str::<TallyReport>(&text) {
+            Ok(line) => drop(state.lines.insert(line.to.clone(), line)),
+            Err(_) => state.ready |= text == "ready",
         });
     }
 }
@@ -386,11 +386,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_quotes_no_access_log() {
+    fn log_tail_omits_access_log_lines() {
         let calls = "{\"bytes_in\":2,\"protocol\":\"tcp\"}\n".repeat(QUOTED_LINES);
         let log = format!("[info] starting\n{calls}[critical] no memory\n{calls}");
         assert_eq!(
-            quoted(&log),
+            log_tail(&log),
             "\n  | [info] starting\n  | [critical] no memory"
         );
     }

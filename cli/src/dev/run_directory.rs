@@ -10,11 +10,11 @@ use rand::Rng;
 use crate::failure::{Exit, Failure, Outcome};
 
 /// A Unix socket's path holds 107 bytes (unix(7)); this is the longest below a run's directory.
-const PATH_LIMIT: usize = 107 - "/stranger-envoy/data/agent.sock".len();
+const MAX_PATH_LEN: usize = 107 - "/stranger-envoy/data/agent.sock".len();
 /// In the run's directory: whose it is.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 /// In the run's directory: one file a process, named by its pid.
-const PROCESSES: &str = "processes";
+const PROCESSES_DIR: &str = "processes";
 
 /// A process, told apart from a later one with the same pid by when it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct ProcessId {
 
 impl ProcessId {
     /// The process that has this pid now.
-    pub(crate) fn of(pid: u32) -> Option<ProcessId> {
+    pub(crate) fn from_pid(pid: u32) -> Option<ProcessId> {
         // Field 22 of proc_pid_stat(5); the second, the name, may hold spaces and ends with the last parenthesis.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields = stat
@@ -39,17 +39,17 @@ impl ProcessId {
     }
 
     /// This process.
-    pub(crate) fn own() -> Option<ProcessId> {
-        ProcessId::of(std::process::id())
+    pub(crate) fn current() -> Option<ProcessId> {
+        ProcessId::from_pid(std::process::id())
     }
 
     /// Whether it still runs.
-    pub(crate) fn alive(self) -> bool {
-        ProcessId::of(self.pid) == Some(self)
+    pub(crate) fn is_alive(self) -> bool {
+        ProcessId::from_pid(self.pid) == Some(self)
     }
 
     /// As it is written down.
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn encode(self) -> String {
         format!("{} {}", self.pid, self.started)
     }
 
@@ -75,26 +75,26 @@ impl RunDirectory {
     pub(crate) fn create(root: &Path) -> Outcome<RunDirectory> {
         let id = format!("{:04x}", rand::rng().next_u32() & 0xffff);
         let path = root.join(&id);
-        let made = std::fs::create_dir_all(root)
-            .and_then(|()| make(&path))
-            .and_then(|()| make(&path.join(PROCESSES)));
-        made.map_err(|error| {
+        let created = std::fs::create_dir_all(root)
+            .and_then(|()| create_dir(&path))
+            .and_then(|()| create_dir(&path.join(PROCESSES_DIR)));
+        created.map_err(|error| {
             Failure::failed(format!("cannot create {}", path.display()))
                 .caused_by(error)
-                .next("pass --directory DIR")
+                .hint("pass --directory DIR")
         })?;
         let run = RunDirectory { path, id };
-        let owner = ProcessId::own().ok_or_else(|| {
-            Failure::failed("/proc is not mounted").next("mount -t proc proc /proc")
+        let owner = ProcessId::current().ok_or_else(|| {
+            Failure::failed("/proc is not mounted").hint("mount -t proc proc /proc")
         })?;
-        run.write(OWNER, &owner.text())?;
+        run.write(OWNER_FILE, &owner.encode())?;
         Ok(run)
     }
 
     /// An existing run.
-    pub(crate) fn at(path: &Path) -> Option<RunDirectory> {
+    pub(crate) fn open(path: &Path) -> Option<RunDirectory> {
         let id = path.file_name()?.to_str()?.to_string();
-        path.join(OWNER).exists().then(|| RunDirectory {
+        path.join(OWNER_FILE).exists().then(|| RunDirectory {
             path: path.to_path_buf(),
             id,
         })
@@ -105,14 +105,14 @@ impl RunDirectory {
         let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
         entries
             .map(|entry| entry.path())
-            .filter(|path| is_own(path))
-            .filter_map(|path| RunDirectory::at(&path))
-            .filter(|run| !run.owner().is_some_and(ProcessId::alive))
+            .filter(|path| is_private(path))
+            .filter_map(|path| RunDirectory::open(&path))
+            .filter(|run| !run.owner().is_some_and(ProcessId::is_alive))
             .collect()
     }
 
     fn owner(&self) -> Option<ProcessId> {
-        ProcessId::parse(&std::fs::read_to_string(self.path.join(OWNER)).ok()?)
+        ProcessId::parse(&std::fs::read_to_string(self.path.join(OWNER_FILE)).ok()?)
     }
 
     /// Its path.
@@ -137,13 +137,13 @@ impl RunDirectory {
 
     fn write_as(&self, name: &str, text: &str, mode: u32) -> Outcome<PathBuf> {
         let path = self.path.join(name);
-        let folder = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+        let dir = path.parent().map_or(Ok(()), std::fs::create_dir_all);
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(mode);
-        let written = folder
+        let result = dir
             .and_then(|()| options.open(&path))
             .and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(|error| {
+        result.map_err(|error| {
             Failure::failed(format!("cannot write {}", path.display())).caused_by(error)
         })?;
         Ok(path)
@@ -151,9 +151,9 @@ impl RunDirectory {
 
     /// Writes down a process, so that it can be ended by whoever cleans up.
     pub(crate) fn record(&self, pid: u32) -> Outcome {
-        match ProcessId::of(pid) {
+        match ProcessId::from_pid(pid) {
             Some(id) => self
-                .write(&format!("{PROCESSES}/{pid}"), &id.text())
+                .write(&format!("{PROCESSES_DIR}/{pid}"), &id.encode())
                 .map(drop),
             // It has ended already.
             None => Ok(()),
@@ -162,13 +162,13 @@ impl RunDirectory {
 
     /// The processes of the run that still live.
     pub(crate) fn processes(&self) -> Vec<ProcessId> {
-        let entries = std::fs::read_dir(self.path.join(PROCESSES))
+        let entries = std::fs::read_dir(self.path.join(PROCESSES_DIR))
             .into_iter()
             .flatten()
             .flatten();
         let recorded = entries
             .filter_map(|entry| ProcessId::parse(&std::fs::read_to_string(entry.path()).ok()?));
-        recorded.filter(|process| process.alive()).collect()
+        recorded.filter(|process| process.is_alive()).collect()
     }
 
     /// Takes the directory away; `keep` leaves the rest of it but forgets whose it is.
@@ -176,69 +176,64 @@ impl RunDirectory {
         if !keep {
             return std::fs::remove_dir_all(&self.path);
         }
-        std::fs::remove_dir_all(self.path.join(PROCESSES))?;
-        std::fs::remove_file(self.path.join(OWNER))
+        std::fs::remove_dir_all(self.path.join(PROCESSES_DIR))?;
+        std::fs::remove_file(self.path.join(OWNER_FILE))
     }
 }
 
 /// Where runs are kept: `wanted`, else `target/dev` of the checkout that this binary was built in, else the temporary directory. The sidecars run as a user of
 /// their own, so that every folder above must let others pass; a home directory often does not.
-pub(crate) fn root(wanted: Option<&Path>) -> Outcome<PathBuf> {
-    if let Some(wanted) = wanted {
-        return usable(wanted).then(|| wanted.to_path_buf()).ok_or_else(|| {
-            let message = format!("cannot use {}: the path is too long, or other users cannot access it", wanted.display());
-            Failure::new(Exit::Refused, message).next("sidecars run as a separate user: choose a short path that other users can traverse")
+pub(crate) fn root(requested: Option<&Path>) -> Outcome<PathBuf> {
+    if let Some(requested) = requested {
+        return is_usable(requested).then(|| requested.to_path_buf()).ok_or_else(|| {
+            let message = format!("cannot use {}: the path is too long, or other users cannot access it", requested.display());
+            Failure::new(Exit::Refused, message).hint("sidecars run as a separate user: choose a short path that other users can traverse")
         });
     }
-    let checkout = std::env::current_exe().ok().and_then(|own| {
-        let target = own
+    let checkout = std::env::current_exe().ok().and_then(|exe| {
+        let target = exe
             .ancestors()
-            .find(|folder| folder.file_name().is_some_and(|name| name == "target"))?;
+            .find(|dir| dir.file_name().is_some_and(|name| name == "target"))?;
         Some(target.join("dev"))
     });
     let user = rustix::process::geteuid().as_raw();
     let temporary = std::env::temp_dir().join(format!("maille-dev-{user}"));
     checkout
-        .filter(|place| usable(place))
-        .or_else(|| (usable(&temporary) && take(&temporary)).then_some(temporary))
+        .filter(|path| is_usable(path))
+        .or_else(|| (is_usable(&temporary) && claim_dir(&temporary)).then_some(temporary))
         .ok_or_else(|| {
             let message =
                 "cannot find a run directory that this user owns and other users can access";
-            Failure::failed(message).next("pass --directory DIR")
+            Failure::failed(message).hint("pass --directory DIR")
         })
 }
 
 /// Makes a directory where everybody may, or takes the one that is there if it is this user's. It stays after a run: whoever had it next could
 /// exchange what root runs and removes below it.
-fn take(place: &Path) -> bool {
-    let _there_already = make(place);
-    is_own(place)
+fn claim_dir(path: &Path) -> bool {
+    let _may_exist = create_dir(path);
+    is_private(path)
 }
 
 /// Whether this user alone can write to a directory. Where a link leads does not count: the link may be another's.
-fn is_own(folder: &Path) -> bool {
+fn is_private(dir: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
-    folder
-        .symlink_metadata()
-        .is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & 0o022 == 0)
+    dir.symlink_metadata()
+        .is_ok_and(|entry| entry.is_dir() && entry.uid() == user && entry.mode() & 0o022 == 0)
 }
 
-fn usable(place: &Path) -> bool {
-    let open = |folder: &Path| {
-        folder
-            .metadata()
-            .map_or(true, |data| data.mode() & 0o001 != 0)
-    };
-    let own = !rustix::process::geteuid().is_root();
-    place.as_os_str().len() + "/0000".len() <= PATH_LIMIT
-        && place.is_absolute()
-        && (own || place.ancestors().all(open))
+fn is_usable(path: &Path) -> bool {
+    let is_traversable = |dir: &Path| dir.metadata().map_or(true, |data| data.mode() & 0o001 != 0);
+    let is_unprivileged = !rustix::process::geteuid().is_root();
+    path.as_os_str().len() + "/0000".len() <= MAX_PATH_LEN
+        && path.is_absolute()
+        && (is_unprivileged || path.ancestors().all(is_traversable))
 }
 
 /// Makes a directory that was not there. Others may pass, whatever the umask says.
-fn make(folder: &Path) -> std::io::Result<()> {
-    DirBuilder::new().mode(0o755).create(folder)?;
-    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755))
+fn create_dir(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().mode(0o755).create(dir)?;
+    std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755))
 }
 
 #[cfg(test)]
@@ -247,52 +242,52 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_told_apart_from_a_later_one_with_its_pid() {
-        let own = ProcessId::own().unwrap();
-        assert!(own.alive());
-        assert_eq!(ProcessId::parse(&own.text()), Some(own));
+    fn process_id_detects_pid_reuse() {
+        let current = ProcessId::current().unwrap();
+        assert!(current.is_alive());
+        assert_eq!(ProcessId::parse(&current.encode()), Some(current));
         assert!(
             !ProcessId {
-                started: own.started + 1,
-                ..own
+                started: current.started + 1,
+                ..current
             }
-            .alive()
+            .is_alive()
         );
     }
 
     #[test]
     fn only_runs_without_an_owner_are_abandoned() {
         let root = tempfile::tempdir().unwrap();
-        let lived = RunDirectory::create(root.path()).unwrap();
+        let run = RunDirectory::create(root.path()).unwrap();
         assert!(RunDirectory::abandoned(root.path()).is_empty());
-        lived.write(OWNER, "1 1").unwrap();
-        let found = RunDirectory::abandoned(root.path());
+        run.write(OWNER_FILE, "1 1").unwrap();
+        let abandoned = RunDirectory::abandoned(root.path());
         assert_eq!(
-            found.iter().map(RunDirectory::id).collect::<Vec<_>>(),
-            [lived.id()]
+            abandoned.iter().map(RunDirectory::id).collect::<Vec<_>>(),
+            [run.id()]
         );
     }
 
     #[test]
-    fn what_others_can_write_to_is_neither_taken_nor_cleaned_up() {
+    fn world_writable_directories_are_not_claimed_or_cleaned() {
         let root = tempfile::tempdir().unwrap();
         let fresh = root.path().join("fresh");
-        assert!(take(&fresh) && take(&fresh));
+        assert!(claim_dir(&fresh) && claim_dir(&fresh));
         let link = root.path().join("link");
         std::os::unix::fs::symlink(&fresh, &link).unwrap();
-        assert!(!take(&link));
+        assert!(!claim_dir(&link));
 
         let run = RunDirectory::create(root.path()).unwrap();
-        run.write(OWNER, "1 1").unwrap();
+        run.write(OWNER_FILE, "1 1").unwrap();
         assert_eq!(RunDirectory::abandoned(root.path()).len(), 1);
         let open = std::fs::Permissions::from_mode(0o777);
         std::fs::set_permissions(run.path(), open).unwrap();
-        assert!(!take(run.path()));
+        assert!(!claim_dir(run.path()));
         assert!(RunDirectory::abandoned(root.path()).is_empty());
     }
 
     #[test]
-    fn a_secret_is_its_owners_alone() {
+    fn secret_is_readable_only_by_its_owner() {
         let root = tempfile::tempdir().unwrap();
         let run = RunDirectory::create(root.path()).unwrap();
         let token = run.write_secret("web/token", "secret").unwrap();

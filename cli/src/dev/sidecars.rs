@@ -18,25 +18,25 @@ use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
 
 use super::app::app_tls;
-use super::demo::{BANNER_DIRECT, Kind, NAMESPACE, SECURE, TRUST_DOMAIN, Workload};
-use super::layout::{CONTROLLERS, Layout, Use};
+use super::demo::{BANNER_DIRECT, DataPlane, NAMESPACE, SECURE, TRUST_DOMAIN, Workload};
+use super::layout::{CONTROLLERS, Layout, PortRole};
 use super::namespaces::HUB;
-use super::process::{App, Launch, Launcher, Process};
+use super::process::{AppProcess, LaunchSpec, Launcher, Process};
 use super::run_directory::RunDirectory;
 
-use envoy::Envoy;
-use proxyless::Program;
+use envoy::EnvoyProcess;
+use proxyless::GrpcPeer;
 
 /// The user that sidecars run as: their traffic is the one that is not redirected.
 const PROXY_UID: u32 = 2740;
 /// A sidecar is ready once it has a certificate and its inbound resource.
-const READY_LIMIT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A drain lasts as long as the longest request; the demo's are short.
-const DRAIN_LIMIT: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What sidecars need of the run.
 #[derive(Clone, Debug)]
-pub(crate) struct Ground {
+pub(crate) struct DemoContext {
     pub(crate) run: RunDirectory,
     pub(crate) layout: Layout,
     pub(crate) launcher: Launcher,
@@ -45,32 +45,32 @@ pub(crate) struct Ground {
     proxy: PathBuf,
     init: PathBuf,
     envoy: Option<PathBuf>,
-    program: Option<Program>,
+    proxyless: Option<GrpcPeer>,
 }
 
 /// A running sidecar.
 #[derive(Debug)]
 pub(crate) struct Sidecar {
     pub(crate) workload: Workload,
-    launch: Launch,
+    launch: LaunchSpec,
     /// Of an Envoy, the agent beside it.
     process: Option<Process>,
-    envoy: Option<Envoy>,
+    envoy: Option<EnvoyProcess>,
 }
 
-impl Ground {
+impl DemoContext {
     /// Finds the binaries and puts the sidecars' where their user may run them.
     pub(crate) fn new(
         run: &RunDirectory,
         layout: &Layout,
         launcher: &Launcher,
         (envoy, python): (Option<&Path>, Option<&Path>),
-    ) -> Outcome<Ground> {
-        let proxy = reachable(run, &binaries::binary("maille-proxy")?)?;
-        let envoy = envoy.map(|envoy| reachable(run, envoy)).transpose()?;
+    ) -> Outcome<DemoContext> {
+        let proxy = install_binary(run, &binaries::locate("maille-proxy")?)?;
+        let envoy = envoy.map(|envoy| install_binary(run, envoy)).transpose()?;
         let certificate = run.write("application.pem", &app_tls::certificate()?)?;
-        let init = binaries::binary("maille-init")?;
-        Ok(Ground {
+        let init = binaries::locate("maille-init")?;
+        Ok(DemoContext {
             run: run.clone(),
             layout: layout.clone(),
             launcher: launcher.clone(),
@@ -78,8 +78,8 @@ impl Ground {
             proxy,
             init,
             envoy,
-            program: python
-                .map(|python| Program::place(python, run))
+            proxyless: python
+                .map(|python| GrpcPeer::install(python, run))
                 .transpose()?,
         })
     }
@@ -87,7 +87,7 @@ impl Ground {
     /// Sets the redirection of a workload's namespace.
     pub(crate) async fn redirect(&self, workload: &Workload) -> Outcome {
         // A program with gRPC's xDS connects and listens by itself.
-        if !self.layout.namespaces() || workload.kind == Kind::Grpc {
+        if !self.layout.has_namespaces() || workload.kind == DataPlane::Grpc {
             return Ok(());
         }
         let ports = workload
@@ -104,7 +104,7 @@ impl Ground {
             arguments.extend(["--inbound-ports".into(), ports.into()]);
         }
         let name = format!("init-{}", workload.name);
-        let launch = Launch {
+        let launch = LaunchSpec {
             name,
             host: workload.name.into(),
             uid: None,
@@ -115,32 +115,36 @@ impl Ground {
     }
 
     /// Writes a sidecar's configuration, with a token of its own, and starts it.
-    pub(crate) async fn sidecar(&self, workload: &Workload, cluster: &Cluster) -> Outcome<Sidecar> {
+    pub(crate) async fn start_sidecar(
+        &self,
+        workload: &Workload,
+        cluster: &Cluster,
+    ) -> Outcome<Sidecar> {
         let home = self.run.path().join(workload.name);
         let token = self.run.write_secret(
             &format!("{}/token", workload.name),
-            &self.token(workload, cluster).await?,
+            &self.create_token(workload, cluster).await?,
         )?;
         let config = self.run.write(
             &format!("{}/proxy.yaml", workload.name),
             &format!("{:#}\n", self.config(workload, &home, &token)),
         )?;
-        let namespaces = self.layout.namespaces();
+        let namespaces = self.layout.has_namespaces();
         if namespaces {
-            give(&home)?;
-            give(&token)?;
+            chown_to_proxy(&home)?;
+            chown_to_proxy(&token)?;
         }
         let role = match workload.kind {
-            Kind::Native => "run",
-            Kind::Envoy | Kind::Grpc => "agent",
+            DataPlane::Native => "run",
+            DataPlane::Envoy | DataPlane::Grpc => "agent",
         };
         let mut arguments: Vec<OsString> =
             vec![role.into(), "--config".into(), config.clone().into()];
-        if workload.kind == Kind::Envoy {
+        if workload.kind == DataPlane::Envoy {
             let admin = self.layout.envoy_admin(workload).to_string();
             arguments.extend(["--envoy-admin".into(), admin.into()]);
         }
-        let launch = Launch {
+        let launch = LaunchSpec {
             name: format!("{}-proxy", workload.name),
             host: workload.name.into(),
             uid: namespaces.then_some(PROXY_UID),
@@ -148,10 +152,10 @@ impl Ground {
             arguments,
         };
         let envoy = match workload.kind {
-            Kind::Native => None,
-            Kind::Envoy => Some(self.beside(workload, &config).await?),
-            Kind::Grpc => {
-                self.tell(workload, &config).await?;
+            DataPlane::Native => None,
+            DataPlane::Envoy => Some(self.prepare_envoy(workload, &config).await?),
+            DataPlane::Grpc => {
+                self.write_bootstrap(workload, &config).await?;
                 None
             }
         };
@@ -165,19 +169,19 @@ impl Ground {
         Ok(sidecar)
     }
 
-    async fn token(&self, workload: &Workload, cluster: &Cluster) -> Outcome<String> {
+    async fn create_token(&self, workload: &Workload, cluster: &Cluster) -> Outcome<String> {
         let request = api::CreateTokenRequest {
             purpose: api::create_token_request::Purpose::Workload.into(),
             namespace: NAMESPACE.into(),
             service_account: workload.account.into(),
             lifetime_seconds: 0,
-            client: format!("{}-{}", cluster.writer(), workload.name),
+            client: format!("{}-{}", cluster.client_id(), workload.name),
             sequence: 1,
         };
-        let answer = cluster
+        let response = cluster
             .call(async |mut client| Ok(client.create_token(request.clone()).await?.into_inner()))
             .await;
-        Ok(answer
+        Ok(response
             .map_err(|status| {
                 Failure::from_status(
                     &format!("cannot create a join token for {}", workload.name),
@@ -197,15 +201,15 @@ impl Ground {
         let ports = workload.ports.iter().map(|port| {
             let mut value = json!({"name": port.name, "port": port.number, "protocol": port.protocol, "health": {"tcp": {}, "interval": "1s"}});
             let application = self.layout.application(workload, port.number);
-            if workload.kind == Kind::Grpc {
+            if workload.kind == DataPlane::Grpc {
                 value["port"] = json!(application.port());
-            } else if !self.layout.namespaces() {
+            } else if !self.layout.has_namespaces() {
                 value["application"] = json!(application.to_string());
             }
             value
         });
         let mut config = json!({
-            "controllers": CONTROLLERS.map(|member| self.layout.controller(member, Use::Xds).to_string()),
+            "controllers": CONTROLLERS.map(|member| self.layout.controller(member, PortRole::Xds).to_string()),
             "joinTokenFile": token,
             "dataDir": home.join("data"),
             "trustDomain": TRUST_DOMAIN,
@@ -215,13 +219,13 @@ impl Ground {
             },
             "drainTimeout": "5s",
         });
-        if workload.kind == Kind::Grpc {
+        if workload.kind == DataPlane::Grpc {
             config["agent"] = json!({"kind": "grpc"});
         }
-        if !self.layout.namespaces() {
+        if !self.layout.has_namespaces() {
             let listen = |usage| self.layout.sidecar(workload, usage).to_string();
             config["listen"] = json!({
-                "outbound": [], "dns": [], "mesh": [listen(Use::Mesh)], "admin": listen(Use::Admin), "metrics": [listen(Use::Metrics)],
+                "outbound": [], "dns": [], "mesh": [listen(PortRole::Mesh)], "admin": listen(PortRole::Admin), "metrics": [listen(PortRole::Metrics)],
             });
         }
         config
@@ -230,33 +234,33 @@ impl Ground {
     /// Waits until a sidecar is ready: of an Envoy, first the agent, and then what is started once that is.
     pub(crate) async fn ready(&self, sidecar: &mut Sidecar) -> Outcome {
         let workload = sidecar.workload;
-        let address = self.layout.sidecar(&workload, Use::Metrics);
-        let waiting = self.page(HUB, address, "/ready", READY_LIMIT).await;
-        waiting.map_err(|failure| sidecar.failure(&format!("is not ready: {failure}")))?;
+        let address = self.layout.sidecar(&workload, PortRole::Metrics);
+        let result = self.fetch(HUB, address, "/ready", READY_TIMEOUT).await;
+        result.map_err(|failure| sidecar.failure(&format!("is not ready: {failure}")))?;
         let Some(envoy) = &mut sidecar.envoy else {
             return Ok(());
         };
         envoy.start(&self.launcher)?;
         let address = self.layout.envoy_admin(&workload);
-        let waiting = self.page(workload.name, address, "/ready", READY_LIMIT);
-        let waiting = waiting.await.map(drop);
-        waiting.map_err(|failure| envoy.failure(&format!("is not ready: {failure}")))
+        let result = self.fetch(workload.name, address, "/ready", READY_TIMEOUT);
+        let result = result.await.map(drop);
+        result.map_err(|failure| envoy.failure(&format!("is not ready: {failure}")))
     }
 
     /// A sidecar's metrics; of an Envoy, its agent's.
     pub(crate) async fn metrics(&self, workload: &Workload) -> Outcome<String> {
-        let address = self.layout.sidecar(workload, Use::Metrics);
-        self.page(HUB, address, "/metrics", Duration::ZERO).await
+        let address = self.layout.sidecar(workload, PortRole::Metrics);
+        self.fetch(HUB, address, "/metrics", Duration::ZERO).await
     }
 
-    async fn page(
+    async fn fetch(
         &self,
         host: &str,
         address: SocketAddr,
         path: &str,
         limit: Duration,
     ) -> Outcome<String> {
-        let own = std::env::current_exe().map_err(|error| {
+        let exe = std::env::current_exe().map_err(|error| {
             Failure::failed("cannot find the path of this binary").caused_by(error)
         })?;
         let address = address.to_string();
@@ -273,22 +277,25 @@ impl Ground {
         ]
         .map(OsString::from)
         .to_vec();
-        let launch = Launch {
+        let launch = LaunchSpec {
             name: format!("fetch-{address}"),
             host: host.into(),
             uid: None,
-            program: own,
+            program: exe,
             arguments,
         };
         self.launcher.run(&launch).await
     }
 
     /// Starts a workload's application and waits until it listens. `None` for one that has none.
-    pub(crate) async fn application(&self, workload: &Workload) -> Outcome<Option<App>> {
+    pub(crate) async fn start_application(
+        &self,
+        workload: &Workload,
+    ) -> Outcome<Option<AppProcess>> {
         let Some(kind) = workload.app else {
             return Ok(None);
         };
-        if workload.kind == Kind::Grpc {
+        if workload.kind == DataPlane::Grpc {
             return self.serve_grpc(workload).await;
         }
         let mut arguments = vec![kind.to_string(), "--name".into(), workload.name.into()];
@@ -308,12 +315,12 @@ impl Ground {
         }
         if kind == "web" {
             let set = workload.set();
-            let behind = [
+            let backends = [
                 ("--api", set.api_http()),
                 ("--greeter", set.greeter_grpc()),
                 ("--banner", set.banner_tcp()),
             ];
-            for (flag, target) in behind {
+            for (flag, target) in backends {
                 let target = self.layout.target(workload, target, Family::V4);
                 arguments.extend([flag.into(), target]);
             }
@@ -329,7 +336,7 @@ impl Ground {
 impl Sidecar {
     /// Starts it (again); of an Envoy, the agent.
     pub(crate) fn start(&mut self, launcher: &Launcher) -> Outcome {
-        self.process = Some(launcher.daemon(&self.launch)?);
+        self.process = Some(launcher.spawn_daemon(&self.launch)?);
         Ok(())
     }
 
@@ -338,11 +345,11 @@ impl Sidecar {
         if let Some(envoy) = &mut self.envoy {
             envoy.kill().await?;
         }
-        self.kill_own().await
+        self.kill_proxy().await
     }
 
     /// Kills what is `maille-proxy` alone: of an Envoy, the agent.
-    pub(crate) async fn kill_own(&mut self) -> Outcome {
+    pub(crate) async fn kill_proxy(&mut self) -> Outcome {
         match self.process.take() {
             Some(mut process) => process.kill().await,
             None => Ok(()),
@@ -352,7 +359,7 @@ impl Sidecar {
     /// Has it drain and end.
     pub(crate) async fn drain(&mut self) -> Outcome {
         if let Some(mut process) = self.process.take() {
-            process.stop(DRAIN_LIMIT).await?;
+            process.stop(DRAIN_TIMEOUT).await?;
         }
         match &mut self.envoy {
             Some(envoy) => envoy.stop().await,
@@ -360,30 +367,31 @@ impl Sidecar {
         }
     }
 
-    fn failure(&self, what: &str) -> Failure {
-        self.process
-            .as_ref()
-            .map_or_else(|| Failure::failed(what), |process| process.failure(what))
+    fn failure(&self, problem: &str) -> Failure {
+        self.process.as_ref().map_or_else(
+            || Failure::failed(problem),
+            |process| process.failure(problem),
+        )
     }
 }
 
 /// A binary at a place where any user may run it: a checkout in a closed home directory is not one.
-fn reachable(run: &RunDirectory, binary: &Path) -> Outcome<PathBuf> {
-    let place = run
+fn install_binary(run: &RunDirectory, binary: &Path) -> Outcome<PathBuf> {
+    let dest = run
         .path()
         .join("bin")
         .join(binary.file_name().unwrap_or_default());
-    let folder = place.parent().map_or(Ok(()), std::fs::create_dir_all);
-    let placed = folder.and_then(|()| {
-        std::fs::hard_link(binary, &place).or_else(|_| std::fs::copy(binary, &place).map(drop))
+    let dir = dest.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let installed = dir.and_then(|()| {
+        std::fs::hard_link(binary, &dest).or_else(|_| std::fs::copy(binary, &dest).map(drop))
     });
-    placed.map_err(|error| {
+    installed.map_err(|error| {
         Failure::failed(format!("cannot copy {}", binary.display())).caused_by(error)
     })?;
-    Ok(place)
+    Ok(dest)
 }
 
-fn give(path: &Path) -> Outcome {
+fn chown_to_proxy(path: &Path) -> Outcome {
     chown(path, Some(PROXY_UID), Some(PROXY_UID)).map_err(|error| {
         Failure::failed(format!(
             "cannot change the owner of {} to the sidecar's user",

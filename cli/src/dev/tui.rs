@@ -13,47 +13,47 @@ use ratatui::{DefaultTerminal, Frame};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::failure::{Failure, Outcome};
-use crate::printer::say;
+use crate::printer::eprint;
 
-use super::app::tally::Line;
+use super::app::tally::TallyReport;
 use super::demo::Workload;
-use super::mesh::Mesh;
-use super::process::App;
+use super::mesh::DemoMesh;
+use super::process::AppProcess;
 
 /// Between two pictures: fast enough for keys, slow enough to cost nothing.
-const FRAME: Duration = Duration::from_millis(200);
+const FRAME_INTERVAL: Duration = Duration::from_millis(200);
 /// Pictures between two looks at the controllers.
-const LOOK_EVERY: u32 = 5;
+const POLL_FRAMES: u32 = 5;
 /// Pictures between two lines where there is no terminal.
-const LINE_EVERY: u32 = 25;
+const SUMMARY_FRAMES: u32 = 25;
 
 /// One arrow of the picture.
 #[derive(Clone, Debug)]
 struct Edge {
     from: &'static str,
     to: String,
-    line: Line,
+    line: TallyReport,
 }
 
 /// One controller's row.
 #[derive(Clone, Debug)]
-struct Standing {
+struct ControllerRow {
     name: String,
     text: [String; 4],
 }
 
 /// Shows the demo until `q`, Ctrl-C or the time is up.
-pub(super) async fn show(mesh: &mut Mesh, limit: Option<Duration>) -> Outcome {
+pub(super) async fn show(mesh: &mut DemoMesh, limit: Option<Duration>) -> Outcome {
     let mut visitors = Vec::new();
     for set in mesh.sets {
-        visitors.push(mesh.trickle(&set.web)?);
+        visitors.push(mesh.start_visitor(&set.web)?);
     }
     hint(mesh);
     let mut terminal = std::io::stdout()
         .is_terminal()
-        .then(Screen::open)
+        .then(TerminalGuard::open)
         .transpose()?;
-    turn(
+    event_loop(
         mesh,
         &visitors,
         terminal.as_mut(),
@@ -63,23 +63,23 @@ pub(super) async fn show(mesh: &mut Mesh, limit: Option<Duration>) -> Outcome {
 }
 
 /// The terminal in raw mode; given back when this is dropped, be it by a signal that ends the demo.
-struct Screen(DefaultTerminal);
+struct TerminalGuard(DefaultTerminal);
 
-impl Screen {
-    fn open() -> Outcome<Screen> {
+impl TerminalGuard {
+    fn open() -> Outcome<TerminalGuard> {
         ratatui::try_init()
-            .map(Screen)
+            .map(TerminalGuard)
             .map_err(|error| Failure::failed("cannot open the terminal").caused_by(error))
     }
 }
 
-impl Drop for Screen {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
         ratatui::restore();
     }
 }
 
-fn hint(mesh: &Mesh) {
+fn hint(mesh: &DemoMesh) {
     let sockets = mesh
         .controllers
         .sockets()
@@ -87,39 +87,39 @@ fn hint(mesh: &Mesh) {
         .map(|socket| socket.display().to_string())
         .collect::<Vec<_>>()
         .join(",");
-    say(&format!(
+    eprint(&format!(
         "in another terminal: export MAILLE_SOCKET={sockets}"
     ));
-    say("then try: maille status; maille proxies; maille get all -A; maille routes -n demo");
+    eprint("then try: maille status; maille proxies; maille get all -A; maille routes -n demo");
 }
 
-async fn turn(
-    mesh: &mut Mesh,
-    visitors: &[App],
-    mut terminal: Option<&mut Screen>,
-    end: Option<Instant>,
+async fn event_loop(
+    mesh: &mut DemoMesh,
+    visitors: &[AppProcess],
+    mut terminal: Option<&mut TerminalGuard>,
+    deadline: Option<Instant>,
 ) -> Outcome {
-    let mut ticks = interval(FRAME);
+    let mut ticks = interval(FRAME_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut standings = Vec::new();
+    let mut statuses = Vec::new();
     for count in 0u32.. {
         ticks.tick().await;
-        if end.is_some_and(|end| Instant::now() >= end) {
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             break;
         }
-        if count.is_multiple_of(LOOK_EVERY) {
-            standings = look(mesh).await;
+        if count.is_multiple_of(POLL_FRAMES) {
+            statuses = poll_controllers(mesh).await;
         }
         let edges = edges(mesh, visitors);
         match terminal.as_mut() {
-            Some(Screen(terminal)) => {
-                let drawn = terminal.draw(|frame| draw(frame, &edges, &standings));
+            Some(TerminalGuard(terminal)) => {
+                let drawn = terminal.draw(|frame| draw(frame, &edges, &statuses));
                 drawn.map_err(|error| Failure::failed("draw").caused_by(error))?;
-                if ended_by_key()? {
+                if quit_requested()? {
                     break;
                 }
             }
-            None if count.is_multiple_of(LINE_EVERY) => say(&summary(&edges, &standings)),
+            None if count.is_multiple_of(SUMMARY_FRAMES) => eprint(&summary(&edges, &statuses)),
             None => {}
         }
     }
@@ -127,7 +127,7 @@ async fn turn(
 }
 
 /// In raw mode Ctrl-C is a key like any other.
-fn ended_by_key() -> Outcome<bool> {
+fn quit_requested() -> Outcome<bool> {
     let failed = |error| Failure::failed("cannot read from the terminal").caused_by(error);
     while event::poll(Duration::ZERO).map_err(failed)? {
         if let Event::Key(key) = event::read().map_err(failed)? {
@@ -141,8 +141,8 @@ fn ended_by_key() -> Outcome<bool> {
     Ok(false)
 }
 
-async fn look(mesh: &Mesh) -> Vec<Standing> {
-    let views = mesh.controllers.views().await;
+async fn poll_controllers(mesh: &DemoMesh) -> Vec<ControllerRow> {
+    let views = mesh.controllers.statuses().await;
     let names = mesh.controllers.members.iter().map(|member| member.name);
     names
         .zip(views)
@@ -169,7 +169,7 @@ async fn look(mesh: &Mesh) -> Vec<Standing> {
                     String::new(),
                 ],
             };
-            Standing {
+            ControllerRow {
                 name: name.to_string(),
                 text,
             }
@@ -177,17 +177,17 @@ async fn look(mesh: &Mesh) -> Vec<Standing> {
         .collect()
 }
 
-fn edges(mesh: &Mesh, visitors: &[App]) -> Vec<Edge> {
-    let fronts = mesh.sets.iter().zip(visitors);
-    fronts
+fn edges(mesh: &DemoMesh, visitors: &[AppProcess]) -> Vec<Edge> {
+    let frontends = mesh.sets.iter().zip(visitors);
+    frontends
         .flat_map(|(set, visitors)| edges_of(mesh, &set.web, visitors))
         .collect()
 }
 
 /// Who visits a front, and what it calls.
-fn edges_of(mesh: &Mesh, web: &Workload, visitors: &App) -> Vec<Edge> {
+fn edges_of(mesh: &DemoMesh, web: &Workload, visitors: &AppProcess) -> Vec<Edge> {
     let names = mesh
-        .ground
+        .context
         .layout
         .listeners(web)
         .into_iter()
@@ -199,18 +199,22 @@ fn edges_of(mesh: &Mesh, web: &Workload, visitors: &App) -> Vec<Edge> {
             |service| service.to_string(),
         )
     };
-    let visits = visitors.said().lines.into_values().map(|line| Edge {
+    let visits = visitors.last_output().lines.into_values().map(|line| Edge {
         from: "visitors",
         to: web.name.into(),
         line,
     });
-    let parts = mesh.apps.get(web.name).map(App::said).unwrap_or_default();
-    let parts = parts.lines.into_iter().map(|(to, line)| Edge {
+    let backends = mesh
+        .apps
+        .get(web.name)
+        .map(AppProcess::last_output)
+        .unwrap_or_default();
+    let backends = backends.lines.into_iter().map(|(to, line)| Edge {
         from: web.name,
         to: name(&to),
         line,
     });
-    visits.chain(parts).collect()
+    visits.chain(backends).collect()
 }
 
 fn cells(edge: &Edge) -> [String; 7] {
@@ -227,7 +231,7 @@ fn cells(edge: &Edge) -> [String; 7] {
             100.0 * *count as f64 / tally.ok.max(1) as f64
         )
     });
-    let seen = tally
+    let identities = tally
         .identities
         .keys()
         .map(|identity| identity.rsplit("/ns/").next().unwrap_or(identity))
@@ -240,15 +244,15 @@ fn cells(edge: &Edge) -> [String; 7] {
         millis(edge.line.recent.p50),
         millis(edge.line.recent.p99),
         servers.collect::<Vec<_>>().join(", "),
-        seen,
+        identities,
     ]
 }
 
-fn draw(frame: &mut Frame<'_>, edges: &[Edge], standings: &[Standing]) {
+fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow]) {
     let heading = Style::new().add_modifier(Modifier::BOLD);
     let areas = Split::vertical([
         Constraint::Length(edges.len() as u16 + 3),
-        Constraint::Length(standings.len() as u16 + 2),
+        Constraint::Length(statuses.len() as u16 + 2),
         Constraint::Min(1),
     ])
     .split(frame.area());
@@ -268,18 +272,13 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], standings: &[Standing]) {
         calls.block(Block::bordered().title(" Maille: requests, as measured by the applications ")),
         areas[0],
     );
-    let rows = standings.iter().map(|standing| {
-        let style = if standing.text[0] == "leader" {
+    let rows = statuses.iter().map(|row| {
+        let style = if row.text[0] == "leader" {
             heading
         } else {
             Style::new()
         };
-        Row::new(
-            std::iter::once(&standing.name)
-                .chain(&standing.text)
-                .cloned(),
-        )
-        .style(style)
+        Row::new(std::iter::once(&row.name).chain(&row.text).cloned()).style(style)
     });
     let controllers = Table::new(rows, [6, 12, 12, 20, 14].map(Constraint::Length));
     frame.render_widget(
@@ -295,20 +294,20 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], standings: &[Standing]) {
 }
 
 /// The picture in one line, where there is no terminal.
-fn summary(edges: &[Edge], standings: &[Standing]) -> String {
+fn summary(edges: &[Edge], statuses: &[ControllerRow]) -> String {
     let calls = edges.iter().map(|edge| {
-        let [who, rate, success, p50, p99, ..] = cells(edge);
-        format!("{who}: {rate}, {success}, p50 {p50}, p99 {p99}")
+        let [label, rate, success, p50, p99, ..] = cells(edge);
+        format!("{label}: {rate}, {success}, p50 {p50}, p99 {p99}")
     });
-    let leader = standings
+    let leader = statuses
         .iter()
-        .find(|standing| standing.text[0] == "leader")
+        .find(|row| row.text[0] == "leader")
         .map_or("no leader".to_string(), |leader| {
             format!("leader {}", leader.name)
         });
-    let index = standings
+    let index = statuses
         .iter()
-        .find(|standing| standing.text[0] == "leader")
+        .find(|row| row.text[0] == "leader")
         .map(|leader| leader.text[2].clone())
         .unwrap_or_default();
     calls.chain([leader, index]).collect::<Vec<_>>().join(" | ")

@@ -4,65 +4,65 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 /// Milliseconds that lines of the access log wait to be written. Envoy's own ten seconds are longer than whoever looks at a log waits.
-const FLUSH: &str = "1000";
+const FLUSH_MILLIS: &str = "1000";
 
 /// Ours first; what the user gives replaces what of ours means the same.
 pub fn arguments(
     bootstrap: &str,
     drain_time: Duration,
     concurrency: u32,
-    given: &[OsString],
+    user_args: &[OsString],
 ) -> Vec<OsString> {
-    let names: Vec<String> = given
+    let names: Vec<String> = user_args
         .iter()
-        .map(|one| {
-            let text = one.to_string_lossy();
+        .map(|arg| {
+            let text = arg.to_string_lossy();
             text.split('=').next().unwrap_or_default().to_owned()
         })
         .collect();
-    let free = |flags: &[&str]| {
+    let is_unset = |flags: &[&str]| {
         !flags
             .iter()
             .any(|flag| names.iter().any(|name| name == flag))
     };
-    let mut all: Vec<OsString> = vec!["--config-yaml".into(), bootstrap.into()];
-    if free(&["--drain-time-s"]) {
-        all.extend([
+    let mut args: Vec<OsString> = vec!["--config-yaml".into(), bootstrap.into()];
+    if is_unset(&["--drain-time-s"]) {
+        args.extend([
             "--drain-time-s".into(),
             drain_time.as_secs().to_string().into(),
         ]);
     }
-    if free(&["--concurrency", "--cpuset-threads"]) {
-        all.extend(["--concurrency".into(), concurrency.to_string().into()]);
+    if is_unset(&["--concurrency", "--cpuset-threads"]) {
+        args.extend(["--concurrency".into(), concurrency.to_string().into()]);
     }
-    if free(&["--file-flush-interval-msec"]) {
-        all.extend(["--file-flush-interval-msec".into(), FLUSH.into()]);
+    if is_unset(&["--file-flush-interval-msec"]) {
+        args.extend(["--file-flush-interval-msec".into(), FLUSH_MILLIS.into()]);
     }
     // Two on one host would take each other for an old and a new process.
-    if free(&[
+    if is_unset(&[
         "--base-id",
         "--use-dynamic-base-id",
         "--disable-hot-restart",
     ]) {
-        all.push("--disable-hot-restart".into());
+        args.push("--disable-hot-restart".into());
     }
-    all.extend(given.iter().cloned());
-    all
+    args.extend(user_args.iter().cloned());
+    args
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn check(given: &[&str], expected: &[&str]) {
-        let given: Vec<OsString> = given.iter().map(OsString::from).collect();
-        let found = arguments("{}", Duration::from_secs(10), 1, &given);
+    fn check(user_args: &[&str], expected: &[&str]) {
+        let user_args: Vec<OsString> = user_args.iter().map(OsString::from).collect();
+        let found = arguments("{}", Duration::from_secs(10), 1, &user_args);
         assert_eq!(found[..2], ["--config-yaml", "{}"]);
-        assert_eq!(found[2..], *expected, "{given:?}");
+        assert_eq!(found[2..], *expected, "{user_args:?}");
     }
 
     #[test]
-    fn what_the_user_gives_replaces_ours() {
+    fn user_arguments_override_the_defaults() {
         check(
             &[],
             &[

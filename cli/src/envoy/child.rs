@@ -13,18 +13,22 @@ use crate::failure::{Exit, Failure, Outcome};
 
 /// A running program. It is killed when this is dropped.
 #[derive(Debug)]
-pub struct Child {
+pub struct ChildProcess {
     name: &'static str,
     process: tokio::process::Child,
-    ended: Option<ExitStatus>,
+    status: Option<ExitStatus>,
 }
 
-impl Child {
+impl ChildProcess {
     /// Starts a program that says what it says where we do.
     ///
     /// # Errors
     /// It is not there, or cannot be started.
-    pub fn start(name: &'static str, program: &Path, arguments: &[OsString]) -> Outcome<Child> {
+    pub fn start(
+        name: &'static str,
+        program: &Path,
+        arguments: &[OsString],
+    ) -> Outcome<ChildProcess> {
         let process = Command::new(program)
             .args(arguments)
             .stdin(Stdio::null())
@@ -42,10 +46,10 @@ impl Child {
                 let message = format!("cannot start {name} ({})", program.display());
                 Failure::new(exit, message).caused_by(error)
             })?;
-        Ok(Child {
+        Ok(ChildProcess {
             name,
             process,
-            ended: None,
+            status: None,
         })
     }
 
@@ -55,15 +59,15 @@ impl Child {
     }
 
     /// Waits for its end; again and again the same.
-    pub async fn end(&mut self) -> Outcome<ExitStatus> {
-        if let Some(ended) = self.ended {
-            return Ok(ended);
+    pub async fn wait(&mut self) -> Outcome<ExitStatus> {
+        if let Some(status) = self.status {
+            return Ok(status);
         }
-        let ended = self.process.wait().await.map_err(|error| {
+        let status = self.process.wait().await.map_err(|error| {
             Failure::failed(format!("cannot wait for {} to exit", self.name)).caused_by(error)
         })?;
-        self.ended = Some(ended);
-        Ok(ended)
+        self.status = Some(status);
+        Ok(status)
     }
 
     /// Tells it to end.
@@ -71,7 +75,7 @@ impl Child {
         let pid = self.process.id().and_then(|id| i32::try_from(id).ok());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
             // It may have ended at this moment; then it needs no signal.
-            let _ended = kill_process(pid, signal);
+            let _ignored = kill_process(pid, signal);
         }
     }
 
@@ -81,17 +85,17 @@ impl Child {
     /// Its end cannot be waited for.
     pub async fn stop(&mut self, limit: Duration) -> Outcome<ExitStatus> {
         self.signal(Signal::TERM);
-        if let Ok(ended) = tokio::time::timeout(limit, self.end()).await {
-            return ended;
+        if let Ok(status) = tokio::time::timeout(limit, self.wait()).await {
+            return status;
         }
-        crate::printer::say(&format!("{} did not exit in time; killing it", self.name));
+        crate::printer::eprint(&format!("{} did not exit in time; killing it", self.name));
         self.signal(Signal::KILL);
-        self.end().await
+        self.wait().await
     }
 }
 
 /// The exit code that stands for how a process ended, as a shell says it.
-pub fn code(status: ExitStatus) -> u8 {
+pub fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok())
         .unwrap_or(u8::MAX)
@@ -102,43 +106,50 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn shell(script: &str) -> Child {
+    fn shell(script: &str) -> ChildProcess {
         let arguments = ["-c".into(), script.into()];
-        Child::start("the shell", Path::new("/bin/sh"), &arguments).unwrap()
+        ChildProcess::start("the shell", Path::new("/bin/sh"), &arguments).unwrap()
     }
 
     #[tokio::test]
-    async fn an_end_is_told_as_a_shell_tells_it() {
-        assert_eq!(code(shell("exit 7").end().await.unwrap()), 7);
+    async fn exit_code_follows_the_shell_convention() {
+        assert_eq!(exit_code(shell("exit 7").wait().await.unwrap()), 7);
         let mut killed = shell("kill -9 $$");
-        assert_eq!(code(killed.end().await.unwrap()), 137);
-        assert_eq!(code(killed.end().await.unwrap()), 137);
+        assert_eq!(exit_code(killed.wait().await.unwrap()), 137);
+        assert_eq!(exit_code(killed.wait().await.unwrap()), 137);
     }
 
     #[tokio::test]
-    async fn what_does_not_end_is_killed() {
+    async fn process_that_ignores_sigterm_is_killed() {
         let directory = tempfile::tempdir().unwrap();
-        let mark = directory.path().join("deaf");
-        let deaf = "trap '' TERM; : > $0; while :; do sleep 1; done";
-        let arguments = ["-c".into(), deaf.into(), mark.clone().into_os_string()];
-        let mut stubborn = Child::start("the shell", Path::new("/bin/sh"), &arguments).unwrap();
-        let begun = tokio::time::Instant::now();
-        while !mark.exists() {
-            assert!(begun.elapsed() < Duration::from_secs(10), "it never began");
+        let started_file = directory.path().join("deaf");
+        let script = "trap '' TERM; : > $0; while :; do sleep 1; done";
+        let arguments = [
+            "-c".into(),
+            script.into(),
+            started_file.clone().into_os_string(),
+        ];
+        let mut child = ChildProcess::start("the shell", Path::new("/bin/sh"), &arguments).unwrap();
+        let started = tokio::time::Instant::now();
+        while !started_file.exists() {
+            assert!(
+                started.elapsed() < Duration::from_secs(10),
+                "it never began"
+            );
             tokio::task::yield_now().await;
         }
-        let ended = stubborn.stop(Duration::from_millis(100)).await.unwrap();
-        assert_eq!(ended.signal(), Some(9));
+        let status = child.stop(Duration::from_millis(100)).await.unwrap();
+        assert_eq!(status.signal(), Some(9));
     }
 
     #[test]
-    fn a_program_that_is_missing_is_named() {
+    fn error_names_the_missing_program() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        let failure = runtime
-            .unwrap()
-            .block_on(async { Child::start("Envoy", Path::new("/no/envoy"), &[]).unwrap_err() });
+        let failure = runtime.unwrap().block_on(async {
+            ChildProcess::start("Envoy", Path::new("/no/envoy"), &[]).unwrap_err()
+        });
         assert_eq!(failure.exit(), Exit::NotFound);
         assert!(
             failure

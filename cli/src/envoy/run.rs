@@ -12,43 +12,43 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::arguments::arguments;
 use super::bootstrap::bootstrap;
-use super::child::{Child, code};
+use super::child::{ChildProcess, exit_code};
 use crate::agent::account;
-use crate::agent::settings::{Kind, Settings};
+use crate::agent::settings::{AgentKind, AgentSettings};
 use crate::args::envoy::Run;
 use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::http_client::exchange;
-use crate::printer::say;
+use crate::printer::eprint;
 
 /// Between two looks whether something is there, or gone.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Until an agent that has ended is started again: the first time, and at most. Envoy serves from what it has meanwhile.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 /// An agent that lived for so long had started well.
-const STEADY: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// For the agent to withdraw the workload: five seconds, then `drainDelay`, which is a minute at most.
-const AGENT_LIMIT: Duration = Duration::from_secs(70);
+const AGENT_STOP_TIMEOUT: Duration = Duration::from_secs(70);
 /// Envoy ends in milliseconds once it is told to.
-const ENVOY_LIMIT: Duration = Duration::from_secs(10);
+const ENVOY_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs both until Envoy or a signal ends it.
 ///
 /// # Errors
 /// One of them cannot be started, the agent ends before Envoy has begun, or Envoy ends with another code than 0.
 pub async fn run(args: &Run) -> Outcome {
-    let settings = Settings::load(&args.bootstrap.config, Kind::Envoy).await?;
-    let mut signals = Signals::new()?;
+    let settings = AgentSettings::load(&args.bootstrap.config, AgentKind::Envoy).await?;
+    let mut signals = ShutdownSignals::new()?;
     let admin = format!("127.0.0.1:{}", args.bootstrap.admin_port);
-    let mut agent = Agent::start(&args.bootstrap.config, &admin)?;
+    let mut agent = SupervisedAgent::start(&args.bootstrap.config, &admin)?;
     let account = tokio::select! {
-        account = ready(&settings, args) => account,
-        ended = agent.child.end() => {
-            let message = format!("the agent exited ({}) before it obtained a certificate", ended?);
-            return Err(Failure::failed(message).next("see the agent's log above for the cause"));
+        account = await_agent(&settings, args) => account,
+        status = agent.child.wait() => {
+            let message = format!("the agent exited ({}) before it obtained a certificate", status?);
+            return Err(Failure::failed(message).hint("see the agent's log above for the cause"));
         }
-        () = signals.next() => {
-            agent.child.stop(AGENT_LIMIT).await?;
+        () = signals.recv() => {
+            agent.child.stop(AGENT_STOP_TIMEOUT).await?;
             let message = "interrupted by a signal before the agent obtained a certificate";
             return Err(Failure::new(Exit::Interrupted, message));
         }
@@ -61,54 +61,54 @@ pub async fn run(args: &Run) -> Outcome {
         &args.arguments,
     );
     let program = args.envoy.clone().unwrap_or_else(|| "envoy".into());
-    let envoy = match Child::start("Envoy", &program, &arguments) {
+    let envoy = match ChildProcess::start("Envoy", &program, &arguments) {
         Ok(envoy) => envoy,
         Err(failure) => {
             // It has registered the workload, which others would call until its lease ends.
-            agent.child.stop(AGENT_LIMIT).await?;
+            agent.child.stop(AGENT_STOP_TIMEOUT).await?;
             return Err(failure);
         }
     };
-    let pair = Pair {
+    let supervisor = Supervisor {
         agent,
         agent_admin: settings.listen.admin,
         envoy,
         admin,
         drain_time: args.drain_time,
     };
-    pair.run(signals).await
+    supervisor.run(signals).await
 }
 
 /// Until the socket answers and the service account is known.
-async fn ready(settings: &Settings, args: &Run) -> String {
+async fn await_agent(settings: &AgentSettings, args: &Run) -> String {
     while UnixStream::connect(&settings.agent.socket).await.is_err() {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     match &args.bootstrap.service_account {
         Some(account) => account.clone(),
-        None => account::certified(settings).await,
+        None => account::wait_for_certificate(settings).await,
     }
 }
 
 /// SIGTERM and SIGINT, which mean the same here.
-struct Signals {
+struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Signals {
-    fn new() -> Outcome<Signals> {
+impl ShutdownSignals {
+    fn new() -> Outcome<ShutdownSignals> {
         let listen = |kind| {
             signal(kind)
                 .map_err(|error| Failure::failed("cannot listen for signals").caused_by(error))
         };
-        Ok(Signals {
+        Ok(ShutdownSignals {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
         })
     }
 
-    async fn next(&mut self) {
+    async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
@@ -117,18 +117,18 @@ impl Signals {
 }
 
 /// The agent, which is started again when it ends.
-struct Agent {
+struct SupervisedAgent {
     program: PathBuf,
     arguments: [OsString; 5],
-    child: Child,
+    child: ChildProcess,
     started: Instant,
-    pause: Duration,
-    again_at: Option<Instant>,
+    backoff: Duration,
+    restart_at: Option<Instant>,
 }
 
-impl Agent {
-    fn start(config: &Path, envoy_admin: &str) -> Outcome<Agent> {
-        let program = binaries::binary("maille-proxy")?;
+impl SupervisedAgent {
+    fn start(config: &Path, envoy_admin: &str) -> Outcome<SupervisedAgent> {
+        let program = binaries::locate("maille-proxy")?;
         let arguments = [
             "agent".into(),
             "--config".into(),
@@ -136,136 +136,137 @@ impl Agent {
             "--envoy-admin".into(),
             envoy_admin.into(),
         ];
-        Ok(Agent {
-            child: Child::start("the agent", &program, &arguments)?,
+        Ok(SupervisedAgent {
+            child: ChildProcess::start("the agent", &program, &arguments)?,
             program,
             arguments,
             started: Instant::now(),
-            pause: PAUSE.0,
-            again_at: None,
+            backoff: RESTART_BACKOFF.0,
+            restart_at: None,
         })
     }
 
     /// Keeps it alive. Nothing is lost where this is dropped and called again.
-    async fn keep(&mut self) -> Infallible {
+    async fn supervise(&mut self) -> Infallible {
         loop {
-            match self.again_at {
+            match self.restart_at {
                 Some(at) => {
                     sleep_until(at).await;
-                    self.again();
+                    self.restart();
                 }
                 None => {
-                    let ended = self.child.end().await;
-                    let how = ended.map_or_else(|error| error.to_string(), |how| how.to_string());
-                    self.later(&format!("the agent exited ({how})"));
+                    let status = self.child.wait().await;
+                    let cause =
+                        status.map_or_else(|error| error.to_string(), |cause| cause.to_string());
+                    self.schedule_restart(&format!("the agent exited ({cause})"));
                 }
             }
         }
     }
 
-    fn later(&mut self, what: &str) {
-        if self.started.elapsed() > STEADY {
-            self.pause = PAUSE.0;
+    fn schedule_restart(&mut self, reason: &str) {
+        if self.started.elapsed() > STABLE_AFTER {
+            self.backoff = RESTART_BACKOFF.0;
         }
-        say(&format!(
-            "{what}; Envoy keeps its current configuration; restarting the agent in {:?}",
-            self.pause
+        eprint(&format!(
+            "{reason}; Envoy keeps its current configuration; restarting the agent in {:?}",
+            self.backoff
         ));
-        self.again_at = Some(Instant::now() + self.pause);
-        self.pause = (self.pause * 2).min(PAUSE.1);
+        self.restart_at = Some(Instant::now() + self.backoff);
+        self.backoff = (self.backoff * 2).min(RESTART_BACKOFF.1);
     }
 
-    fn again(&mut self) {
+    fn restart(&mut self) {
         self.started = Instant::now();
-        match Child::start("the agent", &self.program, &self.arguments) {
+        match ChildProcess::start("the agent", &self.program, &self.arguments) {
             Ok(child) => {
                 self.child = child;
-                self.again_at = None;
+                self.restart_at = None;
             }
-            Err(failure) => self.later(&failure.to_string()),
+            Err(failure) => self.schedule_restart(&failure.to_string()),
         }
     }
 }
 
-struct Pair {
-    agent: Agent,
+struct Supervisor {
+    agent: SupervisedAgent,
     /// The agent's administration.
     agent_admin: String,
-    envoy: Child,
+    envoy: ChildProcess,
     /// Envoy's administration.
     admin: String,
     drain_time: Duration,
 }
 
-impl Pair {
-    async fn run(mut self, mut signals: Signals) -> Outcome {
-        let ended = tokio::select! {
-            ended = self.envoy.end() => {
-                self.agent.child.stop(AGENT_LIMIT).await?;
-                ended?
+impl Supervisor {
+    async fn run(mut self, mut signals: ShutdownSignals) -> Outcome {
+        let status = tokio::select! {
+            status = self.envoy.wait() => {
+                self.agent.child.stop(AGENT_STOP_TIMEOUT).await?;
+                status?
             }
-            never = self.agent.keep() => match never {},
-            () = signals.next() => {
-                say("draining; send a second signal to exit immediately");
+            never = self.agent.supervise() => match never {},
+            () = signals.recv() => {
+                eprint("draining; send a second signal to exit immediately");
                 tokio::select! {
                     () = self.drain() => {}
-                    () = signals.next() => say("exiting immediately"),
+                    () = signals.recv() => eprint("exiting immediately"),
                 }
-                let ended = self.envoy.stop(ENVOY_LIMIT).await?;
-                self.agent.child.stop(ENVOY_LIMIT).await?;
-                ended
+                let status = self.envoy.stop(ENVOY_STOP_TIMEOUT).await?;
+                self.agent.child.stop(ENVOY_STOP_TIMEOUT).await?;
+                status
             }
         };
-        match code(ended) {
+        match exit_code(status) {
             0 => Ok(()),
-            code => Err(Failure::failed(format!("Envoy failed ({ended})")).with_code(code)),
+            code => Err(Failure::failed(format!("Envoy failed ({status})")).with_code(code)),
         }
     }
 
     /// Others are told first, then Envoy finishes what is under way. The agent stays until then: applications look up names by it.
     async fn drain(&self) {
-        if timeout(AGENT_LIMIT, withdraw(&self.agent_admin))
+        if timeout(AGENT_STOP_TIMEOUT, deregister(&self.agent_admin))
             .await
             .is_err()
         {
-            say(
+            eprint(
                 "timed out deregistering the workload; clients may send it traffic until its lease expires",
             );
         }
-        let until = Instant::now() + self.drain_time;
-        let asked = exchange(
+        let deadline = Instant::now() + self.drain_time;
+        let response = exchange(
             &self.admin,
             Method::POST,
             "/drain_listeners?graceful",
             String::new(),
         );
-        if let Err(error) = asked.await {
-            say(&format!("cannot drain Envoy: {error}"));
+        if let Err(error) = response.await {
+            eprint(&format!("cannot drain Envoy: {error}"));
             return;
         }
-        while Instant::now() < until && is_connected(&self.admin).await {
-            sleep(LOOK).await;
+        while Instant::now() < deadline && has_connections(&self.admin).await {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Has the agent withdraw the workload, and returns once others know. An agent that is gone has nobody to tell.
-async fn withdraw(agent_admin: &str) {
+async fn deregister(agent_admin: &str) {
     loop {
         match exchange(agent_admin, Method::POST, "/withdraw", String::new()).await {
-            Ok((StatusCode::ACCEPTED, _)) => sleep(LOOK).await,
+            Ok((StatusCode::ACCEPTED, _)) => sleep(POLL_INTERVAL).await,
             Ok((StatusCode::OK, _)) => return,
-            Ok((_, text)) => return say(&format!("cannot deregister the workload: {text}")),
-            Err(error) => return say(&format!("cannot deregister the workload: {error}")),
+            Ok((_, text)) => return eprint(&format!("cannot deregister the workload: {text}")),
+            Err(error) => return eprint(&format!("cannot deregister the workload: {error}")),
         }
     }
 }
 
 /// Whether Envoy has connections, where it says so. Its listeners' gauges are always right, its `server.total_connections` is up to five seconds old.
-async fn is_connected(admin: &str) -> bool {
+async fn has_connections(admin: &str) -> bool {
     const PATH: &str = "/stats?filter=^listener.*downstream_cx_active$";
-    let asked = exchange(admin, Method::GET, PATH, String::new()).await;
-    asked.is_ok_and(|(_, gauges)| any_open(&gauges))
+    let response = exchange(admin, Method::GET, PATH, String::new()).await;
+    response.is_ok_and(|(_, gauges)| any_open(&gauges))
 }
 
 /// The connection on which this is asked does not count.
@@ -283,33 +284,34 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// Answers one request after the other with these statuses, and says what was asked.
-    async fn administration(listener: TcpListener, statuses: &[&str]) -> Vec<String> {
-        let mut asked = Vec::new();
+    async fn mock_admin(listener: TcpListener, statuses: &[&str]) -> Vec<String> {
+        let mut requests = Vec::new();
         for status in statuses {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut head = [0; 1_024];
             let length = stream.read(&mut head).await.unwrap();
             let head = String::from_utf8_lossy(&head[..length]).into_owned();
-            asked.extend(head.lines().next().map(str::to_owned));
-            let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            requests.extend(head.lines().next().map(str::to_owned));
+            let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
         }
-        asked
+        requests
     }
 
     #[tokio::test]
-    async fn the_agent_stays_until_envoy_has_drained() {
+    async fn agent_keeps_running_until_envoy_has_drained() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = listener.local_addr().unwrap().to_string();
-        let sleeper = || Child::start("a program", Path::new("sleep"), &["60".into()]).unwrap();
-        let mut pair = Pair {
-            agent: Agent {
+        let sleeper =
+            || ChildProcess::start("a program", Path::new("sleep"), &["60".into()]).unwrap();
+        let mut supervisor = Supervisor {
+            agent: SupervisedAgent {
                 program: PathBuf::new(),
                 arguments: Default::default(),
                 child: sleeper(),
                 started: Instant::now(),
-                pause: PAUSE.0,
-                again_at: None,
+                backoff: RESTART_BACKOFF.0,
+                restart_at: None,
             },
             agent_admin: admin.clone(),
             envoy: sleeper(),
@@ -317,24 +319,24 @@ mod tests {
             drain_time: Duration::from_secs(20),
         };
         let statuses = ["202 Accepted", "200 OK", "200 OK", "200 OK"];
-        let both = async { tokio::join!(administration(listener, &statuses), pair.drain()) };
-        let (asked, ()) = timeout(Duration::from_secs(30), both).await.unwrap();
+        let both = async { tokio::join!(mock_admin(listener, &statuses), supervisor.drain()) };
+        let (requests, ()) = timeout(Duration::from_secs(30), both).await.unwrap();
         let expected = [
             "POST /withdraw HTTP/1.1",
             "POST /withdraw HTTP/1.1",
             "POST /drain_listeners?graceful HTTP/1.1",
             "GET /stats?filter=^listener.*downstream_cx_active$ HTTP/1.1",
         ];
-        assert_eq!(asked, expected);
+        assert_eq!(requests, expected);
         tokio::select! {
             biased;
-            ended = pair.agent.child.end() => panic!("the agent has ended: {ended:?}"),
+            status = supervisor.agent.child.wait() => panic!("the agent has ended: {status:?}"),
             () = std::future::ready(()) => {}
         }
     }
 
     #[test]
-    fn envoy_is_connected_as_long_as_a_listener_has_a_connection() {
+    fn only_non_admin_listeners_count_as_open() {
         let gauges = |open: u8| {
             format!(
                 "listener.0.0.0.0_4743.downstream_cx_active: {open}\n\

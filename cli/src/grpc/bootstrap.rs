@@ -4,15 +4,15 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::agent::settings::Settings;
+use crate::agent::settings::AgentSettings;
 
 /// What the control plane calls the agent's files.
-const PROVIDER: &str = "maille";
+const CERT_PROVIDER: &str = "maille";
 /// How often the program looks whether they have changed. A leaf is renewed hours before it ends.
-const REFRESH: &str = "10s";
+const REFRESH_INTERVAL: &str = "10s";
 
 /// What `GRPC_XDS_BOOTSTRAP` names; `files`: the directory with certificate, key and roots.
-pub fn bootstrap(settings: &Settings, files: &Path, service_account: &str) -> Value {
+pub fn bootstrap(settings: &AgentSettings, files: &Path, service_account: &str) -> Value {
     let workload = &settings.workload;
     let agent = &settings.agent;
     let server = match (agent.port, agent.abstract_socket()) {
@@ -28,13 +28,13 @@ pub fn bootstrap(settings: &Settings, files: &Path, service_account: &str) -> Va
         }],
         "node": settings.node(service_account),
         "certificate_providers": {
-            PROVIDER: {
+            CERT_PROVIDER: {
                 "plugin_name": "file_watcher",
                 "config": {
                     "certificate_file": files.join("certificate.pem"),
                     "private_key_file": files.join("key.pem"),
                     "ca_certificate_file": files.join("roots.pem"),
-                    "refresh_interval": REFRESH,
+                    "refresh_interval": REFRESH_INTERVAL,
                 },
             },
         },
@@ -49,13 +49,13 @@ mod tests {
     use crate::agent::settings::tests::for_grpc;
 
     #[test]
-    fn everything_comes_from_the_agent() {
+    fn bootstrap_points_xds_and_certificates_at_the_agent() {
         let files = Path::new("/data/files");
         insta::assert_json_snapshot!(bootstrap(&for_grpc(), files, "web"));
     }
 
     #[test]
-    fn where_the_agent_has_a_port_that_is_called() {
+    fn agent_port_takes_precedence_over_its_socket() {
         let mut settings = for_grpc();
         settings.agent.port = Some(4795);
         let bootstrap = bootstrap(&settings, Path::new("/data/files"), "web");

@@ -5,14 +5,14 @@ use std::ops::Range;
 use xds_api::yaml::{Node, Style};
 
 /// Changes that do not overlap.
-pub(super) struct Edits<'a> {
+pub(super) struct TextEdits<'a> {
     text: &'a str,
     changes: Vec<(Range<usize>, String)>,
 }
 
-impl<'a> Edits<'a> {
-    pub(super) const fn new(text: &'a str) -> Edits<'a> {
-        Edits {
+impl<'a> TextEdits<'a> {
+    pub(super) const fn new(text: &'a str) -> TextEdits<'a> {
+        TextEdits {
             text,
             changes: Vec::new(),
         }
@@ -25,13 +25,13 @@ impl<'a> Edits<'a> {
     pub(super) fn apply(mut self) -> String {
         self.changes.sort_by_key(|(range, _)| range.start);
         let mut result = String::with_capacity(self.text.len() + 64 * self.changes.len());
-        let mut done = 0;
+        let mut copied = 0;
         for (range, new) in self.changes {
-            result.push_str(&self.text[done..range.start]);
+            result.push_str(&self.text[copied..range.start]);
             result.push_str(&new);
-            done = range.end;
+            copied = range.end;
         }
-        result + &self.text[done..]
+        result + &self.text[copied..]
     }
 
     /// Puts a value into a map, before what is there, below the names of `path`.
@@ -41,9 +41,9 @@ impl<'a> Edits<'a> {
             return self.push(inside..inside, flow(path, value));
         };
         let at = first.entry.range().start;
-        let (before, alone) = self.before(at);
+        let (before, starts_line) = self.line_prefix(at);
         let column = before.chars().count();
-        let new = match (map.style == Style::Flow, alone) {
+        let new = match (map.style == Style::Flow, starts_line) {
             (true, true) => format!("{},{}{before}", flow(path, value), self.newline()),
             (true, false) => format!("{}, ", flow(path, value)),
             (false, _) => self.block(path, value, column),
@@ -73,22 +73,22 @@ impl<'a> Edits<'a> {
     /// Takes an entry out of a map.
     pub(super) fn remove(&mut self, map: &Node, index: usize) {
         let entries = map.entries();
-        let own = entries[index].0.entry.range();
-        let (before, alone) = self.before(own.start);
+        let entry = entries[index].0.entry.range();
+        let (before, starts_line) = self.line_prefix(entry.start);
         let next = entries
             .get(index + 1)
             .map(|(next, _)| next.entry.range().start);
-        let range = if alone && map.style != Style::Flow {
+        let range = if starts_line && map.style != Style::Flow {
             // Its lines, with what is said after it.
-            let rest = &self.text[own.end..];
+            let rest = &self.text[entry.end..];
             let line = rest.find('\n').map_or(rest.len(), |length| length + 1);
-            own.start - before.len()..own.end + line
+            entry.start - before.len()..entry.end + line
         } else if let Some(next) = next {
-            own.start..next
+            entry.start..next
         } else if let Some(previous) = index.checked_sub(1) {
-            entries[previous].0.entry.range().end..own.end
+            entries[previous].0.entry.range().end..entry.end
         } else {
-            own
+            entry
         };
         self.push(range, String::new());
     }
@@ -109,7 +109,7 @@ impl<'a> Edits<'a> {
     }
 
     /// What stands before a place on its line, and whether that is only white space.
-    fn before(&self, at: usize) -> (&'a str, bool) {
+    fn line_prefix(&self, at: usize) -> (&'a str, bool) {
         let start = self.text[..at].rfind('\n').map_or(0, |newline| newline + 1);
         let before = &self.text[start..at];
         (before, before.trim().is_empty())

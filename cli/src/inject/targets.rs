@@ -6,20 +6,20 @@ use xds_api::pod_templates::{self, Path};
 pub(super) const NO_TEMPLATE: &str = "it has no pod template";
 
 /// A pod, a pod template or a namespace, or an object that has none of them.
-pub(super) struct Target {
+pub(super) struct InjectTarget {
     /// The object, such as `deployment/web`.
     pub(super) object: String,
     /// The path from the document's root, or the reason for skipping the object.
     pub(super) template: Result<Path, &'static str>,
 }
 
-pub(super) fn find(document: &Value) -> Vec<Target> {
+pub(super) fn find(document: &Value) -> Vec<InjectTarget> {
     let mut targets = Vec::new();
     collect(document, &[], &mut targets);
     targets
 }
 
-fn collect(object: &Value, at: &[String], targets: &mut Vec<Target>) {
+fn collect(object: &Value, at: &[String], targets: &mut Vec<InjectTarget>) {
     let Some(kind) = object["kind"].as_str() else {
         return;
     };
@@ -37,13 +37,13 @@ fn collect(object: &Value, at: &[String], targets: &mut Vec<Target>) {
     let name = metadata["name"]
         .as_str()
         .or(metadata["generateName"].as_str());
-    let target = |template| Target {
+    let target = |template| InjectTarget {
         object: format!("{}/{}", kind.to_lowercase(), name.unwrap_or("?")),
         template,
     };
     let mut paths = pod_templates::find(object);
     if paths.is_empty() {
-        paths.extend(usual_path(kind));
+        paths.extend(builtin_path(kind));
     }
     if paths.is_empty() {
         targets.push(target(Err("this kind has no pods")));
@@ -52,7 +52,7 @@ fn collect(object: &Value, at: &[String], targets: &mut Vec<Target>) {
 }
 
 /// Returns the path in a built-in kind. It also holds in a patch, which may list no containers.
-fn usual_path(kind: &str) -> Option<Path> {
+fn builtin_path(kind: &str) -> Option<Path> {
     let path: &[&str] = match kind {
         "Namespace" => &[],
         "Deployment"

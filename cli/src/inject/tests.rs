@@ -6,15 +6,21 @@ use super::*;
 
 /// Injects, and takes it back: the text is again what it was.
 fn check(before: &str, after: &str) {
-    let (injected, done) = change(before, Wish::Inject).unwrap();
+    let (injected, results) = rewrite(before, InjectAction::Inject).unwrap();
     assert_eq!(injected, after);
-    assert!(done.iter().any(|one| one.skipped.is_none()), "{done:?}");
+    assert!(
+        results.iter().any(|one| one.skipped.is_none()),
+        "{results:?}"
+    );
     serde_saphyr::from_multiple::<serde_json::Value>(&injected).unwrap();
-    let (again, done) = change(&injected, Wish::Inject).unwrap();
+    let (again, results) = rewrite(&injected, InjectAction::Inject).unwrap();
     assert_eq!(again, injected);
-    assert!(done.iter().all(|one| one.skipped.is_some()), "{done:?}");
-    let (back, _) = change(&injected, Wish::Uninject).unwrap();
-    assert_eq!(back, before);
+    assert!(
+        results.iter().all(|one| one.skipped.is_some()),
+        "{results:?}"
+    );
+    let (restored, _) = rewrite(&injected, InjectAction::Uninject).unwrap();
+    assert_eq!(restored, before);
 }
 
 #[test]
@@ -26,7 +32,7 @@ fn a_deployment_keeps_its_comments_and_its_order() {
 }
 
 #[test]
-fn what_is_there_is_used() {
+fn existing_annotations_map_is_reused() {
     check(
         "kind: Pod\nmetadata:\n    name: a\n    annotations:\n        x: y # why\nspec: {}",
         "kind: Pod\nmetadata:\n    name: a\n    annotations:\n        maille.dev/inject: enabled\n        x: y # why\nspec: {}",
@@ -42,7 +48,7 @@ fn a_template_without_metadata_gets_some() {
 }
 
 #[test]
-fn every_object_of_a_list_is_looked_at() {
+fn every_object_of_a_list_is_injected() {
     check(
         "apiVersion: v1\nitems:\n- kind: Namespace\n  metadata:\n    name: a\n- metadata:\n    name: b\n  kind: Namespace\nkind: List\n",
         "apiVersion: v1\nitems:\n- kind: Namespace\n  metadata:\n    annotations:\n      maille.dev/inject: enabled\n    name: a\n- metadata:\n    annotations:\n      maille.dev/inject: enabled\n    name: b\n  kind: Namespace\nkind: List\n",
@@ -62,8 +68,8 @@ fn json_stays_json() {
 }
 
 #[test]
-fn an_empty_place_is_filled() {
-    let injected = |text: &str| change(text, Wish::Inject).unwrap().0;
+fn empty_annotations_are_filled_in() {
+    let injected = |text: &str| rewrite(text, InjectAction::Inject).unwrap().0;
     check(
         "kind: Pod\nmetadata:\n  annotations: {}\n",
         "kind: Pod\nmetadata:\n  annotations: {\"maille.dev/inject\": \"enabled\"}\n",
@@ -83,12 +89,12 @@ fn an_empty_place_is_filled() {
 }
 
 #[test]
-fn what_is_skipped_says_why() {
-    let check = |text: &str, object: &str, words: &str| {
-        let (same, done) = change(text, Wish::Inject).unwrap();
+fn skipped_objects_report_a_reason() {
+    let check = |text: &str, object: &str, reason: &str| {
+        let (same, results) = rewrite(text, InjectAction::Inject).unwrap();
         assert_eq!(same, text);
-        assert_eq!(done[0].object, object);
-        assert!(done[0].skipped.unwrap().contains(words), "{done:?}");
+        assert_eq!(results[0].object, object);
+        assert!(results[0].skipped.unwrap().contains(reason), "{results:?}");
     };
     check("kind: Service\nmetadata: {name: a}", "service/a", "no pods");
     check("kind: Deployment\n", "deployment/?", "no pod template");
@@ -104,11 +110,14 @@ fn what_is_skipped_says_why() {
     );
     check("kind: Pod\nmetadata: [a]", "pod/?", "not a map");
     let disabled = "kind: Pod\nmetadata:\n  annotations:\n    maille.dev/inject: disabled\n";
-    assert_eq!(change(disabled, Wish::Uninject).unwrap().0, disabled);
-    assert!(change("a: b: c", Wish::Inject).is_err());
+    assert_eq!(
+        rewrite(disabled, InjectAction::Uninject).unwrap().0,
+        disabled
+    );
+    assert!(rewrite("a: b: c", InjectAction::Inject).is_err());
 }
 
-fn meaning(text: &str) -> Value {
+fn parse(text: &str) -> Value {
     serde_saphyr::from_str(text).unwrap()
 }
 
@@ -124,17 +133,17 @@ fn aliases_and_merge_keys_keep_their_meaning() {
         "metadata: &m {annotations: {team: shop}}\nx: &t {metadata: {<<: [{a: 1}, *m]}}\nspec: {template: {<<: *t}}\n",
     ] {
         let text = format!("# Kept.\nkind: Deployment\n{text}");
-        let (injected, _) = change(&text, Wish::Inject).unwrap();
+        let (injected, _) = rewrite(&text, InjectAction::Inject).unwrap();
         assert!(injected.starts_with("# Kept.\n"), "{injected}");
-        let object = meaning(&injected);
+        let object = parse(&injected);
         assert_eq!(object["metadata"]["annotations"], team, "{injected}");
         assert_eq!(
             object["spec"]["template"]["metadata"]["annotations"],
-            json!({"team": "shop", MARK: "enabled"}),
+            json!({"team": "shop", INJECT_KEY: "enabled"}),
             "{injected}"
         );
-        let (back, _) = change(&injected, Wish::Uninject).unwrap();
-        assert_eq!(meaning(&back), meaning(&text), "{back}");
+        let (restored, _) = rewrite(&injected, InjectAction::Uninject).unwrap();
+        assert_eq!(parse(&restored), parse(&text), "{restored}");
     }
 }
 
@@ -149,8 +158,8 @@ fn unrelated_aliases_stay_as_they_are() {
 #[test]
 fn uninject_does_not_uncover_merged_annotations() {
     let text = "x: &m {annotations: {a: b}}\nkind: Pod\nmetadata:\n  <<: *m\n  annotations:\n    maille.dev/inject: enabled\n";
-    let (back, _) = change(text, Wish::Uninject).unwrap();
-    assert_eq!(meaning(&back)["metadata"], json!({"annotations": null}));
+    let (restored, _) = rewrite(text, InjectAction::Uninject).unwrap();
+    assert_eq!(parse(&restored)["metadata"], json!({"annotations": null}));
 }
 
 #[test]
@@ -158,7 +167,7 @@ fn an_edit_that_would_change_the_meaning_is_rejected() {
     // The new entry would take over the anchor of the first key.
     let text = "kind: Pod\nmetadata:\n  &k name: a\nx: *k\n";
     assert!(matches!(
-        change(text, Wish::Inject),
+        rewrite(text, InjectAction::Inject),
         Err(InjectError::Unsafe)
     ));
 }
@@ -168,19 +177,19 @@ fn every_pod_template_of_any_kind_is_injected() {
     let template = json!({"spec": {"containers": []}});
     let spec = json!({"leaderTemplate": template, "jobs": [{"template": template}]});
     let text = json!({"kind": "Custom", "spec": spec}).to_string();
-    let spec = &meaning(&change(&text, Wish::Inject).unwrap().0)["spec"];
+    let spec = &parse(&rewrite(&text, InjectAction::Inject).unwrap().0)["spec"];
     for template in [&spec["leaderTemplate"], &spec["jobs"][0]["template"]] {
-        assert_eq!(template["metadata"]["annotations"][MARK], "enabled");
+        assert_eq!(template["metadata"]["annotations"][INJECT_KEY], "enabled");
     }
 }
 
 proptest::proptest! {
     #[test]
-    fn no_text_panics(
+    fn arbitrary_input_does_not_panic(
         rest in "(\n|\n  |\n    |metadata: |annotations: |maille.dev/inject: |&a |\\*a |<<: |[{}\\[\\],?|é]){0,14}",
     ) {
-        for wish in [Wish::Inject, Wish::Uninject] {
-            let _ = change(&format!("kind: Pod\nmetadata: {rest}"), wish);
+        for action in [InjectAction::Inject, InjectAction::Uninject] {
+            let _ = rewrite(&format!("kind: Pod\nmetadata: {rest}"), action);
         }
     }
 }

@@ -3,18 +3,18 @@
 use serde_json::Value;
 use xds_api::yaml::{self, Budget};
 
-use super::{ENABLED, InjectError, MARK, Wish};
+use super::{ENABLED, INJECT_KEY, InjectAction, InjectError};
 
 /// Compares the meaning of two texts. `templates` has the JSON pointers of the edited templates.
 pub(super) fn only_annotations_differ(
     before: &str,
     after: &str,
     templates: &[String],
-    wish: Wish,
+    action: InjectAction,
 ) -> Result<(), InjectError> {
     let mut before = documents(before)?;
     let mut after = documents(after).map_err(|_| InjectError::Unsafe)?;
-    let expected = (wish == Wish::Inject).then(|| Value::from(ENABLED));
+    let expected = (action == InjectAction::Inject).then(|| Value::from(ENABLED));
     let has_effect = templates.iter().all(|pointer| {
         before.pointer_mut(pointer).and_then(take_annotation);
         after.pointer_mut(pointer).and_then(take_annotation) == expected
@@ -38,7 +38,7 @@ fn take_annotation(template: &mut Value) -> Option<Value> {
     let annotations = metadata
         .get_mut("annotations")
         .and_then(Value::as_object_mut);
-    let taken = annotations.and_then(|annotations| annotations.remove(MARK));
+    let taken = annotations.and_then(|annotations| annotations.remove(INJECT_KEY));
     remove_if_empty(metadata, "annotations");
     remove_if_empty(template, "metadata");
     taken

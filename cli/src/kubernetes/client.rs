@@ -26,9 +26,9 @@ pub(super) async fn build(mut config: Config) -> Outcome<Client> {
     let Some(plugin) = user.exec.take().filter(|_| !has_other_credential) else {
         return from_config(config);
     };
-    let session = Session::start(&config, &plugin).await?;
+    let session = AuthSession::start(&config, &plugin).await?;
     let namespace = config.default_namespace.clone();
-    let service = Renewing(Arc::new(Shared {
+    let service = RenewingService(Arc::new(RenewalState {
         config,
         plugin,
         session: Mutex::new(session),
@@ -49,16 +49,16 @@ fn from_config(config: Config) -> Outcome<Client> {
 }
 
 /// A client with one credential from the plugin.
-struct Session {
+struct AuthSession {
     client: Client,
     credential: Arc<Credential>,
 }
 
-impl Session {
-    async fn start(config: &Config, plugin: &ExecConfig) -> Outcome<Session> {
+impl AuthSession {
+    async fn start(config: &Config, plugin: &ExecConfig) -> Outcome<AuthSession> {
         let credential = exec_plugin::credential(plugin).await.map_err(|message| {
             Failure::new(Exit::Refused, message)
-                .next("log in to the cluster again, or select another --context")
+                .hint("log in to the cluster again, or select another --context")
         })?;
         let mut config = config.clone();
         let user = &mut config.auth_info;
@@ -71,30 +71,30 @@ impl Session {
             user.client_key_data = Some(STANDARD.encode(key).into());
         }
         let client = from_config(config)?;
-        Ok(Session { client, credential })
+        Ok(AuthSession { client, credential })
     }
 }
 
 /// A service that renews its session when the credential expires, as it may during a watch.
-struct Renewing(Arc<Shared>);
+struct RenewingService(Arc<RenewalState>);
 
-struct Shared {
+struct RenewalState {
     config: Config,
     plugin: ExecConfig,
-    session: Mutex<Session>,
+    session: Mutex<AuthSession>,
 }
 
-impl Shared {
+impl RenewalState {
     async fn client(&self) -> Outcome<Client> {
         let mut session = self.session.lock().await;
         if session.credential.is_expired() {
-            *session = Session::start(&self.config, &self.plugin).await?;
+            *session = AuthSession::start(&self.config, &self.plugin).await?;
         }
         Ok(session.client.clone())
     }
 }
 
-impl tower_service::Service<Request<Body>> for Renewing {
+impl tower_service::Service<Request<Body>> for RenewingService {
     type Response = Response<Body>;
     type Error = Box<dyn std::error::Error + Send + Sync>;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;

@@ -53,13 +53,16 @@ pub(super) async fn credential(plugin: &ExecConfig) -> RunResult {
     let mut last_run = LAST_RUN.lock().await;
     if let Some((last_input, result)) = &*last_run
         && *last_input == input
-        && !result.as_ref().is_ok_and(|found| found.is_expired())
+        && !result
+            .as_ref()
+            .is_ok_and(|credential| credential.is_expired())
     {
         return result.clone();
     }
     let name = plugin.command.as_deref().unwrap_or_default();
     let result = run(name, plugin).await.map(Arc::new);
-    let result = result.map_err(|why| format!("the kubeconfig's credential plugin `{name}` {why}"));
+    let result =
+        result.map_err(|reason| format!("the kubeconfig's credential plugin `{name}` {reason}"));
     *last_run = Some((input, result.clone()));
     result
 }
@@ -84,10 +87,10 @@ async fn run(name: &str, plugin: &ExecConfig) -> Result<Credential, String> {
     }
     // kubectl accepts YAML too. The parser's error is dropped, because it quotes the output.
     let parsed = serde_saphyr::from_slice::<ExecCredential>(&output).ok();
-    let is_complete = |found: &Credential| {
-        let has_certificate = found.client_certificate_data.is_some();
-        has_certificate == found.client_key_data.is_some()
-            && (has_certificate || found.token.is_some())
+    let is_complete = |credential: &Credential| {
+        let has_certificate = credential.client_certificate_data.is_some();
+        has_certificate == credential.client_key_data.is_some()
+            && (has_certificate || credential.token.is_some())
     };
     let credential = parsed.map(|parsed| parsed.status).filter(is_complete);
     credential.ok_or_else(|| "printed no ExecCredential with a token or a certificate".to_owned())

@@ -19,7 +19,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 pub struct PodPort {
     pods: Api<Pod>,
     /// What it may take until the port is forwarded.
-    patience: Duration,
+    timeout: Duration,
     name: String,
     port: u16,
 }
@@ -27,14 +27,14 @@ pub struct PodPort {
 impl PodPort {
     pub(super) fn new(
         client: Client,
-        patience: Duration,
+        timeout: Duration,
         namespace: &str,
         name: &str,
         port: u16,
     ) -> PodPort {
         PodPort {
             pods: Api::namespaced(client, namespace),
-            patience,
+            timeout,
             name: name.to_owned(),
             port,
         }
@@ -47,15 +47,15 @@ impl PodPort {
     pub async fn connect(&self) -> std::io::Result<Box<dyn Duplex>> {
         let ports = [self.port];
         let forwarding = self.pods.portforward(&self.name, &ports);
-        let forwarded = tokio::time::timeout(self.patience, forwarding).await?;
-        let mut forwarded = forwarded.map_err(unforwarded)?;
+        let forwarded = tokio::time::timeout(self.timeout, forwarding).await?;
+        let mut forwarded = forwarded.map_err(forward_error)?;
         let stream = forwarded.take_stream(self.port);
         let stream = stream.ok_or_else(|| Error::from(ErrorKind::NotConnected))?;
         Ok(Box::new(stream))
     }
 }
 
-fn unforwarded(error: kube::Error) -> Error {
+fn forward_error(error: kube::Error) -> Error {
     match error {
         kube::Error::UpgradeConnection(UpgradeConnectionError::ProtocolSwitch(
             StatusCode::FORBIDDEN,
@@ -84,10 +84,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_that_is_missing_is_told_from_a_pod_that_is_away() {
+    fn forbidden_is_distinguished_from_a_missing_pod() {
         let kind = |code: StatusCode| {
-            let refused = UpgradeConnectionError::ProtocolSwitch(code);
-            unforwarded(kube::Error::UpgradeConnection(refused)).kind()
+            let error = UpgradeConnectionError::ProtocolSwitch(code);
+            forward_error(kube::Error::UpgradeConnection(error)).kind()
         };
         assert_eq!(kind(StatusCode::FORBIDDEN), ErrorKind::PermissionDenied);
         assert_eq!(kind(StatusCode::NOT_FOUND), ErrorKind::Other);

@@ -10,14 +10,14 @@ use xds_api::no_proxy::is_excepted;
 ///
 /// # Errors
 /// None is there, nor the usual one, or one cannot be read.
-pub(super) fn read(listed: &OsStr) -> Result<Kubeconfig, KubeconfigError> {
+pub(super) fn read_kubeconfigs(listed: &OsStr) -> Result<Kubeconfig, KubeconfigError> {
     let mut files = std::env::split_paths(listed).filter(|file| file.exists());
     let Some(first) = files.next() else {
         // It says what is missing.
         return Kubeconfig::read();
     };
-    files.try_fold(Kubeconfig::read_from(first)?, |all, file| {
-        all.merge(Kubeconfig::read_from(file)?)
+    files.try_fold(Kubeconfig::read_from(first)?, |merged, file| {
+        merged.merge(Kubeconfig::read_from(file)?)
     })
 }
 
@@ -25,22 +25,22 @@ pub(super) fn read(listed: &OsStr) -> Result<Kubeconfig, KubeconfigError> {
 ///
 /// # Errors
 /// There is no such context, or it cannot be used.
-pub(super) async fn configuration(
+pub(super) async fn client_config(
     file: Kubeconfig,
     options: &KubeConfigOptions,
 ) -> Result<Config, KubeconfigError> {
-    let is_chosen = own_proxy(&file, options.context.as_ref()).is_some();
+    let has_explicit_proxy = explicit_proxy(&file, options.context.as_ref()).is_some();
     let mut config = Config::from_custom_kubeconfig(file, options).await?;
-    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let exceptions = set("NO_PROXY").or_else(|| set("no_proxy"));
-    if !is_chosen && is_excepted(&config.cluster_url, &exceptions.unwrap_or_default()) {
+    let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let no_proxy = env_var("NO_PROXY").or_else(|| env_var("no_proxy"));
+    if !has_explicit_proxy && is_excepted(&config.cluster_url, &no_proxy.unwrap_or_default()) {
         config.proxy_url = None;
     }
     Ok(config)
 }
 
 /// The `proxy-url` of the context's cluster. It is taken whatever the environment says.
-fn own_proxy<'a>(file: &'a Kubeconfig, context: Option<&String>) -> Option<&'a String> {
+fn explicit_proxy<'a>(file: &'a Kubeconfig, context: Option<&String>) -> Option<&'a String> {
     let name = context.or(file.current_context.as_ref())?;
     let context = file.contexts.iter().find(|one| one.name == *name)?;
     let name = &context.context.as_ref()?.cluster;
@@ -57,22 +57,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listed_kubeconfig_that_is_not_there_is_passed_over() {
+    fn missing_listed_kubeconfig_is_skipped() {
         let folder = tempfile::tempdir().unwrap();
-        let written = ["a", "b"].map(|name| {
+        let files = ["a", "b"].map(|name| {
             let file = folder.path().join(name);
             std::fs::write(&file, format!("current-context: {name}\n")).unwrap();
             file
         });
-        let [first, second] = written;
+        let [first, second] = files;
         let listed = [folder.path().join("gone"), first, second];
-        let read = read(&std::env::join_paths(listed).unwrap()).unwrap();
+        let read = read_kubeconfigs(&std::env::join_paths(listed).unwrap()).unwrap();
         assert_eq!(read.current_context.as_deref(), Some("a"));
     }
 
     /// This machine is called without the environment's proxy, and a tunnel to elsewhere may begin there.
     #[tokio::test]
-    async fn a_proxy_that_the_kubeconfig_names_is_taken_for_every_server() {
+    async fn kubeconfig_proxy_url_applies_to_every_server() {
         let text = "
 clusters:
 - {name: plain, cluster: {server: 'https://127.0.0.1:1'}}
@@ -89,7 +89,7 @@ current-context: b
                 ..KubeConfigOptions::default()
             };
             let file = Kubeconfig::from_yaml(text).unwrap();
-            let config = configuration(file, &options).await.unwrap();
+            let config = client_config(file, &options).await.unwrap();
             assert_eq!(config.proxy_url, expected, "{context:?}");
         }
     }

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::{Arg, Command};
 
-use super::jsonpath::Template;
+use super::jsonpath::JsonPathTemplate;
 
 /// An output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -22,7 +22,7 @@ pub enum Format {
     /// One `kind/name` for each object.
     Name,
     /// Parts of the JSON value.
-    JsonPath(&'static Template),
+    JsonPath(&'static JsonPathTemplate),
 }
 
 /// The formats that take no argument, each with its name and its help.

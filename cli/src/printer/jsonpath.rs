@@ -11,18 +11,18 @@ use serde_json::Value;
 
 /// A parsed template.
 #[derive(Debug, PartialEq)]
-pub struct Template(Vec<Node>);
+pub struct JsonPathTemplate(Vec<PathNode>);
 
 #[derive(Debug, PartialEq)]
-enum Node {
+enum PathNode {
     Text(String),
-    Path(Vec<Step>),
+    Path(Vec<PathStep>),
     /// `{range PATH}...{end}`
-    Range(Vec<Step>, Vec<Node>),
+    Range(Vec<PathStep>, Vec<PathNode>),
 }
 
 #[derive(Debug, PartialEq)]
-enum Step {
+enum PathStep {
     /// `.name` or `['name']`
     Field(String),
     /// `.*` or `[*]`
@@ -34,9 +34,9 @@ enum Step {
     /// `[start:end:step]`
     Slice(Option<isize>, Option<isize>, usize),
     /// `[a,b]`
-    Union(Vec<Step>),
+    Union(Vec<PathStep>),
     /// `[?(PATH)]` or `[?(PATH OPERATOR OPERAND)]`
-    Filter(Vec<Step>, Option<(Operator, Operand)>),
+    Filter(Vec<PathStep>, Option<(Operator, Operand)>),
 }
 
 /// A comparison operator, as the results for which it is true. `None` stands for values that
@@ -46,10 +46,10 @@ type Operator = &'static [Option<Ordering>];
 #[derive(Debug, PartialEq)]
 enum Operand {
     Literal(Value),
-    Path(Vec<Step>),
+    Path(Vec<PathStep>),
 }
 
-impl Template {
+impl JsonPathTemplate {
     /// Evaluates the template.
     ///
     /// # Errors
@@ -61,18 +61,18 @@ impl Template {
     }
 }
 
-fn render(nodes: &[Node], value: &Value, output: &mut String) -> Result<(), String> {
+fn render(nodes: &[PathNode], value: &Value, output: &mut String) -> Result<(), String> {
     for node in nodes {
         match node {
-            Node::Text(text) => output.push_str(text),
-            Node::Path(path) => {
+            PathNode::Text(text) => output.push_str(text),
+            PathNode::Path(path) => {
                 let texts = select(path, value)?.into_iter().map(|found| match found {
                     Value::String(text) => text.clone(),
                     other => other.to_string(),
                 });
                 output.push_str(&texts.collect::<Vec<_>>().join(" "));
             }
-            Node::Range(path, body) => {
+            PathNode::Range(path, body) => {
                 for item in select(path, value)? {
                     render(body, item, output)?;
                 }
@@ -82,19 +82,19 @@ fn render(nodes: &[Node], value: &Value, output: &mut String) -> Result<(), Stri
     Ok(())
 }
 
-fn select<'a>(path: &[Step], value: &'a Value) -> Result<Vec<&'a Value>, String> {
+fn select<'a>(path: &[PathStep], value: &'a Value) -> Result<Vec<&'a Value>, String> {
     path.iter()
         .try_fold(vec![value], |values, step| apply(step, &values))
 }
 
-fn apply<'a>(step: &Step, values: &[&'a Value]) -> Result<Vec<&'a Value>, String> {
+fn apply<'a>(step: &PathStep, values: &[&'a Value]) -> Result<Vec<&'a Value>, String> {
     let mut found = Vec::new();
     let arrays = values.iter().filter_map(|value| value.as_array());
     match step {
-        Step::Field(name) => found.extend(values.iter().filter_map(|value| value.get(name))),
-        Step::Wildcard => found.extend(values.iter().flat_map(|value| children(value))),
-        Step::Descendants => values.iter().for_each(|value| descend(value, &mut found)),
-        Step::Index(index) => {
+        PathStep::Field(name) => found.extend(values.iter().filter_map(|value| value.get(name))),
+        PathStep::Wildcard => found.extend(values.iter().flat_map(|value| children(value))),
+        PathStep::Descendants => values.iter().for_each(|value| descend(value, &mut found)),
+        PathStep::Index(index) => {
             for items in arrays {
                 let length = items.len();
                 let item = position(*index, length).and_then(|at| items.get(at));
@@ -103,19 +103,19 @@ fn apply<'a>(step: &Step, values: &[&'a Value]) -> Result<Vec<&'a Value>, String
                 })?);
             }
         }
-        Step::Slice(start, end, step) => {
+        PathStep::Slice(start, end, step) => {
             for items in arrays {
                 let bound = |index| position(index, items.len()).unwrap_or(0);
                 let (start, end) = (start.map_or(0, bound), end.map_or(items.len(), bound));
                 found.extend(items.iter().take(end).skip(start).step_by(*step));
             }
         }
-        Step::Union(steps) => {
+        PathStep::Union(steps) => {
             for step in steps {
                 found.extend(apply(step, values)?);
             }
         }
-        Step::Filter(path, comparison) => {
+        PathStep::Filter(path, comparison) => {
             for item in arrays.flatten() {
                 if passes(item, path, comparison.as_ref())? {
                     found.push(item);
@@ -148,7 +148,7 @@ fn descend<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
 
 fn passes(
     item: &Value,
-    path: &[Step],
+    path: &[PathStep],
     comparison: Option<&(Operator, Operand)>,
 ) -> Result<bool, String> {
     let left = select(path, item)?;
@@ -159,8 +159,8 @@ fn passes(
         Operand::Literal(value) => vec![value],
         Operand::Path(path) => select(path, item)?,
     };
-    let holds = |a: &&Value| right.iter().any(|b| operator.contains(&compare(a, b)));
-    Ok(left.iter().any(holds))
+    let is_match = |a: &&Value| right.iter().any(|b| operator.contains(&compare(a, b)));
+    Ok(left.iter().any(is_match))
 }
 
 fn compare(a: &Value, b: &Value) -> Option<Ordering> {

@@ -2,46 +2,50 @@
 
 use serde_json::Value;
 
-use super::limits::{MAX_INCLUDE_DEPTH, Work};
+use super::limits::{MAX_INCLUDE_DEPTH, WorkBudget};
 use super::parse::{Base, Call, Node, Pipeline, Term};
-use super::{Definition, Mistake, Templates, Wrong, functions};
+use super::{Definition, OffsetError, TemplateError, Templates, functions};
 
-pub(super) fn render(templates: &Templates, name: &str, data: &Value) -> Result<String, Mistake> {
-    let missing = || Mistake {
+pub(super) fn render(
+    templates: &Templates,
+    name: &str,
+    data: &Value,
+) -> Result<String, TemplateError> {
+    let missing = || TemplateError {
         file: name.to_owned(),
         line: 1,
         column: 1,
         message: "template not found".to_owned(),
     };
     let definition = templates.definitions.get(name).ok_or_else(missing)?;
-    definition_text(templates, definition, data, 0, &Work::default()).map_err(|failure| {
+    render_definition(templates, definition, data, 0, &WorkBudget::default()).map_err(|failure| {
         match failure {
-            Failure::Here(wrong) => templates.mistake(&definition.file, wrong),
-            Failure::Elsewhere(mistake) => mistake,
+            RenderError::Local(error) => templates.locate(&definition.file, error),
+            RenderError::Included(error) => error,
         }
     })
 }
 
 /// A mistake in the definition at hand, or one in a template that it includes.
-enum Failure {
-    Here(Wrong),
-    Elsewhere(Mistake),
+enum RenderError {
+    Local(OffsetError),
+    Included(TemplateError),
 }
 
-impl From<Wrong> for Failure {
-    fn from(wrong: Wrong) -> Failure {
-        Failure::Here(wrong)
+impl From<OffsetError> for RenderError {
+    fn from(error: OffsetError) -> RenderError {
+        RenderError::Local(error)
     }
 }
 
-fn definition_text(
+fn render_definition(
     templates: &Templates,
     definition: &Definition,
     data: &Value,
     depth: usize,
-    work: &Work,
-) -> Result<String, Failure> {
-    let mut rendering = Rendering {
+    work: &WorkBudget,
+) -> Result<String, RenderError> {
+    let mut renderer = Renderer {
         templates,
         depth,
         work,
@@ -49,31 +53,31 @@ fn definition_text(
         // `$` is what the template was given.
         variables: vec![(String::new(), data.clone())],
     };
-    rendering.nodes(&definition.body, data)?;
-    Ok(rendering.output)
+    renderer.nodes(&definition.body, data)?;
+    Ok(renderer.output)
 }
 
-struct Rendering<'a> {
+struct Renderer<'a> {
     templates: &'a Templates,
     /// The nesting of actions, parentheses and includes.
     depth: usize,
-    work: &'a Work,
+    work: &'a WorkBudget,
     output: String,
     variables: Vec<(String, Value)>,
 }
 
-impl Rendering<'_> {
+impl Renderer<'_> {
     /// Variables that are made in a body end with it.
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), Failure> {
-        let known = self.variables.len();
+    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), RenderError> {
+        let scope_len = self.variables.len();
         self.depth += 1;
-        let done = nodes.iter().try_for_each(|node| self.node(node, dot));
+        let result = nodes.iter().try_for_each(|node| self.node(node, dot));
         self.depth -= 1;
-        self.variables.truncate(known);
-        done
+        self.variables.truncate(scope_len);
+        result
     }
 
-    fn node(&mut self, node: &Node, dot: &Value) -> Result<(), Failure> {
+    fn node(&mut self, node: &Node, dot: &Value) -> Result<(), RenderError> {
         match node {
             Node::Text(text) => {
                 self.work.charge_bytes(text.len(), 0)?;
@@ -82,7 +86,8 @@ impl Rendering<'_> {
             Node::Print(pipeline) => {
                 let at = pipeline.calls.first().map_or(0, |call| call.at);
                 let value = self.pipeline(pipeline, dot)?;
-                let text = functions::text(&value).map_err(|message| Wrong::new(at, message))?;
+                let text =
+                    functions::to_text(&value).map_err(|message| OffsetError::new(at, message))?;
                 self.output.push_str(&text);
             }
             Node::Set {
@@ -99,8 +104,8 @@ impl Rendering<'_> {
                 then,
                 otherwise,
             } => {
-                let holds = functions::truth(&self.pipeline(condition, dot)?);
-                self.nodes(if holds { then } else { otherwise }, dot)?;
+                let is_true = functions::is_truthy(&self.pipeline(condition, dot)?);
+                self.nodes(if is_true { then } else { otherwise }, dot)?;
             }
             Node::With {
                 value,
@@ -108,7 +113,7 @@ impl Rendering<'_> {
                 otherwise,
             } => {
                 let value = self.pipeline(value, dot)?;
-                if functions::truth(&value) {
+                if functions::is_truthy(&value) {
                     self.nodes(then, &value)?;
                 } else {
                     self.nodes(otherwise, dot)?;
@@ -125,7 +130,7 @@ impl Rendering<'_> {
                     self.nodes(otherwise, dot)?;
                 }
                 for (key, item) in items {
-                    let known = self.variables.len();
+                    let scope_len = self.variables.len();
                     match names.as_slice() {
                         [value] => self.variables.push((value.clone(), item.clone())),
                         [key_name, value] => {
@@ -135,21 +140,21 @@ impl Rendering<'_> {
                         _ => {}
                     }
                     self.nodes(body, &item)?;
-                    self.variables.truncate(known);
+                    self.variables.truncate(scope_len);
                 }
             }
         }
         Ok(())
     }
 
-    fn items(&mut self, over: &Pipeline, dot: &Value) -> Result<Vec<(Value, Value)>, Failure> {
+    fn items(&mut self, over: &Pipeline, dot: &Value) -> Result<Vec<(Value, Value)>, RenderError> {
         let at = over.calls.first().map_or(0, |call| call.at);
         match self.pipeline(over, dot)? {
             Value::Null => Ok(Vec::new()),
             Value::Array(items) => Ok((0u64..).map(Value::from).zip(items).collect()),
             Value::Object(map) => {
                 let mut entries: Vec<(String, Value)> = map.into_iter().collect();
-                entries.sort_by(|one, other| one.0.cmp(&other.0));
+                entries.sort_by(|a, other| a.0.cmp(&other.0));
                 let entries = entries.into_iter();
                 Ok(entries
                     .map(|(key, value)| (Value::from(key), value))
@@ -157,18 +162,24 @@ impl Rendering<'_> {
             }
             other => {
                 let message = format!("`range` takes a list or a map, not {other}");
-                Err(Wrong::new(at, message).into())
+                Err(OffsetError::new(at, message).into())
             }
         }
     }
 
-    fn set(&mut self, name: &str, declare: bool, value: Value, at: usize) -> Result<(), Failure> {
+    fn set(
+        &mut self,
+        name: &str,
+        declare: bool,
+        value: Value,
+        at: usize,
+    ) -> Result<(), RenderError> {
         if declare {
             self.variables.push((name.to_owned(), value));
             return Ok(());
         }
-        let known = self.variables.iter_mut().rev();
-        let variable = known.into_iter().find(|(known, _)| known == name);
+        let declared = self.variables.iter_mut().rev();
+        let variable = declared.into_iter().find(|(declared, _)| declared == name);
         match variable {
             Some((_, old)) => *old = value,
             None => return Err(unknown_variable(name, at).into()),
@@ -176,7 +187,7 @@ impl Rendering<'_> {
         Ok(())
     }
 
-    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Failure> {
+    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, RenderError> {
         let mut piped = None;
         self.depth += 1;
         for call in &pipeline.calls {
@@ -188,7 +199,12 @@ impl Rendering<'_> {
         Ok(piped.unwrap_or_default())
     }
 
-    fn call(&mut self, call: &Call, piped: Option<Value>, dot: &Value) -> Result<Value, Failure> {
+    fn call(
+        &mut self,
+        call: &Call,
+        piped: Option<Value>,
+        dot: &Value,
+    ) -> Result<Value, RenderError> {
         let Some((first, rest)) = call.terms.split_first() else {
             return Ok(Value::Null);
         };
@@ -196,16 +212,16 @@ impl Rendering<'_> {
             if rest.is_empty() && piped.is_none() {
                 return self.term(first, dot);
             }
-            return Err(Wrong::new(call.at, "cannot pass arguments to a value").into());
+            return Err(OffsetError::new(call.at, "cannot pass arguments to a value").into());
         };
         if !first.fields.is_empty() {
-            return Err(Wrong::new(
+            return Err(OffsetError::new(
                 call.at,
                 "put the function call in parentheses to access its fields",
             )
             .into());
         }
-        let decides = match name.as_str() {
+        let short_circuit = match name.as_str() {
             "and" => Some(false),
             "or" => Some(true),
             _ => None,
@@ -214,44 +230,50 @@ impl Rendering<'_> {
         for term in rest {
             let value = self.term(term, dot)?;
             // The others are not even looked at.
-            if decides == Some(functions::truth(&value)) {
+            if short_circuit == Some(functions::is_truthy(&value)) {
                 return Ok(value);
             }
             arguments.push(value);
         }
         arguments.extend(piped);
-        if decides.is_some() {
-            let none =
-                || Wrong::new(call.at, format!("`{name}` requires at least one argument")).into();
-            return arguments.pop().ok_or_else(none);
+        if short_circuit.is_some() {
+            let no_arguments = || {
+                OffsetError::new(call.at, format!("`{name}` requires at least one argument")).into()
+            };
+            return arguments.pop().ok_or_else(no_arguments);
         }
         if name == "include" {
             return self.include(&arguments, call.at);
         }
-        functions::call(name, &arguments).map_err(|message| Wrong::new(call.at, message).into())
+        functions::call(name, &arguments)
+            .map_err(|message| OffsetError::new(call.at, message).into())
     }
 
-    fn include(&mut self, arguments: &[Value], at: usize) -> Result<Value, Failure> {
+    fn include(&mut self, arguments: &[Value], at: usize) -> Result<Value, RenderError> {
         let [Value::String(name), rest @ ..] = arguments else {
-            return Err(Wrong::new(at, "`include` takes a name in quotes and a value").into());
+            return Err(
+                OffsetError::new(at, "`include` takes a name in quotes and a value").into(),
+            );
         };
         let Some(definition) = self.templates.definitions.get(name) else {
-            return Err(Wrong::new(at, format!("no template defines `{name}`")).into());
+            return Err(OffsetError::new(at, format!("no template defines `{name}`")).into());
         };
         if self.depth >= MAX_INCLUDE_DEPTH {
-            return Err(Wrong::new(at, format!("`{name}` includes itself recursively")).into());
+            return Err(
+                OffsetError::new(at, format!("`{name}` includes itself recursively")).into(),
+            );
         }
         let data = rest.first().unwrap_or(&Value::Null);
-        let text = definition_text(self.templates, definition, data, self.depth, self.work);
+        let text = render_definition(self.templates, definition, data, self.depth, self.work);
         text.map(Value::from).map_err(|failure| match failure {
-            Failure::Here(wrong) => {
-                Failure::Elsewhere(self.templates.mistake(&definition.file, wrong))
+            RenderError::Local(error) => {
+                RenderError::Included(self.templates.locate(&definition.file, error))
             }
-            elsewhere => elsewhere,
+            included => included,
         })
     }
 
-    fn term(&mut self, term: &Term, dot: &Value) -> Result<Value, Failure> {
+    fn term(&mut self, term: &Term, dot: &Value) -> Result<Value, RenderError> {
         let computed;
         let base = match &term.base {
             Base::Dot => dot,
@@ -262,22 +284,27 @@ impl Rendering<'_> {
             }
             Base::Function(name) => {
                 let result = functions::call(name, &[]);
-                computed = result.map_err(|message| Wrong::new(term.at, message))?;
+                computed = result.map_err(|message| OffsetError::new(term.at, message))?;
                 &computed
             }
             Base::Variable(name) => {
-                let found = self.variables.iter().rev().find(|(known, _)| known == name);
+                let found = self
+                    .variables
+                    .iter()
+                    .rev()
+                    .find(|(declared, _)| declared == name);
                 &found.ok_or_else(|| unknown_variable(name, term.at))?.1
             }
         };
-        let value = field(base, &term.fields).map_err(|message| Wrong::new(term.at, message))?;
+        let value =
+            field(base, &term.fields).map_err(|message| OffsetError::new(term.at, message))?;
         self.work.charge(value, term.at)?;
         Ok(value.clone())
     }
 }
 
-fn unknown_variable(name: &str, at: usize) -> Wrong {
-    Wrong::new(at, format!("undefined variable `${name}`"))
+fn unknown_variable(name: &str, at: usize) -> OffsetError {
+    OffsetError::new(at, format!("undefined variable `${name}`"))
 }
 
 /// A key that a map does not have is nothing; a key of nothing is a mistake, as in Go.
@@ -287,12 +314,12 @@ fn field<'a>(mut value: &'a Value, fields: &[String]) -> Result<&'a Value, Strin
             Value::Object(_) => &value[name],
             other => {
                 let path = fields[..index].join(".");
-                let what = if other.is_null() {
+                let state = if other.is_null() {
                     "not set"
                 } else {
                     "not a map"
                 };
-                return Err(format!("`.{path}` is {what}, so it has no `{name}`"));
+                return Err(format!("`.{path}` is {state}, so it has no `{name}`"));
             }
         };
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::limits::MAX_WORK;
 
 /// What a value is where a condition is asked: nothing, zero and what is empty are false.
-pub(super) fn truth(value: &Value) -> bool {
+pub(super) fn is_truthy(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(value) => *value,
@@ -19,7 +19,7 @@ pub(super) fn truth(value: &Value) -> bool {
 }
 
 /// What a value looks like where it is printed. Go prints lists and maps in a form that is no YAML: nobody means that.
-pub(super) fn text(value: &Value) -> Result<String, String> {
+pub(super) fn to_text(value: &Value) -> Result<String, String> {
     match value {
         Value::Null => Ok(String::new()),
         Value::String(text) => Ok(text.clone()),
@@ -31,27 +31,28 @@ pub(super) fn text(value: &Value) -> Result<String, String> {
 
 pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
     Ok(match (name, arguments) {
-        ("not", [value]) => Value::from(!truth(value)),
+        ("not", [value]) => Value::from(!is_truthy(value)),
         ("eq", [first, rest @ ..]) if !rest.is_empty() => {
             let mut found = false;
-            for other in rest {
-                found |= compare(first, other)?.is_eq();
+            for right in rest {
+                found |= compare(first, right)?.is_eq();
             }
             Value::from(found)
         }
-        ("ne", [one, other]) => Value::from(compare(one, other)?.is_ne()),
-        ("lt", [one, other]) => Value::from(compare(one, other)?.is_lt()),
-        ("gt", [one, other]) => Value::from(compare(one, other)?.is_gt()),
-        ("default", [default, value]) => if truth(value) { value } else { default }.clone(),
-        ("int", [value]) => Value::from(whole(value)),
+        ("ne", [left, right]) => Value::from(compare(left, right)?.is_ne()),
+        ("lt", [left, right]) => Value::from(compare(left, right)?.is_lt()),
+        ("gt", [left, right]) => Value::from(compare(left, right)?.is_gt()),
+        ("default", [default, value]) => if is_truthy(value) { value } else { default }.clone(),
+        ("int", [value]) => Value::from(as_integer(value)),
         ("printf", [Value::String(format), values @ ..]) => Value::from(printf(format, values)?),
         ("quote", [Value::Null]) => Value::from(""),
         ("quote", [value]) => Value::from(quote(value)?),
-        ("toYaml", [value]) => Value::from(yaml(value)?),
-        ("indent", [width, value]) => Value::from(indent(&text(value)?, whole(width))?),
-        ("nindent", [width, value]) => {
-            Value::from(format!("\n{}", indent(&text(value)?, whole(width))?))
-        }
+        ("toYaml", [value]) => Value::from(to_yaml(value)?),
+        ("indent", [width, value]) => Value::from(indent(&to_text(value)?, as_integer(width))?),
+        ("nindent", [width, value]) => Value::from(format!(
+            "\n{}",
+            indent(&to_text(value)?, as_integer(width))?
+        )),
         (
             "not" | "eq" | "ne" | "lt" | "gt" | "default" | "int" | "printf" | "quote" | "toYaml"
             | "indent" | "nindent",
@@ -75,22 +76,22 @@ fn indent(text: &str, width: i64) -> Result<String, String> {
 }
 
 fn quote(value: &Value) -> Result<String, String> {
-    Ok(Value::from(text(value)?).to_string())
+    Ok(Value::from(to_text(value)?).to_string())
 }
 
-fn compare(one: &Value, other: &Value) -> Result<Ordering, String> {
-    let order = match (one, other) {
-        (Value::String(one), Value::String(other)) => Some(one.cmp(other)),
-        (Value::Number(one), Value::Number(other)) => one.as_f64().partial_cmp(&other.as_f64()),
-        (Value::Bool(one), Value::Bool(other)) => Some(one.cmp(other)),
+fn compare(left: &Value, right: &Value) -> Result<Ordering, String> {
+    let order = match (left, right) {
+        (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
+        (Value::Number(left), Value::Number(right)) => left.as_f64().partial_cmp(&right.as_f64()),
+        (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
         (Value::Null, Value::Null) => Some(Ordering::Equal),
         _ => None,
     };
-    order.ok_or_else(|| format!("{one} and {other} cannot be compared"))
+    order.ok_or_else(|| format!("{left} and {right} cannot be compared"))
 }
 
 /// What is no number is 0, as Sprig has it.
-fn whole(value: &Value) -> i64 {
+fn as_integer(value: &Value) -> i64 {
     match value {
         Value::Number(number) => number.as_i64().unwrap_or_default(),
         Value::String(text) => text.parse().unwrap_or_default(),
@@ -115,7 +116,7 @@ fn printf(format: &str, values: &[Value]) -> Result<String, String> {
         let missing = || format!("too few arguments for format `{format}`");
         let value = values.next().ok_or_else(missing)?;
         match verb {
-            's' | 'd' | 'v' => result.push_str(&text(value)?),
+            's' | 'd' | 'v' => result.push_str(&to_text(value)?),
             'q' => result.push_str(&quote(value)?),
             _ => return Err(format!("unsupported format verb `%{verb}`")),
         }
@@ -127,7 +128,7 @@ fn printf(format: &str, values: &[Value]) -> Result<String, String> {
     }
 }
 
-fn yaml(value: &Value) -> Result<String, String> {
+fn to_yaml(value: &Value) -> Result<String, String> {
     let text = serde_saphyr::to_string(&sorted(value)).map_err(|error| error.to_string())?;
     Ok(text.trim_end_matches('\n').to_owned())
 }
@@ -143,6 +144,6 @@ fn sorted(value: &Value) -> Value {
             let entries = entries.map(|(key, value)| (key.clone(), sorted(value)));
             Value::Object(entries.collect())
         }
-        other => other.clone(),
+        scalar => scalar.clone(),
     }
 }

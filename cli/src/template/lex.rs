@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::Wrong;
+use super::OffsetError;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Token {
+pub(super) enum Lexeme {
     /// Outside of any action.
     Text(String),
     Open,
@@ -25,38 +25,38 @@ pub(super) enum Token {
     Declare,
     /// `=`
     Assign,
-    Left,
-    Right,
+    LeftParen,
+    RightParen,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Placed {
-    pub(super) token: Token,
+pub(super) struct SpannedToken {
+    pub(super) token: Lexeme,
     pub(super) at: usize,
     /// Nothing stands between this and the token before: `(x).name` is a field, `(x) .name` an argument.
-    pub(super) glued: bool,
+    pub(super) adjacent: bool,
 }
 
-pub(super) fn tokens(text: &str) -> Result<Vec<Placed>, Wrong> {
-    let mut found = Vec::new();
+pub(super) fn tokenize(text: &str) -> Result<Vec<SpannedToken>, OffsetError> {
+    let mut tokens = Vec::new();
     let mut at = 0;
     let mut trim = false;
     while let Some(open) = text[at..].find("{{").map(|length| at + length) {
         let inside = &text[open + 2..];
         let trims_before = inside.starts_with('-') && inside[1..].starts_with(char::is_whitespace);
-        push_text(&mut found, &text[at..open], at, trim, trims_before);
+        push_text(&mut tokens, &text[at..open], at, trim, trims_before);
         let start = open + 2 + usize::from(trims_before);
         let comment = text[start..].trim_start().starts_with("/*");
         let close = if comment {
             comment_end(text, start)
         } else {
-            action(text, start, open, &mut found)
+            action(text, start, open, &mut tokens)
         }?;
         trim = close.trims_after;
         at = close.end;
     }
-    push_text(&mut found, &text[at..], at, trim, false);
-    Ok(found)
+    push_text(&mut tokens, &text[at..], at, trim, false);
+    Ok(tokens)
 }
 
 /// Where an action ends, and whether it takes the white space after it away.
@@ -65,18 +65,22 @@ struct Close {
     trims_after: bool,
 }
 
-fn push_text(found: &mut Vec<Placed>, text: &str, at: usize, start: bool, end: bool) {
+fn push_text(tokens: &mut Vec<SpannedToken>, text: &str, at: usize, start: bool, end: bool) {
     let text = if start { text.trim_start() } else { text };
     let text = if end { text.trim_end() } else { text };
     if !text.is_empty() {
-        let token = Token::Text(text.to_owned());
-        let glued = false;
-        found.push(Placed { token, at, glued });
+        let token = Lexeme::Text(text.to_owned());
+        let adjacent = false;
+        tokens.push(SpannedToken {
+            token,
+            at,
+            adjacent,
+        });
     }
 }
 
-fn comment_end(text: &str, start: usize) -> Result<Close, Wrong> {
-    let unclosed = || Wrong::new(start, "unclosed comment: expected `*/}}` or `*/ -}}`");
+fn comment_end(text: &str, start: usize) -> Result<Close, OffsetError> {
+    let unclosed = || OffsetError::new(start, "unclosed comment: expected `*/}}` or `*/ -}}`");
     let end = start + text[start..].find("*/").ok_or_else(unclosed)? + 2;
     closing(text, end).ok_or_else(unclosed)
 }
@@ -95,45 +99,56 @@ fn closing(text: &str, at: usize) -> Option<Close> {
     Some(Close { end, trims_after })
 }
 
-fn action(text: &str, start: usize, open: usize, found: &mut Vec<Placed>) -> Result<Close, Wrong> {
-    let mut push = |token, at, glued| found.push(Placed { token, at, glued });
-    push(Token::Open, open, false);
+fn action(
+    text: &str,
+    start: usize,
+    open: usize,
+    tokens: &mut Vec<SpannedToken>,
+) -> Result<Close, OffsetError> {
+    let mut push = |token, at, adjacent| {
+        tokens.push(SpannedToken {
+            token,
+            at,
+            adjacent,
+        })
+    };
+    push(Lexeme::Open, open, false);
     let mut at = start;
     loop {
         if let Some(close) = closing(text, at) {
-            push(Token::Close, at, false);
+            push(Lexeme::Close, at, false);
             return Ok(close);
         }
         let rest = text[at..].trim_start();
         let begin = text.len() - rest.len();
         if rest.is_empty() {
-            return Err(Wrong::new(open, "unclosed action: expected `}}`"));
+            return Err(OffsetError::new(open, "unclosed action: expected `}}`"));
         }
-        let (token, length) = token(rest).map_err(|message| Wrong::new(begin, message))?;
+        let (token, length) = token(rest).map_err(|message| OffsetError::new(begin, message))?;
         push(token, begin, begin == at && at > start);
         at = begin + length;
     }
 }
 
 /// The first token of a text that begins with one, and its length.
-fn token(rest: &str) -> Result<(Token, usize), String> {
+fn token(rest: &str) -> Result<(Lexeme, usize), String> {
     let name = |from: usize| {
-        let part = |character: char| character.is_alphanumeric() || character == '_';
+        let is_part = |character: char| character.is_alphanumeric() || character == '_';
         let tail = &rest[from..];
-        tail[..tail.find(|one| !part(one)).unwrap_or(tail.len())].to_owned()
+        tail[..tail.find(|c| !is_part(c)).unwrap_or(tail.len())].to_owned()
     };
     let first = rest.chars().next().unwrap_or_default();
     let short = |token| Ok((token, 1));
     match first {
-        '|' => short(Token::Pipe),
-        ',' => short(Token::Comma),
-        '(' => short(Token::Left),
-        ')' => short(Token::Right),
-        '=' => short(Token::Assign),
-        ':' if rest.starts_with(":=") => Ok((Token::Declare, 2)),
-        '.' if name(1).is_empty() => short(Token::Dot),
-        '.' => Ok((Token::Field(name(1)), 1 + name(1).len())),
-        '$' => Ok((Token::Variable(name(1)), 1 + name(1).len())),
+        '|' => short(Lexeme::Pipe),
+        ',' => short(Lexeme::Comma),
+        '(' => short(Lexeme::LeftParen),
+        ')' => short(Lexeme::RightParen),
+        '=' => short(Lexeme::Assign),
+        ':' if rest.starts_with(":=") => Ok((Lexeme::Declare, 2)),
+        '.' if name(1).is_empty() => short(Lexeme::Dot),
+        '.' => Ok((Lexeme::Field(name(1)), 1 + name(1).len())),
+        '$' => Ok((Lexeme::Variable(name(1)), 1 + name(1).len())),
         '`' => raw(rest),
         '"' => quoted(rest),
         '-' | '0'..='9' => number(rest),
@@ -141,10 +156,10 @@ fn token(rest: &str) -> Result<(Token, usize), String> {
             let name = name(0);
             let length = name.len();
             let token = match name.as_str() {
-                "true" => Token::Literal(Value::Bool(true)),
-                "false" => Token::Literal(Value::Bool(false)),
-                "nil" => Token::Literal(Value::Null),
-                _ => Token::Word(name),
+                "true" => Lexeme::Literal(Value::Bool(true)),
+                "false" => Lexeme::Literal(Value::Bool(false)),
+                "nil" => Lexeme::Literal(Value::Null),
+                _ => Lexeme::Word(name),
             };
             Ok((token, length))
         }
@@ -152,26 +167,26 @@ fn token(rest: &str) -> Result<(Token, usize), String> {
     }
 }
 
-fn raw(rest: &str) -> Result<(Token, usize), String> {
+fn raw(rest: &str) -> Result<(Lexeme, usize), String> {
     let length = rest[1..].find('`').ok_or("unterminated string")?;
     let text = Value::from(&rest[1..=length]);
-    Ok((Token::Literal(text), length + 2))
+    Ok((Lexeme::Literal(text), length + 2))
 }
 
-fn quoted(rest: &str) -> Result<(Token, usize), String> {
+fn quoted(rest: &str) -> Result<(Lexeme, usize), String> {
     // What JSON and Go write alike; the rest is refused.
     let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
     match values.next() {
-        Some(Ok(text)) => Ok((Token::Literal(Value::from(text)), values.byte_offset())),
+        Some(Ok(text)) => Ok((Lexeme::Literal(Value::from(text)), values.byte_offset())),
         _ => Err("unterminated string or unsupported escape sequence".to_owned()),
     }
 }
 
-fn number(rest: &str) -> Result<(Token, usize), String> {
-    let part = |character: char| character.is_ascii_alphanumeric() || ".-_".contains(character);
-    let text = &rest[..rest.find(|one| !part(one)).unwrap_or(rest.len())];
+fn number(rest: &str) -> Result<(Lexeme, usize), String> {
+    let is_part = |character: char| character.is_ascii_alphanumeric() || ".-_".contains(character);
+    let text = &rest[..rest.find(|c| !is_part(c)).unwrap_or(rest.len())];
     let number: i64 = text
         .parse()
         .map_err(|_| format!("`{text}` is not an integer"))?;
-    Ok((Token::Literal(Value::from(number)), text.len()))
+    Ok((Lexeme::Literal(Value::from(number)), text.len()))
 }

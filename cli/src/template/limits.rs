@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use serde_json::Value;
 
-use super::Wrong;
+use super::OffsetError;
 
 /// The nesting of actions and parentheses in one file. The charts need fewer than ten levels.
 pub(super) const MAX_NESTING: usize = 40;
@@ -17,20 +17,20 @@ const VALUE_BYTES: usize = 64;
 
 /// The bytes that a rendering has copied so far, with its includes.
 #[derive(Default)]
-pub(super) struct Work(Cell<usize>);
+pub(super) struct WorkBudget(Cell<usize>);
 
-impl Work {
+impl WorkBudget {
     /// Charges a value that the template computes at byte `at`.
-    pub(super) fn charge(&self, value: &Value, at: usize) -> Result<(), Wrong> {
+    pub(super) fn charge(&self, value: &Value, at: usize) -> Result<(), OffsetError> {
         self.charge_bytes(size(value), at)
     }
 
-    pub(super) fn charge_bytes(&self, bytes: usize, at: usize) -> Result<(), Wrong> {
+    pub(super) fn charge_bytes(&self, bytes: usize, at: usize) -> Result<(), OffsetError> {
         self.0.set(self.0.get().saturating_add(bytes));
         if self.0.get() > MAX_WORK {
             let message =
                 format!("rendering copies more than {MAX_WORK} bytes; use smaller values");
-            return Err(Wrong::new(at, message));
+            return Err(OffsetError::new(at, message));
         }
         Ok(())
     }

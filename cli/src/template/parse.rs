@@ -4,8 +4,8 @@ use std::vec::IntoIter;
 
 use serde_json::Value;
 
-use super::Wrong;
-use super::lex::{Placed, Token};
+use super::OffsetError;
+use super::lex::{Lexeme, SpannedToken};
 use super::limits::MAX_NESTING;
 
 #[derive(Debug)]
@@ -68,59 +68,64 @@ pub(super) enum Base {
 }
 
 /// A file's own text, and what it defines.
-pub(super) struct Parsed {
+pub(super) struct ParsedFile {
     pub(super) body: Vec<Node>,
     pub(super) defined: Vec<(String, Vec<Node>)>,
 }
 
-pub(super) fn file(tokens: Vec<Placed>, length: usize) -> Result<Parsed, Wrong> {
+pub(super) fn parse_file(
+    tokens: Vec<SpannedToken>,
+    length: usize,
+) -> Result<ParsedFile, OffsetError> {
     let mut parser = Parser {
         tokens: tokens.into_iter(),
         end: length,
         depth: 0,
         defined: Vec::new(),
     };
-    let (body, ended) = parser.body(true)?;
-    match ended.word {
-        Ended::File => Ok(Parsed {
+    let (body, ending) = parser.body(true)?;
+    match ending.terminator {
+        Terminator::File => Ok(ParsedFile {
             body,
             defined: parser.defined,
         }),
-        Ended::End | Ended::Else => Err(Wrong::new(ended.at, "unexpected `end` or `else`")),
+        Terminator::End | Terminator::Else => {
+            Err(OffsetError::new(ending.at, "unexpected `end` or `else`"))
+        }
     }
 }
 
 struct Parser {
-    tokens: IntoIter<Placed>,
+    tokens: IntoIter<SpannedToken>,
     end: usize,
     depth: usize,
     defined: Vec<(String, Vec<Node>)>,
 }
 
 /// What a body ended with.
-struct Ending {
-    word: Ended,
+struct BodyEnd {
+    terminator: Terminator,
     at: usize,
 }
 
 #[derive(PartialEq)]
-enum Ended {
+enum Terminator {
     End,
     Else,
     File,
 }
 
 impl Parser {
-    fn peek(&self) -> Option<&Token> {
-        self.tokens.as_slice().first().map(|placed| &placed.token)
+    fn peek(&self) -> Option<&Lexeme> {
+        self.tokens.as_slice().first().map(|spanned| &spanned.token)
     }
 
     fn at(&self) -> usize {
         let next = self.tokens.as_slice().first();
-        next.map_or(self.end, |placed| placed.at)
+        next.map_or(self.end, |spanned| spanned.at)
     }
 
-    fn take(&mut self, token: &Token) -> bool {
+    fn eat(&mut self, token: &Lexeme) -> bool {
         let found = self.peek() == Some(token);
         if found {
             self.tokens.next();
@@ -128,19 +133,22 @@ impl Parser {
         found
     }
 
-    fn expect(&mut self, token: &Token, what: &str) -> Result<(), Wrong> {
+    fn expect(&mut self, token: &Lexeme, expected: &str) -> Result<(), OffsetError> {
         let at = self.at();
-        if self.take(token) {
+        if self.eat(token) {
             return Ok(());
         }
-        Err(Wrong::new(at, format!("expected {what}")))
+        Err(OffsetError::new(at, format!("expected {expected}")))
     }
 
     /// Parses one level further down.
-    fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T, Wrong>) -> Result<T, Wrong> {
+    fn nested<T>(
+        &mut self,
+        parse: impl FnOnce(&mut Self) -> Result<T, OffsetError>,
+    ) -> Result<T, OffsetError> {
         if self.depth == MAX_NESTING {
             let message = format!("nested more than {MAX_NESTING} levels deep");
-            return Err(Wrong::new(self.at(), message));
+            return Err(OffsetError::new(self.at(), message));
         }
         self.depth += 1;
         let parsed = parse(self);
@@ -148,37 +156,40 @@ impl Parser {
         parsed
     }
 
-    fn close(&mut self) -> Result<(), Wrong> {
-        self.expect(&Token::Close, "`}}`")
+    fn close(&mut self) -> Result<(), OffsetError> {
+        self.expect(&Lexeme::Close, "`}}`")
     }
 
     /// Everything up to an `end` or `else` that belongs to what was opened before. After `else`, the rest of its action is still to come.
-    fn body(&mut self, top: bool) -> Result<(Vec<Node>, Ending), Wrong> {
+    fn body(&mut self, top: bool) -> Result<(Vec<Node>, BodyEnd), OffsetError> {
         let mut nodes = Vec::new();
         loop {
             let at = self.at();
-            let ending = |word| Ending { word, at };
-            match self.tokens.next().map(|placed| placed.token) {
-                None => return Ok((nodes, ending(Ended::File))),
-                Some(Token::Text(text)) => nodes.push(Node::Text(text)),
+            let end_with = |word| BodyEnd {
+                terminator: word,
+                at,
+            };
+            match self.tokens.next().map(|spanned| spanned.token) {
+                None => return Ok((nodes, end_with(Terminator::File))),
+                Some(Lexeme::Text(text)) => nodes.push(Node::Text(text)),
                 Some(_open) => {
                     let word = match self.peek() {
-                        Some(Token::Word(word)) => word.clone(),
+                        Some(Lexeme::Word(word)) => word.clone(),
                         _ => String::new(),
                     };
                     match word.as_str() {
                         "end" => {
                             self.tokens.next();
                             self.close()?;
-                            return Ok((nodes, ending(Ended::End)));
+                            return Ok((nodes, end_with(Terminator::End)));
                         }
                         "else" => {
                             self.tokens.next();
-                            return Ok((nodes, ending(Ended::Else)));
+                            return Ok((nodes, end_with(Terminator::Else)));
                         }
                         "define" if top => self.define(at)?,
                         "define" => {
-                            return Err(Wrong::new(
+                            return Err(OffsetError::new(
                                 at,
                                 "`define` cannot be nested in another action",
                             ));
@@ -190,22 +201,28 @@ impl Parser {
         }
     }
 
-    fn define(&mut self, at: usize) -> Result<(), Wrong> {
+    fn define(&mut self, at: usize) -> Result<(), OffsetError> {
         self.tokens.next();
-        let Some(Token::Literal(Value::String(name))) = self.peek().cloned() else {
-            return Err(Wrong::new(self.at(), "`define` takes a name in quotes"));
+        let Some(Lexeme::Literal(Value::String(name))) = self.peek().cloned() else {
+            return Err(OffsetError::new(
+                self.at(),
+                "`define` takes a name in quotes",
+            ));
         };
         self.tokens.next();
         self.close()?;
         let (body, ending) = self.body(false)?;
-        if ending.word != Ended::End {
-            return Err(Wrong::new(at, format!("`define \"{name}\"` has no `end`")));
+        if ending.terminator != Terminator::End {
+            return Err(OffsetError::new(
+                at,
+                format!("`define \"{name}\"` has no `end`"),
+            ));
         }
         self.defined.push((name, body));
         Ok(())
     }
 
-    fn action(&mut self, word: &str, at: usize) -> Result<Node, Wrong> {
+    fn action(&mut self, word: &str, at: usize) -> Result<Node, OffsetError> {
         match word {
             "if" | "with" => {
                 self.tokens.next();
@@ -215,7 +232,7 @@ impl Parser {
                 self.tokens.next();
                 let names = self.names()?;
                 if !names.is_empty() {
-                    self.expect(&Token::Declare, "`:=`")?;
+                    self.expect(&Lexeme::Declare, "`:=`")?;
                 }
                 let over = self.pipeline()?;
                 self.close()?;
@@ -238,24 +255,24 @@ impl Parser {
                 Ok(Node::Print(Pipeline { calls: vec![call] }))
             }
             "block" | "break" | "continue" => {
-                Err(Wrong::new(at, format!("unsupported action `{word}`")))
+                Err(OffsetError::new(at, format!("unsupported action `{word}`")))
             }
             _ => self.print_or_set(at),
         }
     }
 
-    fn print_or_set(&mut self, at: usize) -> Result<Node, Wrong> {
+    fn print_or_set(&mut self, at: usize) -> Result<Node, OffsetError> {
         let ahead = self.tokens.as_slice();
-        let second = ahead.get(1).map(|placed| &placed.token);
-        let name = match (ahead.first().map(|placed| &placed.token), second) {
-            (Some(Token::Variable(name)), Some(Token::Declare | Token::Assign)) => name.clone(),
+        let second = ahead.get(1).map(|spanned| &spanned.token);
+        let name = match (ahead.first().map(|spanned| &spanned.token), second) {
+            (Some(Lexeme::Variable(name)), Some(Lexeme::Declare | Lexeme::Assign)) => name.clone(),
             _ => {
                 let pipeline = self.pipeline()?;
                 self.close()?;
                 return Ok(Node::Print(pipeline));
             }
         };
-        let declare = second == Some(&Token::Declare);
+        let declare = second == Some(&Lexeme::Declare);
         self.tokens.nth(1);
         let value = self.pipeline()?;
         self.close()?;
@@ -268,7 +285,7 @@ impl Parser {
     }
 
     /// After `if` or `with`, or `else if`, which is an `if` in the `else`.
-    fn branch(&mut self, word: &str, at: usize) -> Result<Node, Wrong> {
+    fn branch(&mut self, word: &str, at: usize) -> Result<Node, OffsetError> {
         let value = self.pipeline()?;
         self.close()?;
         let (then, otherwise) = self.nested(|parser| parser.branches(word, at))?;
@@ -287,91 +304,96 @@ impl Parser {
         })
     }
 
-    fn branches(&mut self, word: &str, at: usize) -> Result<(Vec<Node>, Vec<Node>), Wrong> {
-        let open = || Wrong::new(at, format!("`{word}` has no `end`"));
+    fn branches(&mut self, word: &str, at: usize) -> Result<(Vec<Node>, Vec<Node>), OffsetError> {
+        let open = || OffsetError::new(at, format!("`{word}` has no `end`"));
         let (then, ending) = self.body(false)?;
-        match ending.word {
-            Ended::End => Ok((then, Vec::new())),
-            Ended::File => Err(open()),
-            Ended::Else if self.take(&Token::Word("if".to_owned())) => {
+        match ending.terminator {
+            Terminator::End => Ok((then, Vec::new())),
+            Terminator::File => Err(open()),
+            Terminator::Else if self.eat(&Lexeme::Word("if".to_owned())) => {
                 Ok((then, vec![self.branch("if", ending.at)?]))
             }
-            Ended::Else => {
+            Terminator::Else => {
                 self.close()?;
                 let (otherwise, ending) = self.body(false)?;
-                match ending.word {
-                    Ended::End => Ok((then, otherwise)),
-                    Ended::Else => Err(Wrong::new(ending.at, "duplicate `else`")),
-                    Ended::File => Err(open()),
+                match ending.terminator {
+                    Terminator::End => Ok((then, otherwise)),
+                    Terminator::Else => Err(OffsetError::new(ending.at, "duplicate `else`")),
+                    Terminator::File => Err(open()),
                 }
             }
         }
     }
 
     /// The variables that `range` makes.
-    fn names(&mut self) -> Result<Vec<String>, Wrong> {
-        let ahead = self.tokens.as_slice().get(1).map(|placed| &placed.token);
+    fn names(&mut self) -> Result<Vec<String>, OffsetError> {
+        let ahead = self.tokens.as_slice().get(1).map(|spanned| &spanned.token);
         let mut names = Vec::new();
-        if !matches!(ahead, Some(Token::Declare | Token::Comma)) {
+        if !matches!(ahead, Some(Lexeme::Declare | Lexeme::Comma)) {
             return Ok(names);
         }
         loop {
             let at = self.at();
-            match self.tokens.next().map(|placed| placed.token) {
-                Some(Token::Variable(name)) if names.len() < 2 => names.push(name),
-                _ => return Err(Wrong::new(at, "`range` takes `$value` or `$key, $value`")),
+            match self.tokens.next().map(|spanned| spanned.token) {
+                Some(Lexeme::Variable(name)) if names.len() < 2 => names.push(name),
+                _ => {
+                    return Err(OffsetError::new(
+                        at,
+                        "`range` takes `$value` or `$key, $value`",
+                    ));
+                }
             }
-            if !self.take(&Token::Comma) {
+            if !self.eat(&Lexeme::Comma) {
                 return Ok(names);
             }
         }
     }
 
-    fn pipeline(&mut self) -> Result<Pipeline, Wrong> {
+    fn pipeline(&mut self) -> Result<Pipeline, OffsetError> {
         let mut calls = vec![self.call()?];
-        while self.take(&Token::Pipe) {
+        while self.eat(&Lexeme::Pipe) {
             calls.push(self.call()?);
         }
         Ok(Pipeline { calls })
     }
 
-    fn call(&mut self) -> Result<Call, Wrong> {
+    fn call(&mut self) -> Result<Call, OffsetError> {
         let at = self.at();
         let mut terms = Vec::new();
         while !matches!(
             self.peek(),
-            None | Some(Token::Pipe | Token::Right | Token::Close)
+            None | Some(Lexeme::Pipe | Lexeme::RightParen | Lexeme::Close)
         ) {
             terms.push(self.term()?);
         }
         if terms.is_empty() {
-            return Err(Wrong::new(at, "expected a value"));
+            return Err(OffsetError::new(at, "expected a value"));
         }
         Ok(Call { terms, at })
     }
 
-    fn term(&mut self) -> Result<Term, Wrong> {
+    fn term(&mut self) -> Result<Term, OffsetError> {
         let at = self.at();
         let mut fields = Vec::new();
-        let base = match self.tokens.next().map(|placed| placed.token) {
-            Some(Token::Dot) => Base::Dot,
-            Some(Token::Field(name)) => {
+        let base = match self.tokens.next().map(|spanned| spanned.token) {
+            Some(Lexeme::Dot) => Base::Dot,
+            Some(Lexeme::Field(name)) => {
                 fields.push(name);
                 Base::Dot
             }
-            Some(Token::Variable(name)) => Base::Variable(name),
-            Some(Token::Literal(value)) => Base::Literal(value),
-            Some(Token::Word(name)) => Base::Function(name),
-            Some(Token::Left) => {
+            Some(Lexeme::Variable(name)) => Base::Variable(name),
+            Some(Lexeme::Literal(value)) => Base::Literal(value),
+            Some(Lexeme::Word(name)) => Base::Function(name),
+            Some(Lexeme::LeftParen) => {
                 let inner = self.nested(Self::pipeline)?;
-                self.expect(&Token::Right, "`)`")?;
+                self.expect(&Lexeme::RightParen, "`)`")?;
                 Base::Group(inner)
             }
-            _ => return Err(Wrong::new(at, "expected a value")),
+            _ => return Err(OffsetError::new(at, "expected a value")),
         };
-        while let Some(Placed {
-            token: Token::Field(name),
-            glued: true,
+        while let Some(SpannedToken {
+            token: Lexeme::Field(name),
+            adjacent: true,
             ..
         }) = self.tokens.as_slice().first()
         {

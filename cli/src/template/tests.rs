@@ -4,14 +4,14 @@ use serde_json::json;
 
 use super::*;
 
-fn render(text: &str, data: &Value) -> Result<String, Mistake> {
+fn render(text: &str, data: &Value) -> Result<String, TemplateError> {
     let mut templates = Templates::default();
     templates.add("x.yaml", text)?;
     templates.render("x.yaml", data)
 }
 
 #[test]
-fn a_template_is_rendered_as_go_does() {
+fn templates_render_as_in_go() {
     let data = json!({
         "Values": {
             "name": "api", "count": 3, "on": true, "off": false, "none": null, "empty": {},
@@ -83,7 +83,7 @@ fn a_template_is_rendered_as_go_does() {
 }
 
 #[test]
-fn what_is_defined_is_included_from_anywhere() {
+fn definitions_can_be_included_from_any_file() {
     let mut templates = Templates::default();
     templates
         .add(
@@ -102,10 +102,10 @@ fn what_is_defined_is_included_from_anywhere() {
 }
 
 #[test]
-fn a_mistake_says_where_it_is() {
+fn errors_report_their_position() {
     let check = |text: &str, expected: &str| {
-        let mistake = render(text, &json!({"a": {"b": "text"}})).unwrap_err();
-        assert_eq!(mistake.to_string(), format!("x.yaml:{expected}"), "{text}");
+        let error = render(text, &json!({"a": {"b": "text"}})).unwrap_err();
+        assert_eq!(error.to_string(), format!("x.yaml:{expected}"), "{text}");
     };
     check(
         "a\n é {{ .a.c.d }}",

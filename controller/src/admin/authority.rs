@@ -12,38 +12,38 @@ use xds_api::maille::v1::{
     self as api, AuthorityResponse, Certificate, IssuanceLogRequest, IssuanceRecord,
 };
 
-use crate::consensus::Agreement;
-use crate::identity::{Authority, Standing};
+use crate::consensus::Consensus;
+use crate::identity::{Authority, CaState};
 use crate::model::{self, Root, RootPhase, State};
 use crate::pki;
 use crate::supervise::Stage;
 
 /// Records on their way to a reader that is slow.
-const RECORDS_AHEAD: usize = 256;
+const RECORD_BUFFER: usize = 256;
 
 /// The issuance log, record by record.
 pub(super) type RecordStream = Pin<Box<dyn Stream<Item = Result<IssuanceRecord, Status>> + Send>>;
 
 /// The authority's calls.
 #[derive(Debug, Clone)]
-pub(super) struct AuthorityCalls {
+pub(super) struct AuthorityHandler {
     authority: Authority,
     stage: Stage,
 }
 
-impl AuthorityCalls {
+impl AuthorityHandler {
     pub(super) fn new(authority: Authority, stage: Stage) -> Self {
         Self { authority, stage }
     }
 
     /// Whether this controller cannot sign.
     fn is_sealed(&self) -> bool {
-        *self.authority.standing().borrow() != Standing::Issuing
+        *self.authority.state().borrow() != CaState::Issuing
     }
 
     /// From this controller's state: it must answer without a quorum too.
     pub(super) fn describe(&self) -> Result<AuthorityResponse, Status> {
-        let state = self.authority.agreement().state().borrow().clone();
+        let state = self.authority.consensus().state().borrow().clone();
         let roots: Result<Vec<_>, Status> = state.mesh().roots().iter().map(root_view).collect();
         let issuers: Result<Vec<_>, Status> = state
             .issuers()
@@ -65,13 +65,16 @@ impl AuthorityCalls {
     }
 
     /// What is kept of old records, then those of one agreed state, so that the chain's end is the head that `describe` shows or a later one.
-    pub(super) async fn log(&self, request: IssuanceLogRequest) -> Result<RecordStream, Status> {
-        let agreement = Arc::clone(self.authority.agreement());
-        let state = agreement.read().await?;
-        let (sender, receiver) = tokio::sync::mpsc::channel(RECORDS_AHEAD);
-        self.stage.task("issuance log", async move {
-            let told = tell(&agreement, &state, &request, &sender).await;
-            if let Err(status) = told {
+    pub(super) async fn issuance_log(
+        &self,
+        request: IssuanceLogRequest,
+    ) -> Result<RecordStream, Status> {
+        let consensus = Arc::clone(self.authority.consensus());
+        let state = consensus.read().await?;
+        let (sender, receiver) = tokio::sync::mpsc::channel(RECORD_BUFFER);
+        self.stage.spawn("issuance log", async move {
+            let result = send_records(&consensus, &state, &request, &sender).await;
+            if let Err(status) = result {
                 // The reader may have gone.
                 drop(sender.send(Err(status)).await);
             }
@@ -81,38 +84,40 @@ impl AuthorityCalls {
 }
 
 /// Sends the records that are asked for, until the reader goes.
-async fn tell(
-    agreement: &Arc<dyn Agreement>,
+async fn send_records(
+    consensus: &Arc<dyn Consensus>,
     state: &State,
     request: &IssuanceLogRequest,
-    reader: &Sender<Result<IssuanceRecord, Status>>,
+    sender: &Sender<Result<IssuanceRecord, Status>>,
 ) -> Result<(), Status> {
     let mut recent = state.issuance().records_from(0).peekable();
     let first = recent.peek().map(|record| record.number);
     let first = first.unwrap_or(state.issuance().count() + 1);
     let mut from = request.from;
     while from < first {
-        let records = agreement.issued(from).await?;
+        let records = consensus.issuance_records(from).await?;
         let Some(last) = records.last() else { break };
         from = last.number + 1;
         for record in records.iter().filter(|record| record.number < first) {
-            if is_wanted(record, request) && reader.send(Ok(record_view(record))).await.is_err() {
+            if matches_filter(record, request)
+                && sender.send(Ok(record_view(record))).await.is_err()
+            {
                 return Ok(());
             }
         }
     }
-    for record in recent.filter(|record| is_wanted(record, request)) {
-        if reader.send(Ok(record_view(record))).await.is_err() {
+    for record in recent.filter(|record| matches_filter(record, request)) {
+        if sender.send(Ok(record_view(record))).await.is_err() {
             return Ok(());
         }
     }
     Ok(())
 }
 
-fn is_wanted(record: &model::IssuanceRecord, request: &IssuanceLogRequest) -> bool {
+fn matches_filter(record: &model::IssuanceRecord, request: &IssuanceLogRequest) -> bool {
     record.number >= request.from
         && (request.spiffe_id.is_empty() || record.spiffe_id == request.spiffe_id)
-        && record.not_before + pki::BACKDATE >= request.since
+        && record.not_before + pki::BACKDATE_SECS >= request.since
 }
 
 /// A root with where it stands.
@@ -129,17 +134,17 @@ pub(super) fn root_view(root: &Root) -> Result<Certificate, Status> {
 }
 
 fn certificate(der: &Bytes, controller: &str) -> Result<Certificate, Status> {
-    let facts = pki::parse(der).map_err(|failure| {
-        Status::data_loss(format!("cannot parse a stored certificate: {failure}"))
+    let info = pki::parse(der).map_err(|error| {
+        Status::data_loss(format!("cannot parse a stored certificate: {error}"))
     })?;
     Ok(Certificate {
-        subject: facts.subject,
+        subject: info.subject,
         controller: controller.to_owned(),
-        serial: facts.serial,
-        not_before: facts.term.not_before,
-        not_after: facts.term.not_after,
+        serial: info.serial,
+        not_before: info.validity.not_before,
+        not_after: info.validity.not_after,
         der: der.clone(),
-        fingerprint: hex::encode(facts.sha256),
+        fingerprint: hex::encode(info.sha256),
         phase: api::RootPhase::Active.into(),
     })
 }
@@ -168,16 +173,16 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::consensus::alone::Alone;
+    use crate::consensus::alone::FakeConsensus;
     use crate::identity::now;
     use crate::model::Command;
     use crate::model::command::{Issue, IssueCertificate};
 
     /// Issued and ended so many seconds from now.
-    fn certificate(issued: i64, ended: i64) -> Command {
+    fn certificate(issued: i64, expires: i64) -> Command {
         let record = model::IssuanceRecord {
-            not_before: now() + issued - pki::BACKDATE,
-            not_after: now() + ended,
+            not_before: now() + issued - pki::BACKDATE_SECS,
+            not_after: now() + expires,
             ..Default::default()
         };
         let certificate = IssueCertificate {
@@ -190,26 +195,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_log_goes_back_further_than_the_state() {
-        let alone = Alone::new();
-        alone.write(certificate(-9_000, -8_000));
-        alone.write(certificate(-5_000, -4_000));
-        alone.write(certificate(-100, 900));
-        let state = alone.now();
+    async fn issuance_log_includes_archived_records() {
+        let fake = FakeConsensus::new();
+        fake.write(certificate(-9_000, -8_000));
+        fake.write(certificate(-5_000, -4_000));
+        fake.write(certificate(-100, 900));
+        let state = fake.current();
         assert_eq!(state.issuance().records_from(0).count(), 1);
 
-        let agreement: Arc<dyn Agreement> = alone;
+        let consensus: Arc<dyn Consensus> = fake;
         let check = async |from, since, expected: &[u64]| {
             let request = IssuanceLogRequest {
                 from,
                 since,
                 ..Default::default()
             };
-            let (sender, mut told) = tokio::sync::mpsc::channel(10);
-            tell(&agreement, &state, &request, &sender).await.unwrap();
+            let (sender, mut receiver) = tokio::sync::mpsc::channel(10);
+            send_records(&consensus, &state, &request, &sender)
+                .await
+                .unwrap();
             drop(sender);
             let mut numbers = Vec::new();
-            while let Some(record) = told.recv().await {
+            while let Some(record) = receiver.recv().await {
                 numbers.push(record.unwrap().number);
             }
             assert_eq!(numbers, expected, "{request:?}");

@@ -16,36 +16,40 @@ use xds_api::maille::v1::{
     StatusResponse, TransferLeadershipRequest, TransferLeadershipResponse,
 };
 
-use super::Author;
+use super::Principal;
 use crate::model::{Command, State};
 
 /// A snapshot file, piece by piece.
 pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
 /// Which clients are asked for, by their nodes: `<namespace>/<workload>`.
-pub type Choice = Box<dyn Fn(&str) -> bool + Send + Sync>;
+pub type NodeFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Whether something of a namespace may be shown to whoever asks.
-pub type Sight = Box<dyn Fn(&str) -> bool + Send + Sync>;
+pub type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The mesh's objects.
 #[async_trait]
-pub trait Objects: Debug + Send + Sync + 'static {
+pub trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Writes objects, all or none.
-    async fn apply(&self, author: &Author, request: ApplyRequest) -> Result<ApplyResponse, Status>;
+    async fn apply(
+        &self,
+        principal: &Principal,
+        request: ApplyRequest,
+    ) -> Result<ApplyResponse, Status>;
     /// Reads objects.
     async fn get(&self, request: GetRequest) -> Result<GetResponse, Status>;
     /// Deletes objects, all or none.
     async fn delete(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: DeleteRequest,
     ) -> Result<DeleteResponse, Status>;
 }
 
 /// The Raft cluster.
 #[async_trait]
-pub trait ClusterCalls: Debug + Send + Sync + 'static {
+pub trait ClusterBackend: Debug + Send + Sync + 'static {
     /// Returns the Raft part of this controller's status, and the state that it describes.
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status>;
     /// Returns the free space of the data directory, if it can be read.
@@ -57,13 +61,13 @@ pub trait ClusterCalls: Debug + Send + Sync + 'static {
     /// Takes a member out.
     async fn remove_member(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: RemoveMemberRequest,
     ) -> Result<RemoveMemberResponse, Status>;
     /// Hands leadership over.
     async fn transfer_leadership(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status>;
     /// A consistent snapshot.
@@ -72,7 +76,7 @@ pub trait ClusterCalls: Debug + Send + Sync + 'static {
 
 /// xDS clients of all controllers.
 #[async_trait]
-pub trait Clients: Debug + Send + Sync + 'static {
+pub trait ClientsBackend: Debug + Send + Sync + 'static {
     /// All that are known.
     async fn proxies(&self) -> Result<ProxiesResponse, Status>;
     /// Waits until every live client has acknowledged all up to a mesh index, one has refused something, or the time is up.
@@ -80,21 +84,25 @@ pub trait Clients: Debug + Send + Sync + 'static {
     async fn await_live(
         &self,
         index: u64,
-        limit: Duration,
-        sees: Choice,
+        timeout: Duration,
+        visible: NodeFilter,
     ) -> Result<AwaitLiveResponse, Status>;
     /// Who does not trust the mesh's newest root yet, said as in `await_live`.
-    async fn trust(&self, sees: Choice) -> AwaitLiveResponse;
+    async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse;
     /// What a command would send to whom, tried on a state of at least this mesh index.
     async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status>;
     /// What the clients of this controller were sent and said to it, with the resources themselves if `contents`; and how many streams did not answer.
     async fn client_status(
         &self,
-        choice: Choice,
+        filter: NodeFilter,
         contents: bool,
     ) -> Result<(Vec<ClientConfig>, u32), Status>;
     /// What clients reported of their calls to any controller, as far as whoever asks may see it.
-    async fn loads(&self, request: LoadsRequest, sees: Sight) -> Result<LoadsResponse, Status>;
+    async fn loads(
+        &self,
+        request: LoadsRequest,
+        visible: NamespaceFilter,
+    ) -> Result<LoadsResponse, Status>;
     /// Open streams at this controller.
     fn streams(&self) -> u32;
     /// SHA-256 over name and version of each native resource of this state, by type, hex.

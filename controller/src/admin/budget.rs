@@ -7,7 +7,7 @@ use xds_api::{
     yaml::{Budget, MAX_INPUT_BYTES, MAX_MEMORY_BYTES},
 };
 
-use super::documents::{self, Plan};
+use super::documents::{self, WritePlan};
 
 /// The text of all requests that wait or are being parsed: four of the largest.
 const QUEUED_BYTES: usize = 4 * MAX_INPUT_BYTES;
@@ -15,10 +15,10 @@ const QUEUED_BYTES: usize = 4 * MAX_INPUT_BYTES;
 const PARSED_BYTES: usize = MAX_MEMORY_BYTES + MAX_MEMORY_BYTES / 4;
 
 /// The pool is static because it protects the memory of the process.
-static POOL: Pool = Pool::new();
+static POOL: MemoryPool = MemoryPool::new();
 
 /// Free memory, with one permit for each byte.
-struct Pool {
+struct MemoryPool {
     queued: Semaphore,
     parsed: Semaphore,
 }
@@ -37,13 +37,16 @@ pub(super) async fn reserve(documents: &[api::Document]) -> Result<Reservation, 
 }
 
 /// Parses documents to put, within the budget.
-pub(super) async fn puts(documents: Vec<api::Document>, namespace: String) -> Result<Plan, Status> {
+pub(super) async fn plan_puts(
+    documents: Vec<api::Document>,
+    namespace: String,
+) -> Result<WritePlan, Status> {
     let memory = reserve(&documents).await?;
-    let plan = memory.plan(move || documents::puts(&documents, &namespace));
+    let plan = memory.plan(move || documents::plan_puts(&documents, &namespace));
     plan.await
 }
 
-impl Pool {
+impl MemoryPool {
     const fn new() -> Self {
         Self {
             queued: Semaphore::const_new(QUEUED_BYTES),
@@ -74,8 +77,8 @@ impl Reservation {
     /// The plan holds the memory that it uses until it is dropped.
     pub(super) async fn plan(
         mut self,
-        build: impl FnOnce() -> Result<Plan, Status> + Send + 'static,
-    ) -> Result<Plan, Status> {
+        build: impl FnOnce() -> Result<WritePlan, Status> + Send + 'static,
+    ) -> Result<WritePlan, Status> {
         // The thread owns the reservation, because it continues if the request is cancelled.
         let task = tokio::task::spawn_blocking(move || {
             let mut plan = build()?;
@@ -97,7 +100,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_requests_wait_for_each_other_in_a_bounded_queue() {
-        static POOL: Pool = Pool::new();
+        static POOL: MemoryPool = MemoryPool::new();
         let first = POOL.reserve(MAX_INPUT_BYTES).await.unwrap();
         let mut waiting = [(); 3].map(|()| POOL.reserve(MAX_INPUT_BYTES).boxed());
         for request in &mut waiting {
@@ -111,14 +114,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_plan_holds_only_the_memory_that_it_uses() {
-        static POOL: Pool = Pool::new();
+        static POOL: MemoryPool = MemoryPool::new();
         let document = api::Document {
             file: "a.yaml".to_owned(),
             text: "kind: Secret\napiVersion: v1".to_owned(),
         };
         let reservation = POOL.reserve(document.text.len()).await.unwrap();
         let plan = reservation
-            .plan(|| documents::puts(&[document], ""))
+            .plan(|| documents::plan_puts(&[document], ""))
             .await
             .unwrap();
         assert!((1..1_000).contains(&plan.memory), "{}", plan.memory);

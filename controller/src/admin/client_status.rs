@@ -12,22 +12,22 @@ use xds_api::envoy::service::status::v3::client_status_discovery_service_server:
 };
 use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusResponse};
 
-use super::backends::Clients;
-use super::node_matcher::NodeChoice;
-use super::{Author, Callers, backends, permissions};
+use super::backends::ClientsBackend;
+use super::node_matcher::NodeMatchers;
+use super::{Authenticator, Principal, backends, permissions};
 use crate::supervise::Stage;
 use crate::tls::Caller;
 
 /// The largest request: node matchers that a person or a tool has written.
-const MAX_REQUEST: usize = 64 << 10;
+const MAX_REQUEST_BYTES: usize = 64 << 10;
 /// How many streams did not say anything, in the head of an answer that came all the same.
-const SILENT: &str = "maille-silent-streams";
+const TIMED_OUT_HEADER: &str = "maille-silent-streams";
 
 /// Answers `envoy.service.status.v3.ClientStatusDiscoveryService` for the clients that have a stream at this controller.
 #[derive(Debug, Clone)]
 pub struct ClientStatusService {
-    clients: Arc<dyn Clients>,
-    callers: Callers,
+    clients: Arc<dyn ClientsBackend>,
+    authenticator: Authenticator,
     stopping: CancellationToken,
 }
 
@@ -35,29 +35,30 @@ impl ClientStatusService {
     /// The tonic service. `tls::Caller` must stand in each request's extensions.
     pub fn server(
         stage: &Stage,
-        callers: Callers,
-        clients: Arc<dyn Clients>,
+        authenticator: Authenticator,
+        clients: Arc<dyn ClientsBackend>,
     ) -> ClientStatusDiscoveryServiceServer<Self> {
         let service = Self {
             clients,
-            callers,
+            authenticator,
             stopping: stage.stopping(),
         };
-        ClientStatusDiscoveryServiceServer::new(service).max_decoding_message_size(MAX_REQUEST)
+        ClientStatusDiscoveryServiceServer::new(service)
+            .max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    async fn answer(
+    async fn query(
         &self,
-        author: Author,
+        principal: Principal,
         request: ClientStatusRequest,
     ) -> Result<(ClientStatusResponse, u32), Status> {
-        let author = author.seeing(permissions::SEE_PROXIES).await?;
-        let choice = NodeChoice::of(&request.node_matchers)?;
-        let chosen: backends::Choice =
-            Box::new(move |node| author.sees_node(node) && choice.takes(node));
+        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        let matchers = NodeMatchers::compile(&request.node_matchers)?;
+        let filter: backends::NodeFilter =
+            Box::new(move |node| principal.can_view_node(node) && matchers.matches(node));
         let contents = !request.exclude_resource_contents;
-        let (config, silent) = self.clients.client_status(chosen, contents).await?;
-        Ok((ClientStatusResponse { config }, silent))
+        let (config, timed_out) = self.clients.client_status(filter, contents).await?;
+        Ok((ClientStatusResponse { config }, timed_out))
     }
 }
 
@@ -70,32 +71,32 @@ impl ClientStatusDiscoveryService for ClientStatusService {
         &self,
         request: Request<Streaming<ClientStatusRequest>>,
     ) -> Result<Response<Self::StreamClientStatusStream>, Status> {
-        self.callers.author(&request)?;
+        self.authenticator.authenticate(&request)?;
         let caller = request.extensions().get::<Caller>().cloned();
         let service = self.clone();
-        let answers = request.into_inner().then(move |request| {
+        let responses = request.into_inner().then(move |request| {
             let service = service.clone();
             // It may have been revoked since the last.
-            let author = service.callers.who(caller.as_ref());
+            let principal = service.authenticator.authenticate_caller(caller.as_ref());
             async move {
-                let (answer, _) = service.answer(author?, request?).await?;
-                Ok(answer)
+                let (status, _) = service.query(principal?, request?).await?;
+                Ok(status)
             }
         });
-        let answers = answers.take_until(self.stopping.clone().cancelled_owned());
-        Ok(Response::new(answers.boxed()))
+        let responses = responses.take_until(self.stopping.clone().cancelled_owned());
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn fetch_client_status(
         &self,
         request: Request<ClientStatusRequest>,
     ) -> Result<Response<ClientStatusResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        let (answer, silent) = self.answer(author, request.into_inner()).await?;
-        let mut response = Response::new(answer);
-        if silent > 0 {
+        let principal = self.authenticator.authenticate(&request)?;
+        let (status, timed_out) = self.query(principal, request.into_inner()).await?;
+        let mut response = Response::new(status);
+        if timed_out > 0 {
             let metadata = response.metadata_mut();
-            metadata.insert(SILENT, MetadataValue::from(silent));
+            metadata.insert(TIMED_OUT_HEADER, MetadataValue::from(timed_out));
         }
         Ok(response)
     }

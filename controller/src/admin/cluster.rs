@@ -12,23 +12,23 @@ use xds_api::maille::v1::{
 };
 use xds_api::mesh_version::STALE_HEADER;
 
-use super::Author;
-use super::backends::{ChunkStream, ClusterCalls};
+use super::Principal;
+use super::backends::{ChunkStream, ClusterBackend};
 use crate::model::State;
-use crate::raft::{Consistency, MemberStatus, MembersError, Raft};
+use crate::raft::{Consistency, MemberStatus, MembershipError, Raft};
 use crate::store::snapshot::SnapshotFile;
 
 /// Bytes of a snapshot in one message.
-const PIECE: usize = 256 << 10;
+const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
 /// Answers the cluster's calls from Raft.
 #[derive(Debug, Clone)]
-pub struct Cluster {
+pub struct RaftClusterBackend {
     raft: Raft,
     controller: Arc<str>,
 }
 
-impl Cluster {
+impl RaftClusterBackend {
     /// The calls of the controller with this name.
     pub fn new(raft: Raft, controller: &str) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     /// What this controller has applied, with its age: these calls answer without a quorum.
-    async fn view(&self) -> Result<(ReadState, Arc<State>), Status> {
+    async fn read_local(&self) -> Result<(ReadState, Arc<State>), Status> {
         let read = self.raft.read(Consistency::Stale).await?;
         let state = ReadState {
             index: read.state.mesh().index(),
@@ -51,9 +51,9 @@ impl Cluster {
 }
 
 #[async_trait]
-impl ClusterCalls for Cluster {
+impl ClusterBackend for RaftClusterBackend {
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status> {
-        let (view, state) = self.view().await?;
+        let (view, state) = self.read_local().await?;
         let raft = self.raft.status();
         let status = StatusResponse {
             state: Some(view),
@@ -89,42 +89,46 @@ impl ClusterCalls for Cluster {
     }
 
     async fn members(&self) -> Result<MembersResponse, Status> {
-        self.raft.joined()?;
-        let (view, _) = self.view().await?;
+        self.raft.ensure_joined()?;
+        let (view, _) = self.read_local().await?;
         Ok(MembersResponse {
             state: Some(view),
-            members: self.raft.members().into_iter().map(described).collect(),
+            members: self.raft.members().into_iter().map(member_view).collect(),
         })
     }
 
     async fn remove_member(
         &self,
-        author: &Author,
+        author: &Principal,
         request: RemoveMemberRequest,
     ) -> Result<RemoveMemberResponse, Status> {
         let id = self
             .raft
             .remove_member(&request.member)
             .await
-            .map_err(refused)?;
+            .map_err(to_status)?;
         tracing::info!(member = request.member, id, %author, "removed a member");
         Ok(RemoveMemberResponse { id })
     }
 
     async fn transfer_leadership(
         &self,
-        author: &Author,
+        author: &Principal,
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status> {
-        let to = (!request.member.is_empty()).then_some(request.member.as_str());
-        let leader = self.raft.transfer_leadership(to).await.map_err(refused)?;
+        let target = (!request.member.is_empty()).then_some(request.member.as_str());
+        let leader = self
+            .raft
+            .transfer_leadership(target)
+            .await
+            .map_err(to_status)?;
         tracing::info!(leader, %author, "transferred leadership");
         Ok(TransferLeadershipResponse { leader })
     }
 
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
         let saved = self.raft.save_snapshot().await?;
-        let mut response = tonic::Response::new(pieces(saved.file).boxed());
+        let mut response = tonic::Response::new(snapshot_chunks(saved.file).boxed());
         if saved.is_stale {
             let value = MetadataValue::from_static("true");
             response.metadata_mut().insert(STALE_HEADER, value);
@@ -133,7 +137,7 @@ impl ClusterCalls for Cluster {
     }
 }
 
-fn described(status: MemberStatus) -> Member {
+fn member_view(status: MemberStatus) -> Member {
     let member = status.member;
     Member {
         id: status.id,
@@ -151,22 +155,24 @@ fn described(status: MemberStatus) -> Member {
     }
 }
 
-fn refused(error: MembersError) -> Status {
+fn to_status(error: MembershipError) -> Status {
     let text = error.to_string();
     match error {
-        MembersError::NotFound { .. } => Status::not_found(text),
-        MembersError::Refused(_) => Status::failed_precondition(text),
-        MembersError::Agreement(error) => error.into(),
+        MembershipError::NotFound { .. } => Status::not_found(text),
+        MembershipError::Rejected(_) => Status::failed_precondition(text),
+        MembershipError::Consensus(error) => error.into(),
     }
 }
 
 /// The file in pieces; a failure ends the stream with its text.
-fn pieces(
+fn snapshot_chunks(
     file: SnapshotFile,
 ) -> impl futures_util::Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static {
     futures_util::stream::try_unfold((file, 0u64), |(file, offset)| async move {
         let reader = file.clone();
-        let read = tokio::task::spawn_blocking(move || reader.read_raw(offset, PIECE)).await;
+        let read =
+            tokio::task::spawn_blocking(move || reader.read_raw(offset, SNAPSHOT_CHUNK_BYTES))
+                .await;
         let data = read.map_err(|error| Status::internal(error.to_string()))?;
         let data = data.map_err(|error| Status::internal(error.full_text()))?;
         let next = offset + data.len() as u64;

@@ -12,32 +12,32 @@ use xds_api::generated::{
 };
 use xds_api::yaml::MAX_INPUT_BYTES;
 
-use super::{Author, permissions};
+use super::{Principal, permissions};
 use crate::{
     capabilities,
-    consensus::refusal_status,
-    manifest::{self, Problem, Reading, Written, kind},
+    consensus::rejection_status,
+    manifest::{self, ManifestProblem, ParsedManifests, ParsedObject, kind},
     model::{
-        Applied, Command, Kind, Mesh, Name, ObjectKey, Refusal, RefusalCode, State,
+        ApplyResult, Command, Kind, Mesh, Name, ObjectKey, Rejection, RejectionCode, State,
         command::{DeleteObject, PutObject, WriteObjects},
         kinds::{
-            http_route::{ParentRef, mirror::placed},
+            http_route::{ParentRef, mirror::all_backends},
             metadata::DEFAULT_NAMESPACE,
         },
-        limits::WRITE_BYTES,
+        limits::MAX_WRITE_BYTES,
         mesh::settings_name,
     },
 };
 
 /// Problems in one answer: more are not read, and an answer has to fit into a header block.
-const PROBLEMS: usize = 100;
+const MAX_REPORTED_ERRORS: usize = 100;
 
 /// What a request would write, and where each part of it was written down.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct WritePlan {
     pub(super) write: WriteObjects,
     pub(super) warnings: Vec<String>,
-    written: Vec<Written>,
+    objects: Vec<ParsedObject>,
     /// The objects of mesh kinds that the documents define but the mesh skips.
     pub(super) skipped: Vec<ObjectKey>,
     /// The memory of the parsed documents, in bytes.
@@ -47,67 +47,70 @@ pub(super) struct Plan {
 }
 
 /// Documents to put.
-pub(super) fn puts(documents: &[api::Document], namespace: &str) -> Result<Plan, Status> {
-    let reading = read(documents, namespace)?;
-    let put = |written: &Written| PutObject {
-        key: written.key.clone(),
-        json: written.object.to_json(),
+pub(super) fn plan_puts(documents: &[api::Document], namespace: &str) -> Result<WritePlan, Status> {
+    let manifests = parse_documents(documents, namespace)?;
+    let put = |parsed: &ParsedObject| PutObject {
+        key: parsed.key.clone(),
+        json: parsed.object.to_json(),
         expected: None,
     };
     let write = WriteObjects {
-        puts: reading.objects.iter().map(put).collect(),
+        puts: manifests.objects.iter().map(put).collect(),
         deletes: Vec::new(),
     };
     let bytes = write.encoded_len();
-    if bytes > WRITE_BYTES {
+    if bytes > MAX_WRITE_BYTES {
         let message = format!(
-            "these objects total {bytes} bytes, but one atomic write is limited to {WRITE_BYTES}; \
+            "these objects total {bytes} bytes, but one atomic write is limited to {MAX_WRITE_BYTES}; \
              apply them in parts, Services before the objects that refer to them"
         );
         return Err(Status::invalid_argument(message));
     }
-    Ok(Plan {
+    Ok(WritePlan {
         write,
-        warnings: reading.warnings.iter().map(ToString::to_string).collect(),
-        written: reading.objects,
-        skipped: reading.skipped_keys,
-        memory: reading.memory,
+        warnings: manifests.warnings.iter().map(ToString::to_string).collect(),
+        objects: manifests.objects,
+        skipped: manifests.skipped_keys,
+        memory: manifests.memory,
         permit: None,
     })
 }
 
 /// A reference, or documents, to delete.
-pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
+pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, Status> {
     if !request.objects.is_empty() {
         let keys = request.objects.iter().map(|object| {
-            let kind = one_kind(&object.kind)?;
-            let name = place(kind, &object.namespace, &object.name);
+            let kind = parse_kind(&object.kind)?;
+            let name = qualify(kind, &object.namespace, &object.name);
             Ok(ObjectKey::new(kind, name))
         });
-        return Ok(deletion(keys.collect::<Result<_, Status>>()?, Vec::new()));
+        return Ok(delete_plan(
+            keys.collect::<Result<_, Status>>()?,
+            Vec::new(),
+        ));
     }
     if request.documents.is_empty() {
-        let kind = one_kind(&request.kind)?;
+        let kind = parse_kind(&request.kind)?;
         if request.name.is_empty() {
             return Err(Status::invalid_argument(
                 "the object name is missing; specify a name after the kind",
             ));
         }
-        let key = ObjectKey::new(kind, place(kind, &request.namespace, &request.name));
-        return Ok(deletion([key].into(), Vec::new()));
+        let key = ObjectKey::new(kind, qualify(kind, &request.namespace, &request.name));
+        return Ok(delete_plan([key].into(), Vec::new()));
     }
     // What a document says is of no matter here, but one that is wrong may name something else than is meant.
-    let reading = read(&request.documents, &request.namespace)?;
-    let keys = reading.objects.iter().map(|written| written.key.clone());
-    let keys = keys.chain(reading.skipped_keys.iter().cloned()).collect();
-    Ok(Plan {
-        memory: reading.memory,
-        skipped: reading.skipped_keys,
-        ..deletion(keys, reading.objects)
+    let manifests = parse_documents(&request.documents, &request.namespace)?;
+    let keys = manifests.objects.iter().map(|parsed| parsed.key.clone());
+    let keys = keys.chain(manifests.skipped_keys.iter().cloned()).collect();
+    Ok(WritePlan {
+        memory: manifests.memory,
+        skipped: manifests.skipped_keys,
+        ..delete_plan(keys, manifests.objects)
     })
 }
 
-fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
+fn delete_plan(keys: Vec<ObjectKey>, objects: Vec<ParsedObject>) -> WritePlan {
     let deletes = keys
         .into_iter()
         .map(|key| DeleteObject {
@@ -119,17 +122,20 @@ fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
         puts: Vec::new(),
         deletes,
     };
-    Plan {
+    WritePlan {
         write,
         warnings: Vec::new(),
-        written,
+        objects,
         skipped: Vec::new(),
         memory: 0,
         permit: None,
     }
 }
 
-fn read(documents: &[api::Document], namespace: &str) -> Result<Reading, Status> {
+fn parse_documents(
+    documents: &[api::Document],
+    namespace: &str,
+) -> Result<ParsedManifests, Status> {
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
     if bytes > MAX_INPUT_BYTES {
         let message = format!(
@@ -137,65 +143,69 @@ fn read(documents: &[api::Document], namespace: &str) -> Result<Reading, Status>
         );
         return Err(Status::invalid_argument(message));
     }
-    let mut reading = manifest::read(
+    let mut manifests = manifest::read(
         documents
             .iter()
             .map(|document| (document.file.as_str(), document.text.as_str())),
     );
-    reading.require_namespace(namespace);
-    if !reading.problems.is_empty() {
-        return Err(refused(reading.problems));
+    manifests.require_namespace(namespace);
+    if !manifests.problems.is_empty() {
+        return Err(validation_status(manifests.problems));
     }
-    if reading.objects.is_empty() && reading.skipped == 0 {
+    if manifests.objects.is_empty() && manifests.skipped == 0 {
         return Err(Status::invalid_argument(
             "the input contains no objects; check the file",
         ));
     }
-    let mut seen: BTreeSet<_> = reading.objects.iter().map(|one| one.key.clone()).collect();
-    reading.skipped_keys.retain_mut(|key| {
+    let mut seen: BTreeSet<_> = manifests
+        .objects
+        .iter()
+        .map(|object| object.key.clone())
+        .collect();
+    manifests.skipped_keys.retain_mut(|key| {
         if key.name.namespace.is_empty() {
-            key.name = place(key.kind(), namespace, &key.name.name);
+            key.name = qualify(key.kind(), namespace, &key.name.name);
         }
         (namespace.is_empty() || key.name.namespace == namespace) && seen.insert(key.clone())
     });
-    Ok(reading)
+    Ok(manifests)
 }
 
-impl Plan {
+impl WritePlan {
     /// Demands that an author may write all of it.
-    pub(super) async fn check(&self, author: &Author) -> Result<(), Status> {
+    pub(super) async fn authorize(&self, principal: &Principal) -> Result<(), Status> {
         let [_, update] = permissions::put(Kind::Service);
-        for namespace in self.reached() {
-            author.must_in(&namespace, update).await?;
+        for namespace in self.foreign_namespaces() {
+            principal.require_in_namespace(&namespace, update).await?;
         }
         for put in &self.write.puts {
-            for right in permissions::put(put.key.kind()) {
-                author.must_with(&put.key, right).await?;
+            for permission in permissions::put(put.key.kind()) {
+                principal.require_on_object(&put.key, permission).await?;
             }
         }
         for delete in &self.write.deletes {
-            let right = permissions::delete(delete.key.kind());
-            author.must_with(&delete.key, right).await?;
+            let permission = permissions::delete(delete.key.kind());
+            principal.require_on_object(&delete.key, permission).await?;
         }
         Ok(())
     }
 
     /// Other namespaces to which its routes send what others ask of a service: what a `ReferenceGrant` allows where a route is written with kubectl.
-    fn reached(&self) -> BTreeSet<String> {
+    fn foreign_namespaces(&self) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
-        for written in &self.written {
-            let (name, mut object) = (&written.key.name, written.object.clone());
+        for parsed in &self.objects {
+            let (name, mut object) = (&parsed.key.name, parsed.object.clone());
             let Some(route) = object.route_mut() else {
                 continue;
             };
-            let own = |parent: &ParentRef| parent.service(name).namespace == name.namespace;
-            if !route.parents().iter().any(own) {
+            let is_local = |parent: &ParentRef| parent.service(name).namespace == name.namespace;
+            if !route.parents().iter().any(is_local) {
                 continue;
             }
             for rule in route.rules() {
-                let backends = placed(rule.backend_refs, rule.filters);
+                let backends = all_backends(rule.backend_refs, rule.filters);
                 let namespaces = backends.map(|(_, backend)| backend.service(name).namespace);
-                found.extend(namespaces.filter(|one| *one != name.namespace));
+                found.extend(namespaces.filter(|other| *other != name.namespace));
             }
         }
         found
@@ -207,33 +217,29 @@ impl Plan {
     }
 
     /// What clients of this mesh do otherwise than it is written.
-    pub(super) fn differences(&self, mesh: &Mesh) -> Vec<String> {
-        let of = |written: &Written| {
-            let found = capabilities::warnings(mesh, &written.object).into_iter();
-            let problems = found.map(|(path, text)| written.problem(&path, text).to_string());
+    pub(super) fn capability_warnings(&self, mesh: &Mesh) -> Vec<String> {
+        let warnings_for = |parsed: &ParsedObject| {
+            let found = capabilities::warnings(mesh, &parsed.object).into_iter();
+            let problems = found.map(|(path, text)| parsed.problem(&path, text).to_string());
             problems.collect::<Vec<_>>()
         };
-        self.written.iter().flat_map(of).collect()
+        self.objects.iter().flat_map(warnings_for).collect()
     }
 
     /// What the state would answer. `apply` itself says so, on a copy that is thrown away.
-    pub(super) fn try_on(&self, state: &State, author: &str) -> Applied {
-        state.tried(author, self.command()).1
+    pub(super) fn dry_run(&self, state: &State, author_name: &str) -> ApplyResult {
+        state.dry_run(author_name, self.command()).1
     }
 
     /// A refusal as the caller sees it: with the places in the documents that it is about.
-    pub(super) fn status(&self, refusal: &Refusal) -> Status {
-        if refusal.code() != RefusalCode::Relations {
-            return refusal_status(refusal);
+    pub(super) fn to_status(&self, rejection: &Rejection) -> Status {
+        if rejection.code() != RejectionCode::BrokenReferences {
+            return rejection_status(rejection);
         }
-        let problems = refusal.problems.iter().map(|problem| {
-            match self
-                .written
-                .iter()
-                .find(|written| written.key == problem.key)
-            {
-                Some(written) => written.problem(&problem.path, problem.message.as_str()),
-                None => Problem {
+        let problems = rejection.problems.iter().map(|problem| {
+            match self.objects.iter().find(|parsed| parsed.key == problem.key) {
+                Some(parsed) => parsed.problem(&problem.path, problem.message.as_str()),
+                None => ManifestProblem {
                     file: problem.key.to_string(),
                     position: manifest::node::Position::default(),
                     path: problem.path.clone(),
@@ -241,12 +247,12 @@ impl Plan {
                 },
             }
         });
-        refused(problems.collect())
+        validation_status(problems.collect())
     }
 }
 
 /// INVALID_ARGUMENT with everything that is wrong in its details, as `maille.v1.Problems`.
-fn refused(mut problems: Vec<Problem>) -> Status {
+fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
     problems.sort();
     let count = problems.len();
     let message = match problems.as_slice() {
@@ -256,7 +262,7 @@ fn refused(mut problems: Vec<Problem>) -> Status {
     };
     let problems = problems
         .into_iter()
-        .take(PROBLEMS)
+        .take(MAX_REPORTED_ERRORS)
         .map(|problem| api::Problem {
             file: problem.file,
             line: problem.position.line,
@@ -285,20 +291,20 @@ fn refused(mut problems: Vec<Problem>) -> Status {
 }
 
 /// The kinds that a name means: one, or `all`.
-pub(super) fn kinds(name: &str) -> Result<Vec<Kind>, Status> {
+pub(super) fn parse_kinds(name: &str) -> Result<Vec<Kind>, Status> {
     match name {
         "all" => Ok(Kind::ALL.to_vec()),
-        name => Ok(vec![one_kind(name)?]),
+        name => Ok(vec![parse_kind(name)?]),
     }
 }
 
 /// One kind by any usual form of its name.
-pub(super) fn one_kind(name: &str) -> Result<Kind, Status> {
-    kind::by_alias(name).ok_or_else(|| Status::invalid_argument(kind::unknown_alias(name)))
+pub(super) fn parse_kind(name: &str) -> Result<Kind, Status> {
+    kind::from_alias(name).ok_or_else(|| Status::invalid_argument(kind::unknown_alias(name)))
 }
 
 /// Where an object lives: the one `MeshSettings` has a namespace of its own, and others are in `default` unless told.
-pub(super) fn place(kind: Kind, namespace: &str, name: &str) -> Name {
+pub(super) fn qualify(kind: Kind, namespace: &str, name: &str) -> Name {
     if kind == Kind::MeshSettings {
         return Name::new(settings_name().namespace, name);
     }
@@ -313,7 +319,7 @@ pub(super) fn place(kind: Kind, namespace: &str, name: &str) -> Name {
 }
 
 /// What became of each object.
-pub(super) fn results(applied: &Applied) -> Vec<api::ObjectResult> {
+pub(super) fn results(applied: &ApplyResult) -> Vec<api::ObjectResult> {
     let result = |outcome: &crate::model::ObjectOutcome| api::ObjectResult {
         kind: outcome.key.kind().name().to_owned(),
         namespace: outcome.key.name.namespace.clone(),

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tonic::Status;
 use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
 
-use super::backends::{Clients, ClusterCalls};
+use super::backends::{ClientsBackend, ClusterBackend};
 use super::rollouts;
-use crate::identity::{Authority, Standing};
+use crate::identity::{Authority, CaState};
 use crate::model::{Kind, State};
 
 /// `Health` hashes a mesh of at most this many objects and instances, which takes a millisecond.
@@ -17,16 +17,16 @@ const MAX_HASHED_OBJECTS: u64 = 1_000;
 
 /// Serves the `Status` and `Health` RPCs.
 #[derive(Debug, Clone)]
-pub(super) struct HealthCalls {
-    pub(super) cluster: Arc<dyn ClusterCalls>,
-    pub(super) clients: Arc<dyn Clients>,
+pub(super) struct HealthHandler {
+    pub(super) cluster: Arc<dyn ClusterBackend>,
+    pub(super) clients: Arc<dyn ClientsBackend>,
     pub(super) authority: Authority,
 }
 
-impl HealthCalls {
+impl HealthHandler {
     pub(super) async fn status(&self) -> Result<StatusResponse, Status> {
         let (mut status, state) = self.status_without_hashes().await?;
-        status.mesh_hash = hex::encode(state.hash());
+        status.mesh_hash = hex::encode(state.mesh_hash());
         status.resource_hashes = self.clients.resource_hashes(&state).await;
         Ok(status)
     }
@@ -37,11 +37,11 @@ impl HealthCalls {
         let has_quorum = !timeout.is_zero() && self.has_quorum(timeout).await;
         let (mut status, state) = self.status_without_hashes().await?;
         if status.objects.values().sum::<u64>() <= MAX_HASHED_OBJECTS {
-            status.mesh_hash = hex::encode(state.hash());
+            status.mesh_hash = hex::encode(state.mesh_hash());
         }
-        let key_error = match &*self.authority.standing().borrow() {
-            Standing::Sealed(reason) => reason.clone(),
-            Standing::Waiting | Standing::Issuing => String::new(),
+        let key_error = match &*self.authority.state().borrow() {
+            CaState::Sealed(reason) => reason.clone(),
+            CaState::Waiting | CaState::Issuing => String::new(),
         };
         Ok(HealthResponse {
             status: Some(status),
@@ -53,7 +53,7 @@ impl HealthCalls {
     }
 
     async fn has_quorum(&self, timeout: Duration) -> bool {
-        let read = tokio::time::timeout(timeout, self.authority.agreement().read()).await;
+        let read = tokio::time::timeout(timeout, self.authority.consensus().read()).await;
         matches!(read, Ok(Ok(_)))
     }
 
@@ -66,7 +66,7 @@ impl HealthCalls {
             .chain([("Instance", mesh.instances().len())])
             .map(|(name, count)| (name.to_owned(), count as u64))
             .collect();
-        status.sealed = *self.authority.standing().borrow() != Standing::Issuing;
+        status.sealed = *self.authority.state().borrow() != CaState::Issuing;
         status.streams = self.clients.streams();
         status.rollout = rollouts::describe(&state);
         Ok((status, state))

@@ -19,17 +19,17 @@ use crate::supervise::Stage;
 use crate::tls::{self, AcceptLimits};
 
 /// People and their scripts.
-const LIMITS: AcceptLimits = AcceptLimits {
+const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
     handshakes: 32,
     per_second: 200,
     burst: 400,
 };
 /// A dead client is found after two of these.
-const KEEPALIVE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Where the admin API listens.
 #[derive(Debug)]
-pub struct Listening {
+pub struct AdminListeners {
     /// The admin port.
     pub port: TcpListener,
     /// Its TLS: `peer_ca::admin_server_config`.
@@ -40,7 +40,7 @@ pub struct Listening {
 
 /// What is served there.
 #[derive(Debug, Clone)]
-pub struct Services {
+pub struct AdminServices {
     /// Maille's own.
     pub admin: Audited<AdminServer<AdminService>>,
     /// CSDS.
@@ -53,16 +53,16 @@ pub struct Services {
 /// The local socket cannot be made.
 pub async fn serve(
     stage: &Stage,
-    listening: Listening,
-    services: Services,
+    listeners: AdminListeners,
+    services: AdminServices,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let local = LocalListener::bind(&listening.socket).await?;
-    let socket = listening.socket.display().to_string();
-    let connections = tls::accept(stage, "admin", listening.port, listening.tls, LIMITS);
+    let local = LocalListener::bind(&listeners.socket).await?;
+    let socket = listeners.socket.display().to_string();
+    let connections = tls::accept(stage, "admin", listeners.port, listeners.tls, ACCEPT_LIMITS);
     let stopping = stage.stopping();
     let server = router(services.clone())
         .serve_with_incoming_shutdown(connections, stopping.cancelled_owned());
-    stage.vital("admin", async move {
+    stage.spawn_critical("admin", async move {
         if let Err(failure) = server.await {
             error!(%failure, "the admin API server failed");
         }
@@ -70,7 +70,7 @@ pub async fn serve(
     let stopping = stage.stopping();
     let server = router(services)
         .serve_with_incoming_shutdown(local.accept(stage), stopping.cancelled_owned());
-    stage.vital("local admin", async move {
+    stage.spawn_critical("local admin", async move {
         if let Err(failure) = server.await {
             error!(%failure, "the local admin socket failed");
         }
@@ -79,9 +79,9 @@ pub async fn serve(
     Ok(())
 }
 
-fn router(services: Services) -> Router {
+fn router(services: AdminServices) -> Router {
     Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .add_service(services.admin)
         .add_service(services.client_status)
 }

@@ -18,16 +18,16 @@ use crate::supervise::Stage;
 use crate::tls::Caller;
 
 /// Connections that wait for the server to take them: people at a console.
-const READY: usize = 4;
+const ACCEPT_QUEUE: usize = 4;
 /// After a failed accept: without a pause it would spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The socket cannot be made.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LocalError {
+pub(super) enum LocalSocketError {
     /// A process answers there.
     #[error("another process is listening on {path}; give each controller its own adminSocket")]
-    Taken {
+    InUse {
         /// Where.
         path: PathBuf,
     },
@@ -50,26 +50,27 @@ pub(super) struct LocalListener {
 
 impl LocalListener {
     /// Binds, in place of a socket that nobody listens at any more.
-    pub(super) async fn bind(path: &Path) -> Result<Self, LocalError> {
-        let failed = |source: io::Error| LocalError::Listen {
+    pub(super) async fn bind(path: &Path) -> Result<Self, LocalSocketError> {
+        let listen_error = |source: io::Error| LocalSocketError::Listen {
             path: path.to_owned(),
             source,
         };
         if path.exists() {
             match UnixStream::connect(path).await {
                 Err(failure) if failure.kind() != io::ErrorKind::WouldBlock => {
-                    remove_socket(path).map_err(failed)?;
+                    remove_socket(path).map_err(listen_error)?;
                 }
                 // It would block where the queue is full: somebody listens then, too.
                 _ => {
-                    return Err(LocalError::Taken {
+                    return Err(LocalSocketError::InUse {
                         path: path.to_owned(),
                     });
                 }
             }
         }
-        let listener = UnixListener::bind(path).map_err(failed)?;
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
+        let listener = UnixListener::bind(path).map_err(listen_error)?;
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
+            .map_err(listen_error)?;
         Ok(Self {
             listener,
             path: path.to_owned(),
@@ -78,24 +79,24 @@ impl LocalListener {
 
     /// Accepts until the stage stops.
     pub(super) fn accept(self, stage: &Stage) -> ReceiverStream<io::Result<LocalConnection>> {
-        let (ready, connections) = mpsc::channel(READY);
+        let (sender, connections) = mpsc::channel(ACCEPT_QUEUE);
         let stopping = stage.stopping();
-        stage.vital("local admin accept", async move {
+        stage.spawn_critical("local admin accept", async move {
             loop {
                 let accepted = tokio::select! {
                     () = stopping.cancelled() => return,
                     accepted = self.listener.accept() => accepted,
                 };
-                match accepted.and_then(|(socket, _)| admit(socket)) {
+                match accepted.and_then(|(socket, _)| check_peer(socket)) {
                     Ok(Some(connection)) => {
-                        if ready.send(Ok(connection)).await.is_err() {
+                        if sender.send(Ok(connection)).await.is_err() {
                             return;
                         }
                     }
                     Ok(None) => {}
                     Err(failure) => {
                         warn!(%failure, "cannot accept a connection on the local admin socket");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 }
             }
@@ -123,7 +124,7 @@ fn remove_socket(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
-fn admit(socket: UnixStream) -> io::Result<Option<LocalConnection>> {
+fn check_peer(socket: UnixStream) -> io::Result<Option<LocalConnection>> {
     let user = socket.peer_cred()?.uid();
     if user != 0 && user != rustix::process::geteuid().as_raw() {
         warn!(

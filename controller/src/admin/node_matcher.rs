@@ -6,12 +6,12 @@ use xds_api::envoy::r#type::matcher::v3::NodeMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
 /// Matchers of one request. Far more than anybody writes.
-const MATCHERS: usize = 256;
+const MAX_MATCHERS: usize = 256;
 /// A compiled pattern's size.
-const PATTERN_BYTES: usize = 64 << 10;
+const MAX_REGEX_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
-enum Pattern {
+enum NodePattern {
     Exact(String),
     Prefix(String),
     Suffix(String),
@@ -20,67 +20,69 @@ enum Pattern {
 
 /// Some clients, or all of them.
 #[derive(Debug)]
-pub(super) struct NodeChoice(Vec<Pattern>);
+pub(super) struct NodeMatchers(Vec<NodePattern>);
 
-impl NodeChoice {
+impl NodeMatchers {
     /// Reads a request's matchers: a client is meant if one of them takes its id; without any, everybody is.
     ///
     /// # Errors
     /// One cannot be honoured: by metadata, without case, without a pattern that is known, or with one that is none.
-    pub(super) fn of(matchers: &[NodeMatcher]) -> Result<Self, Status> {
-        if matchers.len() > MATCHERS {
-            return Err(refused(&format!("at most {MATCHERS} matchers are allowed")));
+    pub(super) fn compile(matchers: &[NodeMatcher]) -> Result<Self, Status> {
+        if matchers.len() > MAX_MATCHERS {
+            return Err(invalid(&format!(
+                "at most {MAX_MATCHERS} matchers are allowed"
+            )));
         }
         matchers
             .iter()
-            .map(pattern)
+            .map(compile_pattern)
             .collect::<Result<_, _>>()
             .map(Self)
     }
 
     /// Whether a client is meant.
-    pub(super) fn takes(&self, node: &str) -> bool {
-        let takes = |pattern: &Pattern| match pattern {
-            Pattern::Exact(text) => node == text,
-            Pattern::Prefix(text) => node.starts_with(text.as_str()),
-            Pattern::Suffix(text) => node.ends_with(text.as_str()),
-            Pattern::Regex(regex) => regex.is_match(node),
+    pub(super) fn matches(&self, node: &str) -> bool {
+        let is_match = |pattern: &NodePattern| match pattern {
+            NodePattern::Exact(text) => node == text,
+            NodePattern::Prefix(text) => node.starts_with(text.as_str()),
+            NodePattern::Suffix(text) => node.ends_with(text.as_str()),
+            NodePattern::Regex(regex) => regex.is_match(node),
         };
-        self.0.is_empty() || self.0.iter().any(takes)
+        self.0.is_empty() || self.0.iter().any(is_match)
     }
 }
 
-fn pattern(matcher: &NodeMatcher) -> Result<Pattern, Status> {
+fn compile_pattern(matcher: &NodeMatcher) -> Result<NodePattern, Status> {
     if !matcher.node_metadatas.is_empty() {
-        return Err(refused(
+        return Err(invalid(
             "matching by metadata is not supported, because clients report it themselves; match by node_id",
         ));
     }
     let id = matcher.node_id.clone().unwrap_or_default();
     if id.ignore_case {
-        return Err(refused(
+        return Err(invalid(
             "ignore_case is not supported; node IDs are case-sensitive",
         ));
     }
     match id.match_pattern {
-        Some(MatchPattern::Exact(text)) => Ok(Pattern::Exact(text)),
-        Some(MatchPattern::Prefix(text)) => Ok(Pattern::Prefix(text)),
-        Some(MatchPattern::Suffix(text)) => Ok(Pattern::Suffix(text)),
+        Some(MatchPattern::Exact(text)) => Ok(NodePattern::Exact(text)),
+        Some(MatchPattern::Prefix(text)) => Ok(NodePattern::Prefix(text)),
+        Some(MatchPattern::Suffix(text)) => Ok(NodePattern::Suffix(text)),
         Some(MatchPattern::SafeRegex(regex)) => {
             RegexBuilder::new(&format!("^(?:{})$", regex.regex))
-                .size_limit(PATTERN_BYTES)
+                .size_limit(MAX_REGEX_BYTES)
                 .build()
-                .map(Pattern::Regex)
-                .map_err(|error| refused(&error.to_string()))
+                .map(NodePattern::Regex)
+                .map_err(|error| invalid(&error.to_string()))
         }
-        None => Err(refused(
+        None => Err(invalid(
             "node_id requires exact, prefix, suffix or safe_regex",
         )),
     }
 }
 
-fn refused(why: &str) -> Status {
-    Status::invalid_argument(format!("node_matchers: {why}"))
+fn invalid(reason: &str) -> Status {
+    Status::invalid_argument(format!("node_matchers: {reason}"))
 }
 
 #[cfg(test)]
@@ -109,14 +111,14 @@ mod tests {
     }
 
     fn check(matchers: &[NodeMatcher], expected: &[&str]) {
-        let choice = NodeChoice::of(matchers).unwrap();
-        let mut all = vec!["pay/db-1", "shop/web-1", "shop/web-2"];
-        all.retain(|node| choice.takes(node));
-        assert_eq!(all, expected, "{matchers:?}");
+        let compiled = NodeMatchers::compile(matchers).unwrap();
+        let mut nodes = vec!["pay/db-1", "shop/web-1", "shop/web-2"];
+        nodes.retain(|node| compiled.matches(node));
+        assert_eq!(nodes, expected, "{matchers:?}");
     }
 
     #[test]
-    fn one_of_the_matchers_is_enough_and_none_means_everybody() {
+    fn any_matcher_selects_a_node_and_an_empty_list_selects_all() {
         let exact = matcher(Some(MatchPattern::Exact("shop/web-1".into())));
         let prefix = matcher(Some(MatchPattern::Prefix("shop/".into())));
         let suffix = matcher(Some(MatchPattern::Suffix("-1".into())));
@@ -129,13 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_honoured_is_refused() {
+    fn unsupported_matchers_are_rejected() {
         let mut metadata = matcher(Some(MatchPattern::Exact("shop/web-1".into())));
         metadata.node_metadatas.push(StructMatcher {});
         let mut caseless = matcher(Some(MatchPattern::Exact("SHOP/web-1".into())));
         caseless.node_id.as_mut().unwrap().ignore_case = true;
-        let many = vec![regex("a"); MATCHERS + 1];
-        for wrong in [
+        let many = vec![regex("a"); MAX_MATCHERS + 1];
+        for matchers in [
             vec![matcher(None)],
             vec![NodeMatcher::default()],
             vec![regex("(")],
@@ -144,8 +146,8 @@ mod tests {
             vec![caseless],
             many,
         ] {
-            let status = NodeChoice::of(&wrong).unwrap_err();
-            assert_eq!(status.code(), Code::InvalidArgument, "{wrong:?}");
+            let status = NodeMatchers::compile(&matchers).unwrap_err();
+            assert_eq!(status.code(), Code::InvalidArgument, "{matchers:?}");
         }
     }
 }

@@ -7,13 +7,13 @@ use tonic::{Status, async_trait};
 use xds_api::generated::maille::v1 as api;
 
 use super::{
-    Author, Objects, budget,
-    documents::{self, Plan},
+    ObjectBackend, Principal, budget,
+    documents::{self, WritePlan},
     permissions, view,
 };
 use crate::{
-    consensus::{Agreement, AgreementError},
-    model::{Applied, State},
+    consensus::{Consensus, ConsensusError},
+    model::{ApplyResult, State},
 };
 
 /// A state, and how sure it is.
@@ -26,32 +26,32 @@ pub struct ReadView {
 }
 
 /// Reads of the asked freshness.
-pub trait Reads: fmt::Debug + Send + Sync + 'static {
+pub trait StateReader: fmt::Debug + Send + Sync + 'static {
     /// The state, as fresh as asked.
     fn read(
         &self,
         consistency: api::Consistency,
-    ) -> BoxFuture<'static, Result<ReadView, AgreementError>>;
+    ) -> BoxFuture<'static, Result<ReadView, ConsensusError>>;
 }
 
 /// The mesh's objects, as the admin API asks for them.
 #[derive(Clone, Debug)]
 pub struct MeshObjects {
-    agreement: Arc<dyn Agreement>,
-    reads: Arc<dyn Reads>,
+    consensus: Arc<dyn Consensus>,
+    reader: Arc<dyn StateReader>,
     controller: String,
 }
 
 impl MeshObjects {
     /// Objects of this cluster, answered by the controller of this name.
     pub fn new(
-        agreement: Arc<dyn Agreement>,
-        reads: Arc<dyn Reads>,
+        consensus: Arc<dyn Consensus>,
+        reader: Arc<dyn StateReader>,
         controller: impl Into<String>,
     ) -> Self {
         Self {
-            agreement,
-            reads,
+            consensus,
+            reader,
             controller: controller.into(),
         }
     }
@@ -60,63 +60,71 @@ impl MeshObjects {
     ///
     /// A dry run is the real thing on a copy of the state that is thrown away. A write is not tried first: `apply` says the
     /// same, and asking twice would cost every good write for the sake of the bad ones.
-    async fn write(&self, plan: &Plan, write: Write<'_>) -> Result<Applied, Status> {
-        plan.check(write.author).await?;
-        let applied = if write.dry_run {
-            let state = self.agreement.read().await?;
+    async fn write(
+        &self,
+        plan: &WritePlan,
+        options: WriteOptions<'_>,
+    ) -> Result<ApplyResult, Status> {
+        plan.authorize(options.principal).await?;
+        let applied = if options.dry_run {
+            let state = self.consensus.read().await?;
             // Nothing is in force by it, so the index is the one that it was tried at.
-            Applied {
+            ApplyResult {
                 index: state.mesh().index(),
-                ..plan.try_on(&state, write.author.as_str())
+                ..plan.dry_run(&state, options.principal.as_str())
             }
         } else {
-            let caller = (write.client.to_owned(), write.sequence);
-            let proposal = write.author.proposal(caller, plan.command());
-            self.agreement.propose(proposal).await?
+            let caller = (options.client.to_owned(), options.sequence);
+            let proposal = options.principal.proposal(caller, plan.command());
+            self.consensus.propose(proposal).await?
         };
-        applied.accepted().map_err(|refusal| plan.status(&refusal))
+        applied
+            .into_result()
+            .map_err(|rejection| plan.to_status(&rejection))
     }
 }
 
-struct Write<'a> {
-    author: &'a Author,
+struct WriteOptions<'a> {
+    principal: &'a Principal,
     client: &'a str,
     sequence: u64,
     dry_run: bool,
 }
 
 #[async_trait]
-impl Objects for MeshObjects {
+impl ObjectBackend for MeshObjects {
     async fn apply(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
-        let plan = budget::puts(request.documents, request.namespace).await?;
+        let plan = budget::plan_puts(request.documents, request.namespace).await?;
         let (client, sequence, dry_run) =
             (request.client.as_str(), request.sequence, request.dry_run);
         let applied = self
             .write(
                 &plan,
-                Write {
-                    author,
+                WriteOptions {
+                    principal,
                     client,
                     sequence,
                     dry_run,
                 },
             )
             .await?;
-        let mut state = self.agreement.state().borrow().clone();
+        let mut state = self.consensus.state().borrow().clone();
         // A dry run is in no state, and what went through another controller comes here a moment later.
         if dry_run || state.mesh().index() < applied.index {
-            state = Arc::new(state.tried(author.as_str(), plan.command()).0);
+            state = Arc::new(state.dry_run(principal.as_str(), plan.command()).0);
         }
         let mut warnings = plan.warnings.clone();
-        warnings.extend(plan.differences(state.mesh()));
+        warnings.extend(plan.capability_warnings(state.mesh()));
         for key in &plan.skipped {
             // Only a caller who may delete the object learns that it exists.
-            let right = permissions::delete(key.kind());
-            if state.mesh().stored(key).is_some() && author.must_with(key, right).await.is_ok() {
+            let permission = permissions::delete(key.kind());
+            if state.mesh().stored(key).is_some()
+                && principal.require_on_object(key, permission).await.is_ok()
+            {
                 warnings.push(format!(
                     "the stored version of the skipped {key} stays in effect; \
                      remove it with `maille delete`"
@@ -131,7 +139,7 @@ impl Objects for MeshObjects {
     }
 
     async fn get(&self, request: api::GetRequest) -> Result<api::GetResponse, Status> {
-        let read = self.reads.read(request.consistency()).await?;
+        let read = self.reader.read(request.consistency()).await?;
         let mesh = read.state.mesh();
         let objects = view::list(mesh, &request)?;
         let state = api::ReadState {
@@ -148,17 +156,19 @@ impl Objects for MeshObjects {
 
     async fn delete(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::DeleteRequest,
     ) -> Result<api::DeleteResponse, Status> {
         let (client, sequence) = (request.client.clone(), request.sequence);
         let (dry_run, ignore_not_found) = (request.dry_run, request.ignore_not_found);
         let memory = budget::reserve(&request.documents).await?;
-        let mut plan = memory.plan(move || documents::deletes(&request)).await?;
+        let mut plan = memory
+            .plan(move || documents::plan_deletes(&request))
+            .await?;
         if ignore_not_found || !plan.skipped.is_empty() {
             // Authorize first, so that the response does not reveal which objects exist.
-            plan.check(author).await?;
-            let state = self.agreement.read().await?;
+            plan.authorize(principal).await?;
+            let state = self.consensus.read().await?;
             let skipped: BTreeSet<_> = plan.skipped.iter().collect();
             plan.write.deletes.retain(|delete| {
                 let is_optional = ignore_not_found || skipped.contains(&delete.key);
@@ -168,8 +178,8 @@ impl Objects for MeshObjects {
         let applied = self
             .write(
                 &plan,
-                Write {
-                    author,
+                WriteOptions {
+                    principal,
                     client: &client,
                     sequence,
                     dry_run,

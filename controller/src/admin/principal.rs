@@ -9,35 +9,35 @@ use tokio::sync::watch;
 use tonic::{Request, Status};
 use xds_api::spiffe::SpiffeId;
 
-use super::permissions::Right;
+use super::permissions::Permission;
 use crate::identity::now;
-use crate::model::{Applied, Command, Kind, ObjectKey, Proposal, State};
-use crate::peer_ca::{Grant, Person, Question, Role, Rules};
-use crate::pki::{self, Facts};
+use crate::model::{ApplyResult, Command, Kind, ObjectKey, Proposal, State};
+use crate::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
+use crate::pki::{self, CertificateInfo};
 use crate::tls::Caller;
 
 /// The longest name of a namespace (RFC 1123).
-const NAMESPACE: usize = 63;
+const MAX_NAMESPACE_LEN: usize = 63;
 
 /// Finds out who calls. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Callers {
+pub struct Authenticator {
     trust_domain: Arc<str>,
     state: watch::Receiver<Arc<State>>,
-    rules: Option<Arc<dyn Rules>>,
+    reviewer: Option<Arc<dyn K8sRbac>>,
 }
 
-impl Callers {
+impl Authenticator {
     /// Administrators of `trust_domain`, and people by Kubernetes' `rules` where there are any. `state` knows which namespaces there are.
     pub fn new(
         trust_domain: &str,
         state: watch::Receiver<Arc<State>>,
-        rules: Option<Arc<dyn Rules>>,
+        reviewer: Option<Arc<dyn K8sRbac>>,
     ) -> Self {
         Self {
             trust_domain: Arc::from(trust_domain),
             state,
-            rules,
+            reviewer,
         }
     }
 
@@ -45,60 +45,63 @@ impl Callers {
     ///
     /// # Errors
     /// The caller is nobody: it has no certificate, or one for something else, or without a role.
-    pub(super) fn author<T>(&self, request: &Request<T>) -> Result<Author, Status> {
-        self.who(request.extensions().get())
+    pub(super) fn authenticate<T>(&self, request: &Request<T>) -> Result<Principal, Status> {
+        self.authenticate_caller(request.extensions().get())
     }
 
     /// The same, for whoever goes on calling on an open stream.
-    pub(super) fn who(&self, caller: Option<&Caller>) -> Result<Author, Status> {
+    pub(super) fn authenticate_caller(&self, caller: Option<&Caller>) -> Result<Principal, Status> {
         let caller = caller
             .ok_or_else(|| Status::internal("cannot determine the caller of this connection"))?;
         if let Some(user) = caller.local_user {
-            return Ok(Author {
+            return Ok(Principal {
                 name: format!("local user {user}"),
-                power: Power::Granted(Grant::everything()),
+                authorizer: Authorizer::Grant(AdminGrant::full_access()),
             });
         }
-        let ends = caller.leaf.as_deref().map(|leaf| leaf.term.not_after);
-        if ends.is_some_and(|end| end < now()) {
+        let expires_at = caller.leaf.as_deref().map(|leaf| leaf.validity.not_after);
+        if expires_at.is_some_and(|end| end < now()) {
             let text =
                 "the client certificate of this connection has expired; reconnect with a valid one";
             return Err(Status::unauthenticated(text));
         }
-        if let Some(person) = caller.leaf.as_deref().and_then(Person::of) {
-            return self.person(person);
+        if let Some(user) = caller.leaf.as_deref().and_then(K8sUser::from_certificate) {
+            return self.kubernetes_principal(user);
         }
         let trust_domain = &*self.trust_domain;
-        let refuse = |who: &str| {
+        let deny = |subject: &str| {
             Status::permission_denied(format!(
-                "{who} is not an administrator of {trust_domain}; use the directory that `maille-controller init` or `maille-controller admin-certificate` wrote"
+                "{subject} is not an administrator of {trust_domain}; use the directory that `maille-controller init` or `maille-controller admin-certificate` wrote"
             ))
         };
         let (Some(leaf), Some(id)) = (&caller.leaf, caller.spiffe_id()) else {
-            return Err(refuse("the holder of this certificate"));
+            return Err(deny("the holder of this certificate"));
         };
         let parsed: Option<SpiffeId> = id.parse().ok();
-        let own = |id: &SpiffeId| id.admin_name().is_some() && id.trust_domain() == trust_domain;
-        let Some(id) = parsed.filter(own) else {
-            return Err(refuse(id));
+        let is_local_admin =
+            |id: &SpiffeId| id.admin_name().is_some() && id.trust_domain() == trust_domain;
+        let Some(id) = parsed.filter(is_local_admin) else {
+            return Err(deny(id));
         };
-        self.admit(leaf, &id)?;
-        let grant = Grant::of(leaf).ok_or_else(|| {
+        self.check_not_revoked(leaf, &id)?;
+        let grant = AdminGrant::from_certificate(leaf).ok_or_else(|| {
             Status::permission_denied(format!(
                 "the certificate of {id} has no role; issue a new one with `maille-controller admin-certificate`"
             ))
         })?;
-        Ok(Author {
+        Ok(Principal {
             name: id.to_string(),
-            power: Power::Granted(grant),
+            authorizer: Authorizer::Grant(grant),
         })
     }
 
     /// Lets no administrator call whose certificate was revoked. By this controller's own state: it must answer without a quorum, too.
-    fn admit(&self, leaf: &Facts, id: &SpiffeId) -> Result<(), Status> {
-        let made_at = leaf.term.not_before + pki::BACKDATE;
+    fn check_not_revoked(&self, leaf: &CertificateInfo, id: &SpiffeId) -> Result<(), Status> {
+        let issued_at = leaf.validity.not_before + pki::BACKDATE_SECS;
         let state = self.state.borrow();
-        let revoked = state.mesh().administrator_revocation(id.as_str(), made_at);
+        let revoked = state
+            .mesh()
+            .administrator_revocation(id.as_str(), issued_at);
         revoked.map_or(Ok(()), |revocation| {
             Err(Status::permission_denied(format!(
                 "this certificate of {id} was revoked: {}. Newly issued certificates are accepted: \
@@ -108,85 +111,98 @@ impl Callers {
         })
     }
 
-    fn person(&self, person: Person) -> Result<Author, Status> {
-        let name = format!("Kubernetes user {}", person.name);
-        let Some(rules) = &self.rules else {
-            let why = format!(
+    fn kubernetes_principal(&self, user: K8sUser) -> Result<Principal, Status> {
+        let name = format!("Kubernetes user {}", user.name);
+        let Some(reviewer) = &self.reviewer else {
+            let reason = format!(
                 "{name} cannot be authorized: this controller is not connected to Kubernetes"
             );
-            return Err(Status::permission_denied(why));
+            return Err(Status::permission_denied(reason));
         };
-        let ruled = Ruled {
-            person: Arc::new(person),
-            rules: Arc::clone(rules),
+        let rbac = RbacAuthorizer {
+            user: Arc::new(user),
+            reviewer: Arc::clone(reviewer),
             state: self.state.clone(),
         };
-        Ok(Author {
+        Ok(Principal {
             name,
-            power: Power::Ruled(ruled),
+            authorizer: Authorizer::Rbac(rbac),
         })
     }
 }
 
 /// Who wrote something: a SPIFFE id, `Kubernetes user <name>` or `local user <uid>`; and what that one may.
 #[derive(Debug, Clone)]
-pub struct Author {
+pub struct Principal {
     name: String,
-    power: Power,
+    authorizer: Authorizer,
 }
 
 #[derive(Debug, Clone)]
-enum Power {
+enum Authorizer {
     /// It was said once and for all.
-    Granted(Grant),
+    Grant(AdminGrant),
     /// Kubernetes' rules are asked.
-    Ruled(Ruled),
+    Rbac(RbacAuthorizer),
 }
 
 #[derive(Debug, Clone)]
-struct Ruled {
-    person: Arc<Person>,
-    rules: Arc<dyn Rules>,
+struct RbacAuthorizer {
+    user: Arc<K8sUser>,
+    reviewer: Arc<dyn K8sRbac>,
     state: watch::Receiver<Arc<State>>,
 }
 
-impl Author {
+impl Principal {
     /// Demands a role of whoever has one by certificate.
-    pub(super) fn must_be(&self, role: Role) -> Result<(), Status> {
-        match &self.power {
-            Power::Granted(grant) if grant.role < role => Err(Status::permission_denied(format!(
-                "{} has the role {}; this operation requires {role}",
-                self.name, grant.role
-            ))),
+    pub(super) fn require_role(&self, role: Role) -> Result<(), Status> {
+        match &self.authorizer {
+            Authorizer::Grant(grant) if grant.role < role => {
+                Err(Status::permission_denied(format!(
+                    "{} has the role {}; this operation requires {role}",
+                    self.name, grant.role
+                )))
+            }
             _ => Ok(()),
         }
     }
 
     /// Demands a right that is of no namespace.
-    pub(super) async fn must(&self, right: Right) -> Result<(), Status> {
-        match &self.power {
-            Power::Granted(_) => self.must_be(right.role),
-            Power::Ruled(ruled) => ruled.must(&self.name, right, "").await,
+    pub(super) async fn require(&self, permission: Permission) -> Result<(), Status> {
+        match &self.authorizer {
+            Authorizer::Grant(_) => self.require_role(permission.role),
+            Authorizer::Rbac(rbac) => rbac.require(&self.name, permission, "").await,
         }
     }
 
     /// Demands a right in a namespace, or in all of them where it is empty.
-    pub(super) async fn must_in(&self, namespace: &str, right: Right) -> Result<(), Status> {
-        match &self.power {
-            Power::Granted(grant) => {
-                self.must_be(right.role)?;
-                self.must_reach(grant, namespace)
+    pub(super) async fn require_in_namespace(
+        &self,
+        namespace: &str,
+        permission: Permission,
+    ) -> Result<(), Status> {
+        match &self.authorizer {
+            Authorizer::Grant(grant) => {
+                self.require_role(permission.role)?;
+                self.require_namespace(grant, namespace)
             }
-            Power::Ruled(ruled) => ruled.must(&self.name, right, namespace).await,
+            Authorizer::Rbac(rbac) => rbac.require(&self.name, permission, namespace).await,
         }
     }
 
     /// Demands a right to an object.
-    pub(super) async fn must_with(&self, key: &ObjectKey, right: Right) -> Result<(), Status> {
-        match (&self.power, key.kind()) {
+    pub(super) async fn require_on_object(
+        &self,
+        key: &ObjectKey,
+        permission: Permission,
+    ) -> Result<(), Status> {
+        match (&self.authorizer, key.kind()) {
             // In Kubernetes they have no namespace.
-            (Power::Ruled(_), Kind::MeshSettings) => self.must(right).await,
-            _ => self.must_in(&key.name.namespace, right).await,
+            (Authorizer::Rbac(_), Kind::MeshSettings) => self.require(permission).await,
+            _ => {
+                self.require_in_namespace(&key.name.namespace, permission)
+                    .await
+            }
         }
     }
 
@@ -194,50 +210,50 @@ impl Author {
     ///
     /// # Errors
     /// That is nothing.
-    pub(super) async fn seeing(&self, right: Right) -> Result<Self, Status> {
-        let grant = match &self.power {
-            Power::Granted(grant) => {
-                self.must_be(right.role)?;
+    pub(super) async fn scoped_to(&self, permission: Permission) -> Result<Self, Status> {
+        let grant = match &self.authorizer {
+            Authorizer::Grant(grant) => {
+                self.require_role(permission.role)?;
                 grant.clone()
             }
-            Power::Ruled(ruled) => ruled.sight(&self.name, right).await?,
+            Authorizer::Rbac(rbac) => rbac.visible_grant(&self.name, permission).await?,
         };
         Ok(Self {
             name: self.name.clone(),
-            power: Power::Granted(grant),
+            authorizer: Authorizer::Grant(grant),
         })
     }
 
-    fn must_reach(&self, grant: &Grant, namespace: &str) -> Result<(), Status> {
-        if grant.reaches(namespace) {
+    fn require_namespace(&self, grant: &AdminGrant, namespace: &str) -> Result<(), Status> {
+        if grant.covers(namespace) {
             return Ok(());
         }
-        let where_else = match namespace {
+        let target = match namespace {
             "" => "all namespaces".to_owned(),
             name => format!("namespace {name}"),
         };
         Err(Status::permission_denied(format!(
-            "{} has access to {}, not to {where_else}",
+            "{} has access to {}, not to {target}",
             self.name,
             grant.namespaces.join(", ")
         )))
     }
 
     /// Whether something of a namespace may be shown. Whom Kubernetes' rules hold sees nothing before `seeing`.
-    pub(super) fn sees(&self, namespace: &str) -> bool {
-        matches!(&self.power, Power::Granted(grant) if grant.reaches(namespace))
+    pub(super) fn can_view(&self, namespace: &str) -> bool {
+        matches!(&self.authorizer, Authorizer::Grant(grant) if grant.covers(namespace))
     }
 
     /// Whether a client may be shown, by its node: `<namespace>/<workload>`.
-    pub(super) fn sees_node(&self, node: &str) -> bool {
-        self.sees(node.split_once('/').map_or("", |(namespace, _)| namespace))
+    pub(super) fn can_view_node(&self, node: &str) -> bool {
+        self.can_view(node.split_once('/').map_or("", |(namespace, _)| namespace))
     }
 
     /// A command of this author's. With the caller's own name and number it is applied once, however often he sends it.
     pub(super) fn proposal(&self, (client, sequence): (String, u64), command: Command) -> Proposal {
         Proposal {
             author: self.name.clone(),
-            client: self.writer(&client),
+            client: self.client_id(&client),
             sequence,
             time_millis: 0,
             command,
@@ -245,18 +261,18 @@ impl Author {
     }
 
     /// What was answered to such a command, where it was applied before.
-    pub(super) fn answered<'a>(
+    pub(super) fn cached_response<'a>(
         &self,
         state: &'a State,
         client: &str,
         sequence: u64,
-    ) -> Option<&'a Applied> {
-        state.answered(&self.writer(client), sequence)
+    ) -> Option<&'a ApplyResult> {
+        state.cached_result(&self.client_id(client), sequence)
     }
 
     /// The name under which all controllers remember the last write of a program of this author's. Nobody else can take it, who would have that program refused,
     /// and it is short, whatever the program calls itself.
-    fn writer(&self, client: &str) -> String {
+    fn client_id(&self, client: &str) -> String {
         match client {
             "" => String::new(),
             client => hex::encode(pki::fingerprint(format!("{self} {client}").as_bytes())),
@@ -268,20 +284,20 @@ impl Author {
     pub(super) fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            power: Power::Granted(Grant::everything()),
+            authorizer: Authorizer::Grant(AdminGrant::full_access()),
         }
     }
 
     /// Whoever may write in one namespace alone.
     #[cfg(test)]
-    pub(super) fn of_namespace(namespace: &str) -> Self {
-        let grant = Grant {
+    pub(super) fn editor_of(namespace: &str) -> Self {
+        let grant = AdminGrant {
             role: Role::Editor,
             namespaces: vec![namespace.to_owned()],
         };
         Self {
             name: format!("editor of {namespace}"),
-            power: Power::Granted(grant),
+            authorizer: Authorizer::Grant(grant),
         }
     }
 
@@ -291,67 +307,79 @@ impl Author {
     }
 }
 
-impl Ruled {
-    async fn may(&self, right: Right, namespace: &str) -> Result<bool, Status> {
+impl RbacAuthorizer {
+    async fn is_allowed(&self, permission: Permission, namespace: &str) -> Result<bool, Status> {
         // The answer is kept, and with it the name.
-        if namespace.len() > NAMESPACE {
+        if namespace.len() > MAX_NAMESPACE_LEN {
             return Err(Status::invalid_argument(format!(
-                "a namespace name must have at most {NAMESPACE} characters"
+                "a namespace name must have at most {MAX_NAMESPACE_LEN} characters"
             )));
         }
-        let question = Question {
-            verb: right.verb,
-            resource: right.resource,
+        let review = AccessRequest {
+            verb: permission.verb,
+            resource: permission.resource,
             namespace: namespace.to_owned(),
         };
-        let answer = self.rules.permit(&self.person, question).await;
-        answer.map_err(|why| {
+        let allowed = self.reviewer.is_allowed(&self.user, review).await;
+        allowed.map_err(|reason| {
             Status::unavailable(format!(
-                "cannot check the permissions of {} with the Kubernetes API server: {why}; the certificate in the Secret maille-admin works without the API server",
-                self.person.name
+                "cannot check the permissions of {} with the Kubernetes API server: {reason}; the certificate in the Secret maille-admin works without the API server",
+                self.user.name
             ))
         })
     }
 
-    async fn must(&self, name: &str, right: Right, namespace: &str) -> Result<(), Status> {
-        if self.may(right, namespace).await? {
+    async fn require(
+        &self,
+        name: &str,
+        permission: Permission,
+        namespace: &str,
+    ) -> Result<(), Status> {
+        if self.is_allowed(permission, namespace).await? {
             return Ok(());
         }
-        let (place, flag) = match namespace {
+        let (scope, flag) = match namespace {
             "" => ("in all namespaces".to_owned(), "-A".to_owned()),
-            one => (format!("in the namespace {one}"), format!("-n {one}")),
+            ns => (format!("in the namespace {ns}"), format!("-n {ns}")),
         };
-        let (verb, resource) = (right.verb, right.resource);
+        let (verb, resource) = (permission.verb, permission.resource);
         Err(Status::permission_denied(format!(
-            "{name} may not {verb} {resource}.maille.dev {place}; ask a cluster administrator for \
+            "{name} may not {verb} {resource}.maille.dev {scope}; ask a cluster administrator for \
              this permission, and check it with `kubectl auth can-i {verb} {resource}.maille.dev \
              {flag}`"
         )))
     }
 
     /// Where the right holds, as if a certificate said so.
-    async fn sight(&self, name: &str, right: Right) -> Result<Grant, Status> {
-        let grant = |namespaces| Grant {
-            role: right.role,
+    async fn visible_grant(
+        &self,
+        name: &str,
+        permission: Permission,
+    ) -> Result<AdminGrant, Status> {
+        let grant = |namespaces| AdminGrant {
+            role: permission.role,
             namespaces,
         };
-        if self.may(right, "").await? {
+        if self.is_allowed(permission, "").await? {
             return Ok(grant(Vec::new()));
         }
-        let all = namespaces(&self.state.borrow().clone());
-        let asked: Vec<_> = all.iter().map(|one| self.may(right, one)).collect();
-        let answers = join_all(asked).await;
-        let mut seen = Vec::new();
-        for (namespace, may) in all.iter().zip(answers) {
-            if may? {
-                seen.push(namespace.clone());
+        let candidates = namespaces(&self.state.borrow().clone());
+        let reviews: Vec<_> = candidates
+            .iter()
+            .map(|ns| self.is_allowed(permission, ns))
+            .collect();
+        let results = join_all(reviews).await;
+        let mut visible = Vec::new();
+        for (namespace, allowed) in candidates.iter().zip(results) {
+            if allowed? {
+                visible.push(namespace.clone());
             }
         }
         // A grant without namespaces is for all of them: only who has that right gets past this.
-        if seen.is_empty() {
-            self.must(name, right, "").await?;
+        if visible.is_empty() {
+            self.require(name, permission, "").await?;
         }
-        Ok(grant(seen))
+        Ok(grant(visible))
     }
 }
 
@@ -363,7 +391,7 @@ fn namespaces(state: &State) -> BTreeSet<String> {
     names.map(|name| name.namespace.clone()).collect()
 }
 
-impl fmt::Display for Author {
+impl fmt::Display for Principal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.name)
     }

@@ -7,52 +7,55 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use crate::consensus::AgreementError;
+use crate::consensus::ConsensusError;
 use crate::model::State;
 
-type Answer = Result<Arc<State>, AgreementError>;
+type ReadResult = Result<Arc<State>, ConsensusError>;
 
 /// Reads one after the other, however many ask at once.
 #[derive(Debug, Default)]
-pub(super) struct SharedRead {
+pub(super) struct ReadBatcher {
     /// Moments that were counted: each beginning, and each failure.
-    passed: AtomicU64,
-    last: Mutex<Last>,
+    clock: AtomicU64,
+    last: Mutex<LastRead>,
 }
 
 /// What the last read came to.
 #[derive(Debug, Default)]
-struct Last {
+struct LastRead {
     /// It is for everybody who had come before this moment.
-    serves: u64,
-    failure: Option<AgreementError>,
+    covers_until: u64,
+    error: Option<ConsensusError>,
 }
 
-impl SharedRead {
+impl ReadBatcher {
     /// Returns once `read` has succeeded that began after this call, the caller's own or another's.
     ///
     /// # Errors
     /// It failed. So hears whoever came while it was under way, too: another would take as long.
     pub(super) async fn read(
         &self,
-        read: impl FnOnce() -> BoxFuture<'static, Answer>,
-    ) -> Result<(), AgreementError> {
-        let called = self.passed.load(Ordering::SeqCst);
+        read: impl FnOnce() -> BoxFuture<'static, ReadResult>,
+    ) -> Result<(), ConsensusError> {
+        let called_at = self.clock.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;
-        if last.serves <= called {
-            let begun = self.pass();
-            let failure = read().await.err();
-            let serves = match failure {
-                None => begun,
-                Some(_) => self.pass(),
+        if last.covers_until <= called_at {
+            let started = self.tick();
+            let error = read().await.err();
+            let covers_until = match error {
+                None => started,
+                Some(_) => self.tick(),
             };
-            *last = Last { serves, failure };
+            *last = LastRead {
+                covers_until,
+                error,
+            };
         }
-        last.failure.clone().map_or(Ok(()), Err)
+        last.error.clone().map_or(Ok(()), Err)
     }
 
-    fn pass(&self) -> u64 {
-        self.passed.fetch_add(1, Ordering::SeqCst) + 1
+    fn tick(&self) -> u64 {
+        self.clock.fetch_add(1, Ordering::SeqCst) + 1
     }
 }
 
@@ -63,31 +66,34 @@ mod tests {
     use super::*;
 
     /// How many reads twenty callers cost who come together, and then one more.
-    async fn check(answer: Result<(), AgreementError>, expected: [u64; 2]) {
-        let (shared, begun) = (SharedRead::default(), Arc::new(AtomicU64::new(0)));
+    async fn check(result: Result<(), ConsensusError>, expected: [u64; 2]) {
+        let (batcher, started) = (ReadBatcher::default(), Arc::new(AtomicU64::new(0)));
         let call = || {
-            let (begun, answer) = (begun.clone(), answer.clone());
-            shared.read(|| {
+            let (started, result) = (started.clone(), result.clone());
+            batcher.read(|| {
                 Box::pin(async move {
-                    begun.fetch_add(1, Ordering::SeqCst);
+                    started.fetch_add(1, Ordering::SeqCst);
                     // The others come meanwhile.
                     tokio::task::yield_now().await;
-                    answer.map(|()| Arc::default())
+                    result.map(|()| Arc::default())
                 })
             })
         };
-        let all = join_all((0..20).map(|_| call())).await;
-        assert!(all.iter().all(|one| *one == answer), "{all:?}");
-        let together = begun.load(Ordering::SeqCst);
-        assert_eq!(call().await, answer);
-        let later = begun.load(Ordering::SeqCst) - together;
-        assert_eq!([together, later], expected, "{answer:?}");
+        let results = join_all((0..20).map(|_| call())).await;
+        assert!(
+            results.iter().all(|actual| *actual == result),
+            "{results:?}"
+        );
+        let concurrent = started.load(Ordering::SeqCst);
+        assert_eq!(call().await, result);
+        let later = started.load(Ordering::SeqCst) - concurrent;
+        assert_eq!([concurrent, later], expected, "{result:?}");
     }
 
     #[tokio::test]
-    async fn who_asks_together_shares_a_read_that_begins_after_the_call() {
+    async fn concurrent_callers_share_a_read_that_starts_after_their_call() {
         check(Ok(()), [2, 1]).await;
-        let away = AgreementError::Unavailable("no majority".to_owned());
-        check(Err(away), [1, 1]).await;
+        let unavailable = ConsensusError::Unavailable("no majority".to_owned());
+        check(Err(unavailable), [1, 1]).await;
     }
 }

@@ -8,26 +8,26 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 use xds_api::spiffe::SpiffeId;
 
-use super::{Author, unknown_identity};
-use crate::consensus::{Agreement, refusal_status};
+use super::{Principal, unknown_identity};
+use crate::consensus::{Consensus, rejection_status};
 use crate::identity::{Authority, controller_identity, now};
 use crate::model::command::Unrevoke;
-use crate::model::{Command, IssuanceRecord, MeshMode, Revocation, State, Token};
+use crate::model::{Command, IssuanceRecord, MeshMode, Revocation, State, TokenRecord};
 
 /// A revoked certificate is remembered for so long after it is of no use any more, seconds: a sidecar whose clock is behind would still take it.
-const CLOCKS: i64 = 600;
+const CLOCK_SKEW_SECONDS: i64 = 600;
 
 /// The deny list's calls.
 #[derive(Debug, Clone)]
-pub(super) struct Revocations {
-    agreement: Arc<dyn Agreement>,
+pub(super) struct RevocationHandler {
+    consensus: Arc<dyn Consensus>,
     /// How long after its end a certificate still renews.
     renew_expired_for: Duration,
 }
 
 /// What an operator names.
 #[derive(Debug, PartialEq, Eq)]
-enum Subject {
+enum RevocationSubject {
     /// Lower-case hex.
     Digest(String),
     /// Lower-case hex without leading zeroes, as the issuance log has it.
@@ -35,13 +35,13 @@ enum Subject {
     Identity(SpiffeId),
 }
 
-impl Subject {
+impl RevocationSubject {
     fn parse(text: &str) -> Result<Self, Status> {
         let text = text.trim();
         if text.starts_with("spiffe://") {
             let id = text.parse();
-            return id.map(Self::Identity).map_err(|wrong| {
-                Status::invalid_argument(format!("{text:.200} is not a valid SPIFFE ID: {wrong}"))
+            return id.map(Self::Identity).map_err(|error| {
+                Status::invalid_argument(format!("{text:.200} is not a valid SPIFFE ID: {error}"))
             });
         }
         // As OpenSSL writes it, too.
@@ -64,68 +64,75 @@ fn is_hex(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-impl Revocations {
+impl RevocationHandler {
     pub(super) fn new(authority: &Authority) -> Self {
         Self {
-            agreement: Arc::clone(authority.agreement()),
+            consensus: Arc::clone(authority.consensus()),
             renew_expired_for: authority.renew_expired_for(),
         }
     }
 
     pub(super) async fn revoke(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::RevokeRequest,
     ) -> Result<api::RevokeResponse, Status> {
-        let subject = Subject::parse(&request.subject)?;
+        let subject = RevocationSubject::parse(&request.subject)?;
         // A read: the certificate may have been issued a moment ago.
-        let state = self.agreement.read().await?;
-        let mut wanted = match subject {
-            Subject::Identity(id) => identity(&state, &id, request.lifetime_seconds)?,
-            certificate if request.lifetime_seconds == 0 => self.of_record(&state, &certificate)?,
+        let state = self.consensus.read().await?;
+        let mut requested = match subject {
+            RevocationSubject::Identity(id) => for_identity(&state, &id, request.lifetime_seconds)?,
+            certificate if request.lifetime_seconds == 0 => {
+                self.for_certificate(&state, &certificate)?
+            }
             _ => {
                 return Err(Status::invalid_argument(
                     "only an identity can be revoked for a limited time; a certificate stays revoked for as long as it could be used",
                 ));
             }
         };
-        if wanted.spiffe_id == controller_identity(state.mesh().trust_domain()) {
+        if requested.spiffe_id == controller_identity(state.mesh().trust_domain()) {
             return Err(Status::invalid_argument(
                 "cannot revoke the controllers' identity or certificates, because sidecars could \
                  no longer receive updates. Remove the controller with `maille members remove` \
                  instead: it then gets no new certificate",
             ));
         }
-        wanted.reason = request.reason.trim().to_owned();
-        let write = (request.client, request.sequence);
+        requested.reason = request.reason.trim().to_owned();
+        let idempotency_key = (request.client, request.sequence);
         let index = self
-            .propose(author, write, Command::Revoke(wanted.clone()))
+            .propose(
+                principal,
+                idempotency_key,
+                Command::Revoke(requested.clone()),
+            )
             .await?;
-        let state = self.agreement.state().borrow().clone();
+        let state = self.consensus.state().borrow().clone();
         // What was said before stands where this says the same.
-        let agreed = state.mesh().revocations().get(&wanted.subject);
-        let agreed = agreed.map_or(wanted, |agreed| Revocation::clone(agreed));
-        let unknown = unknown_identity::warning(&*self.agreement, &state, author, &agreed).await;
+        let committed = state.mesh().revocations().get(&requested.subject);
+        let committed = committed.map_or(requested, |committed| Revocation::clone(committed));
+        let unknown =
+            unknown_identity::warning(&*self.consensus, &state, principal, &committed).await;
         Ok(api::RevokeResponse {
             index,
             warnings: unknown
                 .into_iter()
-                .chain(warnings(&state, &agreed))
+                .chain(warnings(&state, &committed))
                 .collect(),
-            revocation: Some(view(&agreed)),
+            revocation: Some(to_proto(&committed)),
         })
     }
 
     pub(super) async fn unrevoke(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::UnrevokeRequest,
     ) -> Result<api::UnrevokeResponse, Status> {
-        let subject = match Subject::parse(&request.subject)? {
-            Subject::Digest(digest) => digest,
-            Subject::Identity(id) => id.to_string(),
-            Subject::Serial(serial) => {
-                let state = self.agreement.read().await?;
+        let subject = match RevocationSubject::parse(&request.subject)? {
+            RevocationSubject::Digest(digest) => digest,
+            RevocationSubject::Identity(id) => id.to_string(),
+            RevocationSubject::Serial(serial) => {
+                let state = self.consensus.read().await?;
                 let mut entries = state.mesh().revocations().values();
                 let entry = entries.find(|entry| entry.serial == serial);
                 entry.map_or(serial, |entry| entry.subject.clone())
@@ -134,57 +141,63 @@ impl Revocations {
         let command = Command::Unrevoke(Unrevoke {
             subject: subject.clone(),
         });
-        let write = (request.client, request.sequence);
-        let index = self.propose(author, write, command).await?;
+        let idempotency_key = (request.client, request.sequence);
+        let index = self.propose(principal, idempotency_key, command).await?;
         Ok(api::UnrevokeResponse { index, subject })
     }
 
     pub(super) async fn list(&self) -> Result<api::RevocationsResponse, Status> {
-        let state = self.agreement.read().await?;
+        let state = self.consensus.read().await?;
         let entries = state.mesh().revocations().values();
-        let mut revocations: Vec<_> = entries.map(|entry| view(entry)).collect();
+        let mut revocations: Vec<_> = entries.map(|entry| to_proto(entry)).collect();
         revocations.sort_by_key(|entry| entry.revoked_at);
         Ok(api::RevocationsResponse { revocations })
     }
 
     /// Of a certificate that is good, or could still be renewed.
-    fn of_record(&self, state: &State, subject: &Subject) -> Result<Revocation, Status> {
-        let record = record(state, subject)?;
+    fn for_certificate(
+        &self,
+        state: &State,
+        subject: &RevocationSubject,
+    ) -> Result<Revocation, Status> {
+        let record = find_record(state, subject)?;
         let renewable = self.renew_expired_for.as_secs().cast_signed();
         Ok(Revocation {
             subject: hex::encode(&record.leaf_sha256),
             spiffe_id: record.spiffe_id.clone(),
             serial: record.serial.clone(),
-            ends_at: record.not_after + renewable + CLOCKS,
+            expires_at: record.not_after + renewable + CLOCK_SKEW_SECONDS,
             ..Revocation::default()
         })
     }
 
     async fn propose(
         &self,
-        author: &Author,
-        write: (String, u64),
+        principal: &Principal,
+        idempotency_key: (String, u64),
         command: Command,
     ) -> Result<u64, Status> {
-        let proposal = author.proposal(write, command);
-        let applied = self.agreement.propose(proposal).await?.accepted();
-        Ok(applied.map_err(|refusal| refusal_status(&refusal))?.index)
+        let proposal = principal.proposal(idempotency_key, command);
+        let applied = self.consensus.propose(proposal).await?.into_result();
+        Ok(applied
+            .map_err(|rejection| rejection_status(&rejection))?
+            .index)
     }
 }
 
-fn identity(state: &State, id: &SpiffeId, seconds: u32) -> Result<Revocation, Status> {
-    let own = state.mesh().trust_domain();
-    if id.trust_domain() != own {
+fn for_identity(state: &State, id: &SpiffeId, seconds: u32) -> Result<Revocation, Status> {
+    let trust_domain = state.mesh().trust_domain();
+    if id.trust_domain() != trust_domain {
         return Err(Status::invalid_argument(format!(
             "{id} is not an identity of this mesh: a workload is \
-             spiffe://{own}/ns/<namespace>/sa/<service account>, and an administrator is \
-             spiffe://{own}/admin/<name>"
+             spiffe://{trust_domain}/ns/<namespace>/sa/<service account>, and an administrator is \
+             spiffe://{trust_domain}/admin/<name>"
         )));
     }
     Ok(Revocation {
         subject: id.to_string(),
         spiffe_id: id.to_string(),
-        ends_at: match seconds {
+        expires_at: match seconds {
             0 => 0,
             seconds => now() + i64::from(seconds),
         },
@@ -193,22 +206,25 @@ fn identity(state: &State, id: &SpiffeId, seconds: u32) -> Result<Revocation, St
 }
 
 /// A certificate's record.
-fn record<'a>(state: &'a State, subject: &Subject) -> Result<&'a IssuanceRecord, Status> {
+fn find_record<'a>(
+    state: &'a State,
+    subject: &RevocationSubject,
+) -> Result<&'a IssuanceRecord, Status> {
     let mut records = state.issuance().records_from(0);
-    let (what, found) = match subject {
-        Subject::Serial(serial) => (
+    let (description, found) = match subject {
+        RevocationSubject::Serial(serial) => (
             format!("serial number {serial}"),
             records.find(|record| record.serial == *serial),
         ),
-        Subject::Digest(digest) => (
+        RevocationSubject::Digest(digest) => (
             format!("SHA-256 {digest}"),
             records.find(|record| hex::encode(&record.leaf_sha256) == *digest),
         ),
-        Subject::Identity(id) => (id.to_string(), None),
+        RevocationSubject::Identity(id) => (id.to_string(), None),
     };
     found.map(|record| &**record).ok_or_else(|| {
         Status::not_found(format!(
-            "no certificate with {what} is on record; list certificates with `maille ca log -o \
+            "no certificate with {description} is on record; list certificates with `maille ca log -o \
              wide`. An expired certificate cannot be revoked, but can still be renewed for a \
              while: revoke its identity instead"
         ))
@@ -229,7 +245,7 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
         }
         return warnings;
     }
-    let programs = |mode| {
+    let count_instances = |mode| {
         let entries = state.mesh().instances().values();
         entries
             .filter(|entry| entry.instance.mesh() == mode)
@@ -242,13 +258,13 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
                 "this certificate was already renewed, and {} still valid (serial number {}); revoke each of them too, or revoke the identity {}",
                 match successors.len() {
                     1 => "1 newer certificate is".to_owned(),
-                    several => format!("{several} newer certificates are"),
+                    count => format!("{count} newer certificates are"),
                 },
                 successors.join(", "),
                 revocation.spiffe_id
             ));
         }
-        let grpc = programs(MeshMode::Grpc);
+        let grpc = count_instances(MeshMode::Grpc);
         if grpc > 0 {
             warnings.push(format!(
                 "proxyless gRPC apps ({grpc} in this mesh) check identities, not certificates, and still accept this certificate. Revoke {} to block it there",
@@ -256,7 +272,7 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
             ));
         }
     }
-    if programs(MeshMode::Envoy) > 0 {
+    if count_instances(MeshMode::Envoy) > 0 {
         warnings.push(
             "Envoy cannot close the connections of a single client: the Envoy sidecars of this \
              mesh close the opaque TCP and WebSocket connections of all clients within their drain \
@@ -268,34 +284,35 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
 }
 
 /// The ids of good join tokens that somebody has made.
-fn unused_tokens<'a>(state: &'a State, author: &str) -> Vec<&'a str> {
-    let is_good = |token: &Token| token.used_at == 0 && token.expires_at > state.time_seconds();
+fn unused_tokens<'a>(state: &'a State, creator: &str) -> Vec<&'a str> {
+    let is_valid =
+        |token: &TokenRecord| token.used_at == 0 && token.expires_at > state.time_seconds();
     let tokens = state.tokens().values();
-    let good = tokens.filter(|token| token.author == author && is_good(token));
-    good.map(|token| token.id.as_str()).collect()
+    let valid = tokens.filter(|token| token.author == creator && is_valid(token));
+    valid.map(|token| token.id.as_str()).collect()
 }
 
 /// The serial numbers of good certificates that were got by renewing this one, or one got by that.
 fn successors(state: &State, revocation: &Revocation) -> Vec<String> {
-    let mut line = BTreeSet::from([revocation.serial.as_str()]);
-    let mut good = Vec::new();
+    let mut lineage = BTreeSet::from([revocation.serial.as_str()]);
+    let mut valid = Vec::new();
     for record in state.issuance().records_from(0) {
         let renewed = record.reason.strip_prefix("renewal of ");
-        if renewed.is_none_or(|serial| !line.contains(serial)) {
+        if renewed.is_none_or(|serial| !lineage.contains(serial)) {
             continue;
         }
-        line.insert(&record.serial);
-        let refused = state
+        lineage.insert(&record.serial);
+        let revoked = state
             .mesh()
             .revocation(&record.leaf_sha256, &record.spiffe_id);
-        if refused.is_none() && record.not_after >= state.time_seconds() {
-            good.push(record.serial.clone());
+        if revoked.is_none() && record.not_after >= state.time_seconds() {
+            valid.push(record.serial.clone());
         }
     }
-    good
+    valid
 }
 
-fn view(revocation: &Revocation) -> api::Revocation {
+fn to_proto(revocation: &Revocation) -> api::Revocation {
     api::Revocation {
         subject: revocation.subject.clone(),
         spiffe_id: revocation.spiffe_id.clone(),
@@ -303,6 +320,6 @@ fn view(revocation: &Revocation) -> api::Revocation {
         reason: revocation.reason.clone(),
         author: revocation.author.clone(),
         revoked_at: revocation.revoked_at,
-        ends_at: revocation.ends_at,
+        ends_at: revocation.expires_at,
     }
 }

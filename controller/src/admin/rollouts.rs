@@ -8,47 +8,47 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 use xds_api::maille::v1::move_rollout_request::Step;
 
-use super::documents::{self, Plan};
-use super::{Author, Clients, permissions};
-use crate::consensus::{Agreement, refusal_status};
+use super::documents::{self, WritePlan};
+use super::{ClientsBackend, Principal, permissions};
+use crate::consensus::{Consensus, rejection_status};
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
-use crate::model::rollout::place;
-use crate::model::{Applied, Command, Name, State};
+use crate::model::rollout::bucket;
+use crate::model::{ApplyResult, Command, Name, State};
 
 /// Answers what concerns changes that are not everybody's yet.
 #[derive(Debug, Clone)]
-pub(super) struct Rollouts {
-    agreement: Arc<dyn Agreement>,
-    clients: Arc<dyn Clients>,
+pub(super) struct RolloutHandler {
+    consensus: Arc<dyn Consensus>,
+    clients: Arc<dyn ClientsBackend>,
 }
 
 /// The clients that a change concerns, in the order in which it reaches them.
-struct Concerned(Vec<u32>);
+struct AffectedClients(Vec<u32>);
 
-impl Concerned {
-    fn of(salt: u64, previews: &[api::Preview]) -> Self {
+impl AffectedClients {
+    fn new(salt: u64, previews: &[api::Preview]) -> Self {
         let clients = previews.iter().flat_map(|preview| &preview.clients);
         let nodes: BTreeSet<&str> = clients.map(|client| client.node.as_str()).collect();
         let names = nodes.into_iter().filter_map(|node| node.split_once('/'));
-        let mut places: Vec<u32> = names
-            .map(|(namespace, name)| place(salt, &Name::new(namespace, name)))
+        let mut buckets: Vec<u32> = names
+            .map(|(namespace, name)| bucket(salt, &Name::new(namespace, name)))
             .collect();
-        places.sort_unstable();
-        Self(places)
+        buckets.sort_unstable();
+        Self(buckets)
     }
 
     /// The last place of a share of them, at least one; where it concerns nobody, of all places.
-    fn through(&self, share: u32) -> u32 {
+    fn cutoff_bucket(&self, share: u32) -> u32 {
         let reached = (self.0.len() * share as usize).div_ceil(100);
         match self.0.get(reached.saturating_sub(1)) {
-            Some(place) => *place,
+            Some(bucket) => *bucket,
             None => u32::MAX / 100 * share,
         }
     }
 
     fn stage(&self, through: u32) -> api::Stage {
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-        let reached = self.0.iter().filter(|place| **place <= through).count();
+        let reached = self.0.iter().filter(|bucket| **bucket <= through).count();
         api::Stage {
             concerned: count(self.0.len()),
             reached: count(reached),
@@ -56,24 +56,24 @@ impl Concerned {
     }
 }
 
-impl Rollouts {
-    pub(super) fn new(agreement: Arc<dyn Agreement>, clients: Arc<dyn Clients>) -> Self {
-        Self { agreement, clients }
+impl RolloutHandler {
+    pub(super) fn new(consensus: Arc<dyn Consensus>, clients: Arc<dyn ClientsBackend>) -> Self {
+        Self { consensus, clients }
     }
 
     /// What an apply would do, with whom. Nothing is written.
     pub(super) async fn preview(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: &api::PreviewRequest,
     ) -> Result<api::PreviewResponse, Status> {
         let plan =
-            super::budget::puts(request.documents.clone(), request.namespace.clone()).await?;
-        plan.check(author).await?;
-        let viewer = author.seeing(permissions::SEE_PROXIES).await?;
-        let state = self.agreement.read().await?;
-        let applied = plan.try_on(&state, author.as_str()).accepted();
-        let applied = applied.map_err(|refusal| plan.status(&refusal))?;
+            super::budget::plan_puts(request.documents.clone(), request.namespace.clone()).await?;
+        plan.authorize(principal).await?;
+        let viewer = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        let state = self.consensus.read().await?;
+        let applied = plan.dry_run(&state, principal.as_str()).into_result();
+        let applied = applied.map_err(|rejection| plan.to_status(&rejection))?;
         let index = state.mesh().index();
         let preview = self.clients.preview(plan.command(), index).await?;
         Ok(api::PreviewResponse {
@@ -84,62 +84,66 @@ impl Rollouts {
             }),
             results: documents::results(&applied),
             warnings: warnings(&plan, &state),
-            preview: Some(shown(&viewer, preview)),
+            preview: Some(redact(&viewer, preview)),
         })
     }
 
     /// Begins a rollout.
     pub(super) async fn stage(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::StageRequest,
     ) -> Result<api::StageResponse, Status> {
         check_share(request.share)?;
-        let plan = super::budget::puts(request.documents, request.namespace).await?;
-        plan.check(author).await?;
+        let plan = super::budget::plan_puts(request.documents, request.namespace).await?;
+        plan.authorize(principal).await?;
         let write = plan.write.clone();
         let salt = salt(&request.client, request.sequence);
         let stage = |write: WriteObjects, through: u32, share: u32| {
             Command::StageObjects(StageObjects {
                 write,
                 salt,
-                through,
-                share,
+                max_bucket: through,
+                percent: share,
             })
         };
-        let state = self.agreement.read().await?;
-        if let Some(applied) = author.answered(&state, &request.client, request.sequence) {
-            return begun_before(&plan, &state, applied.clone());
+        let state = self.consensus.read().await?;
+        if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
+        {
+            return replayed_stage_response(&plan, &state, applied.clone());
         }
-        let everybody = stage(write.clone(), u32::MAX, request.share);
-        let (_, tried) = state.tried(author.as_str(), everybody.clone());
-        tried.accepted().map_err(|refusal| plan.status(&refusal))?;
+        let full_rollout = stage(write.clone(), u32::MAX, request.share);
+        let (_, dry_run) = state.dry_run(principal.as_str(), full_rollout.clone());
+        dry_run
+            .into_result()
+            .map_err(|rejection| plan.to_status(&rejection))?;
         let preview = self
             .clients
-            .preview(everybody, state.mesh().index())
+            .preview(full_rollout, state.mesh().index())
             .await?;
-        let concerned = Concerned::of(salt, &[preview]);
-        let through = concerned.through(request.share);
+        let affected = AffectedClients::new(salt, &[preview]);
+        let through = affected.cutoff_bucket(request.share);
         let command = stage(write, through, request.share);
-        let proposal = author.proposal((request.client, request.sequence), command);
-        let applied = self.agreement.propose(proposal).await?.accepted();
-        let applied = applied.map_err(|refusal| plan.status(&refusal))?;
+        let proposal = principal.proposal((request.client, request.sequence), command);
+        let applied = self.consensus.propose(proposal).await?.into_result();
+        let applied = applied.map_err(|rejection| plan.to_status(&rejection))?;
         Ok(api::StageResponse {
-            stage: Some(concerned.stage(through)),
-            ..begun(&plan, &state, &applied)
+            stage: Some(affected.stage(through)),
+            ..stage_response(&plan, &state, &applied)
         })
     }
 
     /// Moves a rollout on.
     pub(super) async fn advance(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::MoveRolloutRequest,
     ) -> Result<api::MoveRolloutResponse, Status> {
-        let state = self.agreement.read().await?;
-        if let Some(applied) = author.answered(&state, &request.client, request.sequence) {
-            let applied = applied.clone().accepted();
-            let applied = applied.map_err(|refusal| refusal_status(&refusal))?;
+        let state = self.consensus.read().await?;
+        if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
+        {
+            let applied = applied.clone().into_result();
+            let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
             return Ok(api::MoveRolloutResponse {
                 index: applied.index,
                 id: request.id,
@@ -147,8 +151,8 @@ impl Rollouts {
                 stage: None,
             });
         }
-        let under_way = state.mesh().rollout();
-        let id = match (request.id, under_way) {
+        let in_progress = state.mesh().rollout();
+        let id = match (request.id, in_progress) {
             (0, None) => return Err(Status::not_found("no rollout is in progress")),
             (id, None) => {
                 let text = format!("rollout {id} is not in progress");
@@ -157,10 +161,10 @@ impl Rollouts {
             (0, Some(rollout)) => rollout.id(),
             (id, _) => id,
         };
-        if let Some(rollout) = under_way {
+        if let Some(rollout) = in_progress {
             for key in rollout.keys() {
-                for right in permissions::put(key.kind()) {
-                    author.must_with(key, right).await?;
+                for permission in permissions::put(key.kind()) {
+                    principal.require_on_object(key, permission).await?;
                 }
             }
         }
@@ -179,18 +183,18 @@ impl Rollouts {
             Step::Abort => command.set_step(RolloutStep::Abort),
             Step::Widen => {
                 check_share(request.share)?;
-                let concerned = self.concerned(&state, id).await?;
-                let reached = under_way.map_or(0, |rollout| rollout.through());
+                let affected = self.affected_clients(&state, id).await?;
+                let reached = in_progress.map_or(0, |rollout| rollout.max_bucket());
                 command.set_step(RolloutStep::Widen);
-                command.share = request.share;
-                command.through = concerned.through(request.share).max(reached);
-                stage = Some(concerned.stage(command.through));
+                command.percent = request.share;
+                command.max_bucket = affected.cutoff_bucket(request.share).max(reached);
+                stage = Some(affected.stage(command.max_bucket));
             }
         }
-        let write = (request.client, request.sequence);
-        let proposal = author.proposal(write, Command::MoveRollout(command));
-        let applied = self.agreement.propose(proposal).await?.accepted();
-        let applied = applied.map_err(|refusal| refusal_status(&refusal))?;
+        let idempotency_key = (request.client, request.sequence);
+        let proposal = principal.proposal(idempotency_key, Command::MoveRollout(command));
+        let applied = self.consensus.propose(proposal).await?.into_result();
+        let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
         Ok(api::MoveRolloutResponse {
             index: applied.index,
             id,
@@ -200,46 +204,46 @@ impl Rollouts {
     }
 
     /// Whom a rollout concerns: those that it would reach yet, and those that would go back were it aborted.
-    async fn concerned(&self, state: &State, id: u64) -> Result<Concerned, Status> {
+    async fn affected_clients(&self, state: &State, id: u64) -> Result<AffectedClients, Status> {
         let salt = state.mesh().rollout().map_or(0, |rollout| rollout.salt());
         let mut previews = Vec::new();
         for (step, through) in [(RolloutStep::Widen, u32::MAX), (RolloutStep::Abort, 0)] {
             let command = Command::MoveRollout(MoveRollout {
                 id,
                 step: step as i32,
-                through,
-                share: 0,
+                max_bucket: through,
+                percent: 0,
             });
             let index = state.mesh().index();
             previews.push(self.clients.preview(command, index).await?);
         }
-        Ok(Concerned::of(salt, &previews))
+        Ok(AffectedClients::new(salt, &previews))
     }
 }
 
 /// What the author may see of a preview: some clients, and what is sent to them.
-fn shown(author: &Author, mut preview: api::Preview) -> api::Preview {
-    let all = preview.clients.len();
+fn redact(principal: &Principal, mut preview: api::Preview) -> api::Preview {
+    let total = preview.clients.len();
     preview
         .clients
-        .retain(|client| author.sees_node(&client.node));
-    let hidden = all - preview.clients.len();
+        .retain(|client| principal.can_view_node(&client.node));
+    let hidden = total - preview.clients.len();
     if hidden == 0 {
         return preview;
     }
     preview.hidden_clients = u32::try_from(hidden).unwrap_or(u32::MAX);
-    let told = preview.clients.iter().flat_map(|client| &client.resources);
-    let told: BTreeSet<u32> = told.copied().collect();
-    let mut place = 0..;
+    let visible = preview.clients.iter().flat_map(|client| &client.resources);
+    let visible: BTreeSet<u32> = visible.copied().collect();
+    let mut indices = 0..;
     preview.resources.retain(|_| {
-        let resource = place.next();
-        resource.is_some_and(|resource| told.contains(&resource))
+        let resource = indices.next();
+        resource.is_some_and(|resource| visible.contains(&resource))
     });
     // They keep their order.
-    let places: BTreeMap<u32, u32> = told.into_iter().zip(0..).collect();
+    let new_indices: BTreeMap<u32, u32> = visible.into_iter().zip(0..).collect();
     for client in &mut preview.clients {
         for resource in &mut client.resources {
-            *resource = places[resource];
+            *resource = new_indices[resource];
         }
     }
     preview
@@ -250,15 +254,15 @@ pub(super) fn describe(state: &State) -> Option<api::Rollout> {
     let rollout = state.mesh().rollout()?;
     Some(api::Rollout {
         id: rollout.id(),
-        share: rollout.share(),
+        share: rollout.percent(),
         author: rollout.author().to_owned(),
         objects: rollout.keys().map(ToString::to_string).collect(),
     })
 }
 
 /// What is told of a beginning, but for how many it has reached.
-fn begun(plan: &Plan, state: &State, applied: &Applied) -> api::StageResponse {
-    let is_new = applied.objects.iter().any(|one| one.outcome != 0);
+fn stage_response(plan: &WritePlan, state: &State, applied: &ApplyResult) -> api::StageResponse {
+    let is_new = applied.objects.iter().any(|object| object.outcome != 0);
     api::StageResponse {
         index: applied.index,
         id: if is_new { applied.index } else { 0 },
@@ -269,22 +273,22 @@ fn begun(plan: &Plan, state: &State, applied: &Applied) -> api::StageResponse {
 }
 
 /// The same to a caller that asks again because it has not heard the answer.
-fn begun_before(
-    plan: &Plan,
+fn replayed_stage_response(
+    plan: &WritePlan,
     state: &State,
-    applied: Applied,
+    applied: ApplyResult,
 ) -> Result<api::StageResponse, Status> {
     let applied = applied
-        .accepted()
-        .map_err(|refusal| plan.status(&refusal))?;
-    Ok(begun(plan, state, &applied))
+        .into_result()
+        .map_err(|rejection| plan.to_status(&rejection))?;
+    Ok(stage_response(plan, state, &applied))
 }
 
-fn warnings(plan: &Plan, state: &State) -> Vec<String> {
+fn warnings(plan: &WritePlan, state: &State) -> Vec<String> {
     // As if it were written: its objects may be about each other.
-    let (written, _) = state.tried("", plan.command());
+    let (applied_state, _) = state.dry_run("", plan.command());
     let mut warnings = plan.warnings.clone();
-    warnings.extend(plan.differences(written.mesh()));
+    warnings.extend(plan.capability_warnings(applied_state.mesh()));
     warnings
 }
 
@@ -308,37 +312,40 @@ fn salt(client: &str, sequence: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::tests::{Log, service};
+    use crate::model::tests::{TestLog, service};
 
     #[test]
     fn a_stage_reaches_its_share_and_at_least_one() {
-        let concerned = Concerned((1..=20).map(|place| place * 1000).collect());
+        let affected = AffectedClients((1..=20).map(|bucket| bucket * 1000).collect());
         let check = |share, reached| {
-            let through = concerned.through(share);
-            assert_eq!(concerned.stage(through).reached, reached, "{share} %");
+            let through = affected.cutoff_bucket(share);
+            assert_eq!(affected.stage(through).reached, reached, "{share} %");
         };
         check(1, 1);
         check(10, 2);
         check(11, 3);
         check(50, 10);
         check(99, 20);
-        assert_eq!(Concerned(Vec::new()).through(50), u32::MAX / 100 * 50);
+        assert_eq!(
+            AffectedClients(Vec::new()).cutoff_bucket(50),
+            u32::MAX / 100 * 50
+        );
     }
 
     #[test]
-    fn what_is_not_written_yet_is_warned_of_all_the_same() {
+    fn warnings_cover_objects_that_are_not_yet_written() {
         let policy = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, rules: [{}]}\n";
         let document = api::Document {
             file: "mesh.yaml".to_owned(),
             text: service("web") + policy,
         };
-        let plan = documents::puts(&[document], "").expect("it can be read");
-        let told = warnings(&plan, &Log::new().state).join("\n");
-        assert!(told.contains("selects no workloads"), "{told}");
+        let plan = documents::plan_puts(&[document], "").expect("it can be read");
+        let text = warnings(&plan, &TestLog::new().state).join("\n");
+        assert!(text.contains("selects no workloads"), "{text}");
     }
 
     #[test]
-    fn a_preview_shows_the_clients_of_the_askers_namespaces() {
+    fn preview_shows_only_clients_in_the_callers_namespaces() {
         let client = |node: &str, resources: &[u32]| api::PreviewedClient {
             node: node.to_owned(),
             resources: resources.to_vec(),
@@ -348,19 +355,19 @@ mod tests {
             name: name.to_owned(),
             ..Default::default()
         };
-        let all = api::Preview {
+        let full = api::Preview {
             clients: vec![client("bank/a", &[0, 1]), client("shop/b", &[1, 2])],
             resources: ["bank's", "both", "shop's"].map(resource).to_vec(),
             ..Default::default()
         };
-        let seen = shown(&Author::of_namespace("shop"), all.clone());
+        let redacted = redact(&Principal::editor_of("shop"), full.clone());
         let expected = api::Preview {
             clients: vec![client("shop/b", &[0, 1])],
             resources: ["both", "shop's"].map(resource).to_vec(),
             hidden_clients: 1,
             ..Default::default()
         };
-        assert_eq!(seen, expected);
-        assert_eq!(shown(&Author::named("root"), all.clone()), all);
+        assert_eq!(redacted, expected);
+        assert_eq!(redact(&Principal::named("root"), full.clone()), full);
     }
 }

@@ -6,78 +6,85 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 
 use super::authority::root_view;
-use super::{Author, Clients};
-use crate::consensus::refusal_status;
-use crate::identity::{Authority, Remaining, RotationError, now, other_root};
+use super::{ClientsBackend, Principal};
+use crate::consensus::rejection_status;
+use crate::identity::{Authority, RootUsage, RotationError, inactive_root, now};
 use crate::model::{Command, RootPhase};
 
 /// The rotation's calls.
 #[derive(Debug, Clone)]
-pub(super) struct Rotation {
+pub(super) struct RotationHandler {
     authority: Authority,
-    clients: Arc<dyn Clients>,
+    clients: Arc<dyn ClientsBackend>,
 }
 
-impl Rotation {
-    pub(super) fn new(authority: Authority, clients: Arc<dyn Clients>) -> Self {
+impl RotationHandler {
+    pub(super) fn new(authority: Authority, clients: Arc<dyn ClientsBackend>) -> Self {
         Self { authority, clients }
     }
 
     pub(super) async fn rotate(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: api::RotateRequest,
     ) -> Result<api::RotateResponse, Status> {
-        let agreement = self.authority.agreement();
-        let state = agreement.read().await?;
+        let consensus = self.authority.consensus();
+        let state = consensus.read().await?;
         // Asked again, it would find its own change under way.
-        let before = author.answered(&state, &request.client, request.sequence);
-        let applied = match before.cloned() {
-            Some(before) => before,
+        let cached = principal.cached_response(&state, &request.client, request.sequence);
+        let applied = match cached.cloned() {
+            Some(cached) => cached,
             None => {
                 let trust = match request.abort {
                     false => self.authority.prepare_root(&state),
-                    true => self.authority.abandon_root(&state),
+                    true => self.authority.cancel_rotation(&state),
                 };
-                let command = Command::SetTrust(trust.map_err(|failure| refused(&failure))?);
-                let write = (request.client, request.sequence);
-                agreement.propose(author.proposal(write, command)).await?
+                let command = Command::SetTrust(trust.map_err(|error| to_status(&error))?);
+                let idempotency_key = (request.client, request.sequence);
+                consensus
+                    .propose(principal.proposal(idempotency_key, command))
+                    .await?
             }
         };
-        let applied = applied.accepted();
-        let index = applied.map_err(|refusal| refusal_status(&refusal))?.index;
+        let applied = applied.into_result();
+        let index = applied
+            .map_err(|rejection| rejection_status(&rejection))?
+            .index;
         Ok(api::RotateResponse { index })
     }
 
     /// From a state of this moment; of those that are waited for, whom the author may see.
-    pub(super) async fn describe(&self, author: Author) -> Result<api::RotationResponse, Status> {
-        let state = self.authority.agreement().read().await?;
+    pub(super) async fn describe(
+        &self,
+        principal: Principal,
+    ) -> Result<api::RotationResponse, Status> {
+        let state = self.authority.consensus().read().await?;
         let active = state.mesh().active_root().map(root_view).transpose()?;
-        let mut answer = api::RotationResponse {
+        let mut response = api::RotationResponse {
             active,
             ..Default::default()
         };
-        let Some(other) = other_root(&state) else {
-            return Ok(answer);
+        let Some(other) = inactive_root(&state) else {
+            return Ok(response);
         };
-        answer.other = Some(root_view(other)?);
-        answer.since = other.since;
+        response.other = Some(root_view(other)?);
+        response.since = other.since;
         if other.phase() == RootPhase::Prepared {
-            let sees = Box::new(move |node: &str| author.sees_node(node));
-            answer.trust = Some(self.clients.trust(sees).await);
-            return Ok(answer);
+            let visible = Box::new(move |node: &str| principal.can_view_node(node));
+            response.trust = Some(self.clients.trust_progress(visible).await);
+            return Ok(response);
         }
-        let remaining = Remaining::of(&state, other, now());
-        answer.remaining = remaining.certificates;
-        answer.remaining_until = remaining.until;
-        answer.late_controllers = remaining.signers.into_iter().collect();
-        Ok(answer)
+        let remaining = RootUsage::at(&state, other, now());
+        response.remaining = remaining.certificates;
+        response.remaining_until = remaining.until;
+        response.late_controllers = remaining.signers.into_iter().collect();
+        Ok(response)
     }
 }
 
-fn refused(failure: &RotationError) -> Status {
-    match failure {
-        RotationError::Root(_) => Status::internal(failure.to_string()),
-        _ => Status::failed_precondition(failure.to_string()),
+fn to_status(error: &RotationError) -> Status {
+    match error {
+        RotationError::Root(_) => Status::internal(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
     }
 }

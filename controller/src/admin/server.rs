@@ -21,18 +21,18 @@ use xds_api::maille::v1::{
     UnhealthyServicesRequest, UnhealthyServicesResponse, UnrevokeRequest, UnrevokeResponse,
 };
 
-use super::authority::{AuthorityCalls, RecordStream};
-use super::backends::{ChunkStream, Clients, ClusterCalls, Objects};
-use super::health::HealthCalls;
-use super::permissions::{self, Right};
-use super::read_batcher::SharedRead;
-use super::revocations::Revocations;
-use super::rollouts::Rollouts;
-use super::rotation::Rotation;
-use super::tokens::Tokens;
+use super::authority::{AuthorityHandler, RecordStream};
+use super::backends::{ChunkStream, ClientsBackend, ClusterBackend, ObjectBackend};
+use super::health::HealthHandler;
+use super::permissions::{self, Permission};
+use super::read_batcher::ReadBatcher;
+use super::revocations::RevocationHandler;
+use super::rollouts::RolloutHandler;
+use super::rotation::RotationHandler;
+use super::tokens::TokenHandler;
 use super::unhealthy::UnhealthyServices;
-use super::{Author, Callers, documents, strict_ports, validate, view};
-use crate::consensus::Agreement;
+use super::{Authenticator, Principal, documents, strict_ports, validate, view};
+use crate::consensus::Consensus;
 use crate::identity::Authority;
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
 use crate::model::{Kind, Name, ObjectKey};
@@ -40,19 +40,19 @@ use crate::peer_ca::Role;
 use crate::supervise::Stage;
 
 /// The largest apply: a whole mesh in one file. Far above what a person writes, far below what would hurt.
-const MAX_REQUEST: usize = 32 << 20;
+const MAX_REQUEST_BYTES: usize = 32 << 20;
 /// The longest wait of one call: a caller that went away is noticed by then.
-const AWAIT_LIMIT: Duration = Duration::from_secs(30);
+const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// The parts that answer.
 #[derive(Debug, Clone)]
-pub struct Families {
+pub struct AdminBackends {
     /// The mesh's objects.
-    pub objects: Arc<dyn Objects>,
+    pub objects: Arc<dyn ObjectBackend>,
     /// The Raft cluster.
-    pub cluster: Arc<dyn ClusterCalls>,
+    pub cluster: Arc<dyn ClusterBackend>,
     /// xDS clients.
-    pub clients: Arc<dyn Clients>,
+    pub clients: Arc<dyn ClientsBackend>,
     /// The certificate authority, and through it the agreed state.
     pub authority: Authority,
 }
@@ -60,77 +60,92 @@ pub struct Families {
 /// Answers `maille.v1.Admin`.
 #[derive(Debug, Clone)]
 pub struct AdminService {
-    objects: Arc<dyn Objects>,
-    cluster: Arc<dyn ClusterCalls>,
-    clients: Arc<dyn Clients>,
-    health: HealthCalls,
+    objects: Arc<dyn ObjectBackend>,
+    cluster: Arc<dyn ClusterBackend>,
+    clients: Arc<dyn ClientsBackend>,
+    health: HealthHandler,
     unhealthy: UnhealthyServices,
-    tokens: Tokens,
-    revocations: Revocations,
-    rollouts: Rollouts,
-    rotation: Rotation,
-    authority: AuthorityCalls,
-    callers: Callers,
-    agreement: Arc<dyn Agreement>,
-    newest: Arc<SharedRead>,
+    tokens: TokenHandler,
+    revocations: RevocationHandler,
+    rollouts: RolloutHandler,
+    rotation: RotationHandler,
+    authority: AuthorityHandler,
+    authenticator: Authenticator,
+    consensus: Arc<dyn Consensus>,
+    read_batcher: Arc<ReadBatcher>,
 }
 
 impl AdminService {
     /// The tonic service. `tls::Caller` must stand in each request's extensions.
-    pub fn server(stage: &Stage, callers: Callers, families: Families) -> AdminServer<Self> {
-        AdminServer::new(Self::new(stage, callers, families)).max_decoding_message_size(MAX_REQUEST)
+    pub fn server(
+        stage: &Stage,
+        authenticator: Authenticator,
+        backends: AdminBackends,
+    ) -> AdminServer<Self> {
+        AdminServer::new(Self::new(stage, authenticator, backends))
+            .max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    pub(super) fn new(stage: &Stage, callers: Callers, families: Families) -> Self {
-        let agreement = families.authority.agreement();
+    pub(super) fn new(
+        stage: &Stage,
+        authenticator: Authenticator,
+        backends: AdminBackends,
+    ) -> Self {
+        let consensus = backends.authority.consensus();
         Self {
-            agreement: Arc::clone(agreement),
-            newest: Arc::default(),
-            health: HealthCalls {
-                cluster: Arc::clone(&families.cluster),
-                clients: Arc::clone(&families.clients),
-                authority: families.authority.clone(),
+            consensus: Arc::clone(consensus),
+            read_batcher: Arc::default(),
+            health: HealthHandler {
+                cluster: Arc::clone(&backends.cluster),
+                clients: Arc::clone(&backends.clients),
+                authority: backends.authority.clone(),
             },
-            unhealthy: UnhealthyServices::start(stage, agreement.state()),
-            objects: families.objects,
-            cluster: families.cluster,
-            tokens: Tokens::new(Arc::clone(agreement)),
-            revocations: Revocations::new(&families.authority),
-            rollouts: Rollouts::new(Arc::clone(agreement), Arc::clone(&families.clients)),
-            rotation: Rotation::new(families.authority.clone(), Arc::clone(&families.clients)),
-            clients: families.clients,
-            authority: AuthorityCalls::new(families.authority, stage.clone()),
-            callers,
+            unhealthy: UnhealthyServices::start(stage, consensus.state()),
+            objects: backends.objects,
+            cluster: backends.cluster,
+            tokens: TokenHandler::new(Arc::clone(consensus)),
+            revocations: RevocationHandler::new(&backends.authority),
+            rollouts: RolloutHandler::new(Arc::clone(consensus), Arc::clone(&backends.clients)),
+            rotation: RotationHandler::new(
+                backends.authority.clone(),
+                Arc::clone(&backends.clients),
+            ),
+            clients: backends.clients,
+            authority: AuthorityHandler::new(backends.authority, stage.clone()),
+            authenticator,
         }
     }
 
     /// Who calls to change something, by a state that has every revocation: this controller's own may be old, or empty.
-    async fn writer<T: Sync>(&self, request: &Request<T>) -> Result<Author, Status> {
-        self.callers.author(request)?;
-        self.newest.read(|| self.agreement.read()).await?;
-        self.callers.author(request)
+    async fn authenticate_writer<T: Sync>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Principal, Status> {
+        self.authenticator.authenticate(request)?;
+        self.read_batcher.read(|| self.consensus.read()).await?;
+        self.authenticator.authenticate(request)
     }
 
     /// The same, of this role at least where a certificate says one. Kubernetes' rules are asked of each object.
-    async fn editor<T: Sync>(&self, request: &Request<T>) -> Result<Author, Status> {
-        let author = self.writer(request).await?;
-        author.must_be(Role::Editor)?;
-        Ok(author)
+    async fn require_editor<T: Sync>(&self, request: &Request<T>) -> Result<Principal, Status> {
+        let principal = self.authenticate_writer(request).await?;
+        principal.require_role(Role::Editor)?;
+        Ok(principal)
     }
 
     /// Who calls, and has a right that is of no namespace.
-    async fn permitted<T: Sync>(
+    async fn authorize<T: Sync>(
         &self,
         request: &Request<T>,
-        right: Right,
-    ) -> Result<Author, Status> {
+        permission: Permission,
+    ) -> Result<Principal, Status> {
         // A copy of the state is also for when there is no majority left.
-        let author = match right.role == Role::Admin && right.resource != "snapshots" {
-            true => self.writer(request).await?,
-            false => self.callers.author(request)?,
+        let principal = match permission.role == Role::Admin && permission.resource != "snapshots" {
+            true => self.authenticate_writer(request).await?,
+            false => self.authenticator.authenticate(request)?,
         };
-        author.must(right).await?;
-        Ok(author)
+        principal.require(permission).await?;
+        Ok(principal)
     }
 }
 
@@ -140,24 +155,26 @@ impl Admin for AdminService {
         &self,
         request: Request<ApplyRequest>,
     ) -> Result<Response<ApplyResponse>, Status> {
-        let author = self.editor(&request).await?;
+        let principal = self.require_editor(&request).await?;
         self.objects
-            .apply(&author, request.into_inner())
+            .apply(&principal, request.into_inner())
             .await
             .map(Response::new)
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        let asked = request.get_ref();
-        let namespace = match (asked.all_namespaces, asked.namespace.as_str()) {
+        let principal = self.authenticator.authenticate(&request)?;
+        let query = request.get_ref();
+        let namespace = match (query.all_namespaces, query.namespace.as_str()) {
             (true, _) => "",
             (false, "") => DEFAULT_NAMESPACE,
             (false, namespace) => namespace,
         };
-        for kind in documents::kinds(&asked.kind)? {
+        for kind in documents::parse_kinds(&query.kind)? {
             let key = ObjectKey::new(kind, Name::new(namespace, ""));
-            author.must_with(&key, permissions::see(kind)).await?;
+            principal
+                .require_on_object(&key, permissions::view(kind))
+                .await?;
         }
         self.objects
             .get(request.into_inner())
@@ -169,9 +186,9 @@ impl Admin for AdminService {
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<DeleteResponse>, Status> {
-        let author = self.editor(&request).await?;
+        let principal = self.require_editor(&request).await?;
         self.objects
-            .delete(&author, request.into_inner())
+            .delete(&principal, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -180,8 +197,8 @@ impl Admin for AdminService {
         &self,
         request: Request<api::ValidateRequest>,
     ) -> Result<Response<api::ValidateResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        let response = validate::validate(&author, &*self.agreement, request.into_inner()).await;
+        let principal = self.authenticator.authenticate(&request)?;
+        let response = validate::validate(&principal, &*self.consensus, request.into_inner()).await;
         response.map(Response::new)
     }
 
@@ -189,8 +206,8 @@ impl Admin for AdminService {
         &self,
         request: Request<api::ExplainRequest>,
     ) -> Result<Response<api::ExplainResponse>, Status> {
-        self.callers.author(&request)?;
-        let kind = documents::one_kind(&request.get_ref().kind)?;
+        self.authenticator.authenticate(&request)?;
+        let kind = documents::parse_kind(&request.get_ref().kind)?;
         Ok(Response::new(view::explain(kind)))
     }
 
@@ -198,16 +215,16 @@ impl Admin for AdminService {
         &self,
         request: Request<api::AwaitChangeRequest>,
     ) -> Result<Response<api::AwaitChangeResponse>, Status> {
-        self.callers.author(&request)?;
+        self.authenticator.authenticate(&request)?;
         let request = request.into_inner();
-        let limit = Duration::from_millis(request.limit_millis.into()).min(AWAIT_LIMIT);
-        if !limit.is_zero() {
-            let mut states = self.agreement.state();
+        let timeout = Duration::from_millis(request.limit_millis.into()).min(MAX_WAIT);
+        if !timeout.is_zero() {
+            let mut states = self.consensus.state();
             let changed = states.wait_for(|state| state.mesh().index() > request.index);
             // The response is the current index, whether or not it has changed in time.
-            drop(tokio::time::timeout(limit, changed).await);
+            drop(tokio::time::timeout(timeout, changed).await);
         }
-        let index = self.agreement.read().await?.mesh().index();
+        let index = self.consensus.read().await?.mesh().index();
         Ok(Response::new(api::AwaitChangeResponse { index }))
     }
 
@@ -215,34 +232,37 @@ impl Admin for AdminService {
         &self,
         request: Request<PreviewRequest>,
     ) -> Result<Response<PreviewResponse>, Status> {
-        let author = self.editor(&request).await?;
-        let answer = self.rollouts.preview(&author, request.get_ref()).await;
-        answer.map(Response::new)
+        let principal = self.require_editor(&request).await?;
+        let response = self.rollouts.preview(&principal, request.get_ref()).await;
+        response.map(Response::new)
     }
 
     async fn stage(
         &self,
         request: Request<StageRequest>,
     ) -> Result<Response<StageResponse>, Status> {
-        let author = self.editor(&request).await?;
-        let answer = self.rollouts.stage(&author, request.into_inner()).await;
-        answer.map(Response::new)
+        let principal = self.require_editor(&request).await?;
+        let response = self.rollouts.stage(&principal, request.into_inner()).await;
+        response.map(Response::new)
     }
 
     async fn move_rollout(
         &self,
         request: Request<MoveRolloutRequest>,
     ) -> Result<Response<MoveRolloutResponse>, Status> {
-        let author = self.editor(&request).await?;
-        let answer = self.rollouts.advance(&author, request.into_inner()).await;
-        answer.map(Response::new)
+        let principal = self.require_editor(&request).await?;
+        let response = self
+            .rollouts
+            .advance(&principal, request.into_inner())
+            .await;
+        response.map(Response::new)
     }
 
     async fn status(
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        self.permitted(&request, permissions::SEE_CONTROLLERS)
+        self.authorize(&request, permissions::VIEW_CONTROLLERS)
             .await?;
         self.health.status().await.map(Response::new)
     }
@@ -251,7 +271,7 @@ impl Admin for AdminService {
         &self,
         request: Request<HealthRequest>,
     ) -> Result<Response<HealthResponse>, Status> {
-        self.permitted(&request, permissions::SEE_CONTROLLERS)
+        self.authorize(&request, permissions::VIEW_CONTROLLERS)
             .await?;
         let health = self.health.health(request.into_inner()).await;
         health.map(Response::new)
@@ -261,16 +281,18 @@ impl Admin for AdminService {
         &self,
         request: Request<UnhealthyServicesRequest>,
     ) -> Result<Response<UnhealthyServicesResponse>, Status> {
-        let right = permissions::see(Kind::Service);
-        let author = self.callers.author(&request)?;
-        let only = request.into_inner().namespace;
-        let listed = if only.is_empty() {
-            let author = author.seeing(right).await?;
-            let includes = move |namespace: &str| author.sees(namespace);
+        let permission = permissions::view(Kind::Service);
+        let principal = self.authenticator.authenticate(&request)?;
+        let wanted_namespace = request.into_inner().namespace;
+        let listed = if wanted_namespace.is_empty() {
+            let principal = principal.scoped_to(permission).await?;
+            let includes = move |namespace: &str| principal.can_view(namespace);
             self.unhealthy.list(includes).await
         } else {
-            author.must_in(&only, right).await?;
-            let includes = move |namespace: &str| namespace == only;
+            principal
+                .require_in_namespace(&wanted_namespace, permission)
+                .await?;
+            let includes = move |namespace: &str| namespace == wanted_namespace;
             self.unhealthy.list(includes).await
         };
         listed.map(Response::new)
@@ -280,13 +302,19 @@ impl Admin for AdminService {
         &self,
         request: Request<StrictPortsRequest>,
     ) -> Result<Response<StrictPortsResponse>, Status> {
-        let right = permissions::see(Kind::Service);
-        let author = self.callers.author(&request)?.seeing(right).await?;
+        let permission = permissions::view(Kind::Service);
+        let principal = self
+            .authenticator
+            .authenticate(&request)?
+            .scoped_to(permission)
+            .await?;
         let request = request.into_inner();
         for port in request.service_ports.iter().chain(&request.workload_ports) {
-            author.must_in(&port.namespace, right).await?;
+            principal
+                .require_in_namespace(&port.namespace, permission)
+                .await?;
         }
-        let state = self.agreement.state().borrow().clone();
+        let state = self.consensus.state().borrow().clone();
         strict_ports::find(state.mesh(), request).map(Response::new)
     }
 
@@ -294,7 +322,7 @@ impl Admin for AdminService {
         &self,
         request: Request<MembersRequest>,
     ) -> Result<Response<MembersResponse>, Status> {
-        self.permitted(&request, permissions::SEE_CONTROLLERS)
+        self.authorize(&request, permissions::VIEW_CONTROLLERS)
             .await?;
         self.cluster.members().await.map(Response::new)
     }
@@ -303,11 +331,11 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> Result<Response<RemoveMemberResponse>, Status> {
-        let author = self
-            .permitted(&request, permissions::REMOVE_CONTROLLER)
+        let principal = self
+            .authorize(&request, permissions::REMOVE_CONTROLLER)
             .await?;
         self.cluster
-            .remove_member(&author, request.into_inner())
+            .remove_member(&principal, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -316,9 +344,11 @@ impl Admin for AdminService {
         &self,
         request: Request<TransferLeadershipRequest>,
     ) -> Result<Response<TransferLeadershipResponse>, Status> {
-        let author = self.permitted(&request, permissions::HAND_OVER).await?;
+        let principal = self
+            .authorize(&request, permissions::TRANSFER_LEADERSHIP)
+            .await?;
         self.cluster
-            .transfer_leadership(&author, request.into_inner())
+            .transfer_leadership(&principal, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -327,16 +357,18 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
-        let author = self.writer(&request).await?;
+        let principal = self.authenticate_writer(&request).await?;
         match request.get_ref().purpose() {
             Purpose::Workload => {
                 let namespace = &request.get_ref().namespace;
-                author.must_in(namespace, permissions::MAKE_TOKEN).await?;
+                principal
+                    .require_in_namespace(namespace, permissions::CREATE_TOKEN)
+                    .await?;
             }
-            _ => author.must(permissions::ADD_CONTROLLER).await?,
+            _ => principal.require(permissions::ADD_CONTROLLER).await?,
         }
         self.tokens
-            .create(&author, request.into_inner())
+            .create(&principal, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -345,8 +377,10 @@ impl Admin for AdminService {
         &self,
         request: Request<ListTokensRequest>,
     ) -> Result<Response<ListTokensResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        author.must_in("", permissions::SEE_TOKENS).await?;
+        let principal = self.authenticator.authenticate(&request)?;
+        principal
+            .require_in_namespace("", permissions::VIEW_TOKENS)
+            .await?;
         self.tokens.list().await.map(Response::new)
     }
 
@@ -354,9 +388,9 @@ impl Admin for AdminService {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let author = self.permitted(&request, permissions::REVOKE_TOKEN).await?;
+        let principal = self.authorize(&request, permissions::REVOKE_TOKEN).await?;
         self.tokens
-            .revoke(&author, request.into_inner())
+            .revoke(&principal, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -365,7 +399,8 @@ impl Admin for AdminService {
         &self,
         request: Request<AuthorityRequest>,
     ) -> Result<Response<AuthorityResponse>, Status> {
-        self.permitted(&request, permissions::SEE_AUTHORITY).await?;
+        self.authorize(&request, permissions::VIEW_AUTHORITY)
+            .await?;
         self.authority.describe().map(Response::new)
     }
 
@@ -375,10 +410,12 @@ impl Admin for AdminService {
         &self,
         request: Request<IssuanceLogRequest>,
     ) -> Result<Response<RecordStream>, Status> {
-        let author = self.callers.author(&request)?;
-        author.must_in("", permissions::SEE_CERTIFICATES).await?;
+        let principal = self.authenticator.authenticate(&request)?;
+        principal
+            .require_in_namespace("", permissions::VIEW_CERTIFICATES)
+            .await?;
         self.authority
-            .log(request.into_inner())
+            .issuance_log(request.into_inner())
             .await
             .map(Response::new)
     }
@@ -387,26 +424,31 @@ impl Admin for AdminService {
         &self,
         request: Request<RevokeRequest>,
     ) -> Result<Response<RevokeResponse>, Status> {
-        let author = self.permitted(&request, permissions::REVOKE).await?;
-        let answer = self.revocations.revoke(&author, request.into_inner()).await;
-        answer.map(Response::new)
+        let principal = self.authorize(&request, permissions::REVOKE).await?;
+        let response = self
+            .revocations
+            .revoke(&principal, request.into_inner())
+            .await;
+        response.map(Response::new)
     }
 
     async fn unrevoke(
         &self,
         request: Request<UnrevokeRequest>,
     ) -> Result<Response<UnrevokeResponse>, Status> {
-        let author = self.permitted(&request, permissions::UNREVOKE).await?;
-        let answer = self.revocations.unrevoke(&author, request.into_inner());
-        answer.await.map(Response::new)
+        let principal = self.authorize(&request, permissions::UNREVOKE).await?;
+        let response = self.revocations.unrevoke(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn revocations(
         &self,
         request: Request<RevocationsRequest>,
     ) -> Result<Response<RevocationsResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        author.must_in("", permissions::SEE_REVOCATIONS).await?;
+        let principal = self.authenticator.authenticate(&request)?;
+        principal
+            .require_in_namespace("", permissions::VIEW_REVOCATIONS)
+            .await?;
         self.revocations.list().await.map(Response::new)
     }
 
@@ -414,53 +456,60 @@ impl Admin for AdminService {
         &self,
         request: Request<RotateRequest>,
     ) -> Result<Response<RotateResponse>, Status> {
-        let author = self.permitted(&request, permissions::ROTATE).await?;
-        let answer = self.rotation.rotate(&author, request.into_inner()).await;
-        answer.map(Response::new)
+        let principal = self.authorize(&request, permissions::ROTATE).await?;
+        let response = self.rotation.rotate(&principal, request.into_inner()).await;
+        response.map(Response::new)
     }
 
     async fn rotation(
         &self,
         request: Request<RotationRequest>,
     ) -> Result<Response<RotationResponse>, Status> {
-        let author = self.permitted(&request, permissions::SEE_AUTHORITY).await?;
-        let author = author.seeing(permissions::SEE_PROXIES).await?;
-        self.rotation.describe(author).await.map(Response::new)
+        let principal = self
+            .authorize(&request, permissions::VIEW_AUTHORITY)
+            .await?;
+        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        self.rotation.describe(principal).await.map(Response::new)
     }
 
     async fn proxies(
         &self,
         request: Request<ProxiesRequest>,
     ) -> Result<Response<ProxiesResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        let author = author.seeing(permissions::SEE_PROXIES).await?;
-        let mut answer = self.clients.proxies().await?;
-        answer.proxies.retain(|proxy| author.sees_node(&proxy.node));
-        Ok(Response::new(answer))
+        let principal = self.authenticator.authenticate(&request)?;
+        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        let mut response = self.clients.proxies().await?;
+        response
+            .proxies
+            .retain(|proxy| principal.can_view_node(&proxy.node));
+        Ok(Response::new(response))
     }
 
     async fn await_live(
         &self,
         request: Request<AwaitLiveRequest>,
     ) -> Result<Response<AwaitLiveResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        let author = author.seeing(permissions::SEE_PROXIES).await?;
+        let principal = self.authenticator.authenticate(&request)?;
+        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let request = request.into_inner();
-        let limit = Duration::from_millis(u64::from(request.limit_millis)).min(AWAIT_LIMIT);
-        let sees = Box::new(move |node: &str| author.sees_node(node));
-        let answer = self.clients.await_live(request.index, limit, sees).await;
-        answer.map(Response::new)
+        let timeout = Duration::from_millis(u64::from(request.limit_millis)).min(MAX_WAIT);
+        let visible = Box::new(move |node: &str| principal.can_view_node(node));
+        let response = self
+            .clients
+            .await_live(request.index, timeout, visible)
+            .await;
+        response.map(Response::new)
     }
 
     async fn loads(
         &self,
         request: Request<LoadsRequest>,
     ) -> Result<Response<LoadsResponse>, Status> {
-        let author = self.callers.author(&request)?;
-        let author = author.seeing(permissions::SEE_LOADS).await?;
-        let sees = Box::new(move |namespace: &str| author.sees(namespace));
-        let answer = self.clients.loads(request.into_inner(), sees).await;
-        answer.map(Response::new)
+        let principal = self.authenticator.authenticate(&request)?;
+        let principal = principal.scoped_to(permissions::VIEW_LOADS).await?;
+        let visible = Box::new(move |namespace: &str| principal.can_view(namespace));
+        let response = self.clients.loads(request.into_inner(), visible).await;
+        response.map(Response::new)
     }
 
     type SaveSnapshotStream = ChunkStream;
@@ -469,7 +518,7 @@ impl Admin for AdminService {
         &self,
         request: Request<SaveSnapshotRequest>,
     ) -> Result<Response<ChunkStream>, Status> {
-        self.permitted(&request, permissions::SAVE_SNAPSHOT).await?;
+        self.authorize(&request, permissions::SAVE_SNAPSHOT).await?;
         self.cluster.save_snapshot().await
     }
 }

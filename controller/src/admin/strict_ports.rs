@@ -38,8 +38,10 @@ pub(super) fn find(
 fn any_strict(mesh: &Mesh) -> bool {
     mesh.settings().is_some_and(|settings| {
         let mtls = &settings.object.spec.mtls;
-        let modes = mtls.overrides.iter().map(|one| one.mode);
-        modes.chain([mtls.mode]).any(|one| one == MtlsMode::Strict)
+        let modes = mtls.overrides.iter().map(|entry| entry.mode);
+        modes
+            .chain([mtls.mode])
+            .any(|entry| entry == MtlsMode::Strict)
     })
 }
 
@@ -69,7 +71,7 @@ mod tests {
 
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{Log, instance};
+    use crate::model::tests::{TestLog, instance};
 
     fn port(name: &str, port: u32) -> NamedPort {
         NamedPort {
@@ -81,9 +83,9 @@ mod tests {
 
     #[test]
     fn overrides_apply_to_the_workload_port_and_not_to_the_service_port() {
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         let register = Command::Register(instance("web-1", 1));
-        log.run(register).accepted().unwrap();
+        log.run(register).into_result().unwrap();
         let mut check = |mtls: &str, any_strict: bool, is_strict: bool| {
             let objects = format!(
                 "apiVersion: v1\nkind: Service\nmetadata: {{name: web}}\n\
@@ -91,7 +93,7 @@ mod tests {
                  apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\n\
                  metadata: {{name: default}}\nspec: {{mtls: {mtls}}}\n"
             );
-            log.put(&objects).accepted().unwrap();
+            log.put(&objects).into_result().unwrap();
             let request = StrictPortsRequest {
                 service_ports: vec![port("web", 80), port("absent", 80)],
                 workload_ports: vec![port("web-1", 8080), port("absent", 8080)],
@@ -99,7 +101,7 @@ mod tests {
             let found = find(log.state.mesh(), request).unwrap();
             let expected = Vec::from_iter(is_strict.then(|| port("web-1", 8080)));
             let endpoints = found.service_ports.into_iter();
-            let endpoints: Vec<_> = endpoints.filter_map(|one| one.workload).collect();
+            let endpoints: Vec<_> = endpoints.filter_map(|entry| entry.workload).collect();
             assert_eq!(found.any_strict, any_strict, "{mtls}");
             assert_eq!(endpoints, expected, "{mtls}");
             assert_eq!(found.workload_ports, expected, "{mtls}");

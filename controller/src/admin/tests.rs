@@ -20,49 +20,49 @@ use xds_api::maille::v1::create_token_request::Purpose;
 use xds_api::maille::v1::*;
 
 use super::*;
-use crate::consensus::Agreement;
-use crate::consensus::alone::Alone;
-use crate::identity::{Asking, Authority, AuthoritySettings, Keyring, ServerTls, Standing};
+use crate::consensus::Consensus;
+use crate::consensus::alone::FakeConsensus;
+use crate::identity::{Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls};
 use crate::model::{Command, State};
-use crate::peer_ca::{Kek, Rules};
-use crate::pki::{Facts, P256Key, Term};
+use crate::peer_ca::{K8sRbac, Kek};
+use crate::pki::{CertificateInfo, P256Key, Validity};
 use crate::supervise::Supervisor;
 use crate::tls::Caller;
 
 /// Parts that nobody calls in these tests.
 #[derive(Debug)]
-struct Absent;
+struct StubBackend;
 
-fn absent<T>() -> Result<T, Status> {
+fn not_implemented<T>() -> Result<T, Status> {
     Err(Status::unimplemented("not in this test"))
 }
 
 #[async_trait]
-impl Objects for Absent {
+impl ObjectBackend for StubBackend {
     async fn apply(
         &self,
-        author: &Author,
+        principal: &Principal,
         _request: ApplyRequest,
     ) -> Result<ApplyResponse, Status> {
         Ok(ApplyResponse {
-            warnings: vec![author.to_string()],
+            warnings: vec![principal.to_string()],
             ..ApplyResponse::default()
         })
     }
     async fn get(&self, _request: GetRequest) -> Result<GetResponse, Status> {
-        absent()
+        not_implemented()
     }
     async fn delete(
         &self,
-        _author: &Author,
+        _principal: &Principal,
         _request: DeleteRequest,
     ) -> Result<DeleteResponse, Status> {
-        absent()
+        not_implemented()
     }
 }
 
 #[async_trait]
-impl ClusterCalls for Absent {
+impl ClusterBackend for StubBackend {
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status> {
         Ok((StatusResponse::default(), Arc::default()))
     }
@@ -73,58 +73,62 @@ impl ClusterCalls for Absent {
         None
     }
     async fn members(&self) -> Result<MembersResponse, Status> {
-        absent()
+        not_implemented()
     }
     async fn remove_member(
         &self,
-        _: &Author,
+        _: &Principal,
         _: RemoveMemberRequest,
     ) -> Result<RemoveMemberResponse, Status> {
-        absent()
+        not_implemented()
     }
     async fn transfer_leadership(
         &self,
-        _: &Author,
+        _: &Principal,
         _: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status> {
-        absent()
+        not_implemented()
     }
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
-        absent()
+        not_implemented()
     }
 }
 
 #[async_trait]
-impl Clients for Absent {
+impl ClientsBackend for StubBackend {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
-        absent()
+        not_implemented()
     }
     async fn await_live(
         &self,
         _: u64,
         _: Duration,
-        sees: Choice,
+        visible: NodeFilter,
     ) -> Result<AwaitLiveResponse, Status> {
         let nodes = ["bank/db-1", "shop/web-1"];
-        let unseen = nodes.iter().filter(|node| !sees(node)).count();
+        let unseen = nodes.iter().filter(|node| !visible(node)).count();
         Ok(AwaitLiveResponse {
             unseen: u32::try_from(unseen).unwrap(),
             ..Default::default()
         })
     }
-    async fn trust(&self, sees: Choice) -> AwaitLiveResponse {
-        self.await_live(0, Duration::ZERO, sees)
+    async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse {
+        self.await_live(0, Duration::ZERO, visible)
             .await
             .expect("it answers")
     }
     async fn preview(&self, _: Command, _: u64) -> Result<Preview, Status> {
-        absent()
+        not_implemented()
     }
-    async fn client_status(&self, _: Choice, _: bool) -> Result<(Vec<ClientConfig>, u32), Status> {
-        absent()
+    async fn client_status(
+        &self,
+        _: NodeFilter,
+        _: bool,
+    ) -> Result<(Vec<ClientConfig>, u32), Status> {
+        not_implemented()
     }
-    async fn loads(&self, _: LoadsRequest, _: Sight) -> Result<LoadsResponse, Status> {
-        absent()
+    async fn loads(&self, _: LoadsRequest, _: NamespaceFilter) -> Result<LoadsResponse, Status> {
+        not_implemented()
     }
     fn streams(&self) -> u32 {
         7
@@ -134,47 +138,47 @@ impl Clients for Absent {
     }
 }
 
-struct Site {
-    alone: Arc<Alone>,
+struct Fixture {
+    consensus: Arc<FakeConsensus>,
     authority: Authority,
     service: AdminService,
     supervisor: Supervisor,
 }
 
-async fn site() -> Site {
-    site_with(None).await
+async fn fixture() -> Fixture {
+    fixture_with(None).await
 }
 
-async fn site_with(rules: Option<Arc<dyn Rules>>) -> Site {
-    let (alone, mut supervisor) = (Alone::new(), Supervisor::new());
+async fn fixture_with(reviewer: Option<Arc<dyn K8sRbac>>) -> Fixture {
+    let (consensus, mut supervisor) = (FakeConsensus::new(), Supervisor::new());
     let stage = supervisor.stage("admin");
     let settings = AuthoritySettings {
         controller: "c1".to_owned(),
         leaf_lifetime: Duration::from_secs(3600),
         renew_expired_for: Duration::from_secs(7200),
         root: None,
-        names: Vec::new(),
-        accounts: None,
+        dns_names: Vec::new(),
+        token_reviewer: None,
     };
     let keyring = Keyring::new(Kek::new([3; 32]));
-    let agreement: Arc<dyn Agreement> = Arc::clone(&alone) as _;
-    let authority = Authority::start(&stage, settings, keyring, agreement, ServerTls::new());
-    let mut standing = authority.standing();
-    let issuing = standing.wait_for(|standing| *standing == Standing::Issuing);
+    let dyn_consensus: Arc<dyn Consensus> = Arc::clone(&consensus) as _;
+    let authority = Authority::start(&stage, settings, keyring, dyn_consensus, ServerTls::new());
+    let mut ca_state = authority.state();
+    let issuing = ca_state.wait_for(|ca_state| *ca_state == CaState::Issuing);
     tokio::time::timeout(Duration::from_secs(20), issuing)
         .await
         .unwrap()
         .unwrap();
-    let families = Families {
-        objects: Arc::new(Absent),
-        cluster: Arc::new(Absent),
-        clients: Arc::new(Absent),
+    let backends = AdminBackends {
+        objects: Arc::new(StubBackend),
+        cluster: Arc::new(StubBackend),
+        clients: Arc::new(StubBackend),
         authority: authority.clone(),
     };
-    let callers = Callers::new("mesh.local", alone.state(), rules);
-    let service = AdminService::new(&stage, callers, families);
-    Site {
-        alone,
+    let authenticator = Authenticator::new("mesh.local", consensus.state(), reviewer);
+    let service = AdminService::new(&stage, authenticator, backends);
+    Fixture {
+        consensus,
         authority,
         service,
         supervisor,
@@ -187,49 +191,49 @@ fn from<T>(message: T, caller: Caller) -> Request<T> {
     request
 }
 
-fn root<T>(message: T) -> Request<T> {
+fn as_root<T>(message: T) -> Request<T> {
     from(message, Caller::local(0))
 }
 
-fn holder(uri: &str) -> Caller {
-    granted(uri, "maille:admin", "")
+fn admin_caller(uri: &str) -> Caller {
+    cert_caller(uri, "maille:admin", "")
 }
 
-fn granted(uri: &str, organization: &str, unit: &str) -> Caller {
-    let facts = Facts {
+fn cert_caller(uri: &str, organization: &str, unit: &str) -> Caller {
+    let info = CertificateInfo {
         organization: organization.to_owned(),
         unit: unit.to_owned(),
         uris: vec![uri.to_owned()],
         serial: "1".to_owned(),
-        term: Term {
+        validity: Validity {
             not_before: 0,
             not_after: i64::MAX,
         },
-        ..Facts::default()
+        ..CertificateInfo::default()
     };
     Caller {
         remote: None,
         chain: Arc::from([]),
-        leaf: Some(Arc::new(facts)),
+        leaf: Some(Arc::new(info)),
         local_user: None,
     }
 }
 
 #[tokio::test]
-async fn only_administrators_of_this_mesh_and_root_may_call_and_are_recorded() {
-    let site = site().await;
+async fn only_mesh_admins_and_root_are_accepted_and_recorded_as_authors() {
+    let fixture = fixture().await;
     let check = |caller: Caller, expected: Result<&'static str, Code>| {
-        let service = site.service.clone();
+        let service = fixture.service.clone();
         async move {
-            let answer = service.apply(from(ApplyRequest::default(), caller)).await;
-            let seen = answer
-                .map(|answer| answer.into_inner().warnings[0].clone())
-                .map_err(|refused| refused.code());
-            assert_eq!(expected.map(str::to_owned), seen);
+            let response = service.apply(from(ApplyRequest::default(), caller)).await;
+            let actual = response
+                .map(|response| response.into_inner().warnings[0].clone())
+                .map_err(|error| error.code());
+            assert_eq!(expected.map(str::to_owned), actual);
         }
     };
     check(
-        holder("spiffe://mesh.local/admin/ada"),
+        admin_caller("spiffe://mesh.local/admin/ada"),
         Ok("spiffe://mesh.local/admin/ada"),
     )
     .await;
@@ -239,36 +243,36 @@ async fn only_administrators_of_this_mesh_and_root_may_call_and_are_recorded() {
         "spiffe://mesh.local/ns/a/sa/b",
         "maille-peer://c/n/d",
     ] {
-        check(holder(other), Err(Code::PermissionDenied)).await;
+        check(admin_caller(other), Err(Code::PermissionDenied)).await;
     }
-    let nobody = Caller {
+    let anonymous = Caller {
         remote: None,
         chain: Arc::from([]),
         leaf: None,
         local_user: None,
     };
-    check(nobody, Err(Code::PermissionDenied)).await;
-    site.supervisor.stop().await;
+    check(anonymous, Err(Code::PermissionDenied)).await;
+    fixture.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn a_token_is_made_used_listed_and_revoked() {
-    let site = site().await;
+async fn token_is_created_used_listed_and_revoked() {
+    let fixture = fixture().await;
     let request = CreateTokenRequest {
         purpose: Purpose::Workload.into(),
         namespace: "shop".to_owned(),
         service_account: "web".to_owned(),
         ..CreateTokenRequest::default()
     };
-    let made = site
+    let created = fixture
         .service
-        .create_token(root(request.clone()))
+        .create_token(as_root(request.clone()))
         .await
         .unwrap()
         .into_inner();
-    let token: JoinToken = made.token.parse().unwrap();
+    let token: JoinToken = created.token.parse().unwrap();
     assert_eq!(
-        ("spiffe://mesh.local/ns/shop/sa/web", &made.id),
+        ("spiffe://mesh.local/ns/shop/sa/web", &created.id),
         (token.spiffe_id.as_str(), &token.id)
     );
 
@@ -278,18 +282,18 @@ async fn a_token_is_made_used_listed_and_revoked() {
         .unwrap()
         .der()
         .to_vec();
-    let asking = Asking {
-        request: &csr,
-        token: &made.token,
+    let input = CertifyInput {
+        csr: &csr,
+        token: &created.token,
         account_token: "",
         leaf: None,
-        lapsed: None,
+        expired: None,
         workload: "shop/web-1",
     };
-    site.authority.certify(asking).await.unwrap();
-    let listed = site
+    fixture.authority.certify(input).await.unwrap();
+    let listed = fixture
         .service
-        .list_tokens(root(ListTokensRequest {}))
+        .list_tokens(as_root(ListTokensRequest {}))
         .await
         .unwrap()
         .into_inner()
@@ -299,69 +303,73 @@ async fn a_token_is_made_used_listed_and_revoked() {
         "{listed:?}"
     );
 
-    let second = site
+    let second = fixture
         .service
-        .create_token(root(request))
+        .create_token(as_root(request))
         .await
         .unwrap()
         .into_inner();
-    let revoking = RevokeTokenRequest {
+    let revoke_request = RevokeTokenRequest {
         id: second.id.clone(),
         client: "cli".to_owned(),
         sequence: 1,
     };
     for _ in 0..2 {
-        let revoked = site.service.revoke_token(root(revoking.clone())).await;
+        let revoked = fixture
+            .service
+            .revoke_token(as_root(revoke_request.clone()))
+            .await;
         revoked.expect("asked again, it says the same again");
     }
-    let refused = site
+    let error = fixture
         .authority
-        .certify(Asking {
+        .certify(CertifyInput {
             token: &second.token,
-            ..asking
+            ..input
         })
         .await
         .unwrap_err();
-    assert!(refused.to_string().contains("it was revoked"), "{refused}");
-    let anew = RevokeTokenRequest {
+    assert!(error.to_string().contains("it was revoked"), "{error}");
+    let second_revoke = RevokeTokenRequest {
         sequence: 2,
-        ..revoking
+        ..revoke_request
     };
     assert_eq!(
         Code::NotFound,
-        site.service
-            .revoke_token(root(anew))
+        fixture
+            .service
+            .revoke_token(as_root(second_revoke))
             .await
             .unwrap_err()
             .code()
     );
-    site.supervisor.stop().await;
+    fixture.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn the_issuance_log_verifies_against_the_head_that_the_authority_shows() {
-    let site = site().await;
-    let until = tokio::time::Instant::now() + Duration::from_secs(20);
-    while site.alone.now().issuance().count() == 0 {
+async fn issuance_log_verifies_against_the_reported_head() {
+    let fixture = fixture().await;
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+    while fixture.consensus.current().issuance().count() == 0 {
         assert!(
-            tokio::time::Instant::now() < until,
+            tokio::time::Instant::now() < deadline,
             "the controller's own leaf is not on record"
         );
         tokio::task::yield_now().await;
     }
-    let described = site
+    let authority = fixture
         .service
-        .authority(root(AuthorityRequest {}))
+        .authority(as_root(AuthorityRequest {}))
         .await
         .unwrap()
         .into_inner();
     assert!(
-        !described.sealed && described.roots.len() == 1 && described.issuers.len() == 1,
-        "{described:?}"
+        !authority.sealed && authority.roots.len() == 1 && authority.issuers.len() == 1,
+        "{authority:?}"
     );
-    let records = site
+    let records = fixture
         .service
-        .issuance_log(root(IssuanceLogRequest::default()))
+        .issuance_log(as_root(IssuanceLogRequest::default()))
         .await
         .unwrap()
         .into_inner();
@@ -372,15 +380,15 @@ async fn the_issuance_log_verifies_against_the_head_that_the_authority_shows() {
         .for_each(|record| chain.check(record).unwrap());
     chain
         .finish(
-            described.issued,
-            &hex::decode(&described.chain_head).unwrap(),
+            authority.issued,
+            &hex::decode(&authority.chain_head).unwrap(),
         )
         .unwrap();
-    assert_eq!(Some((1, described.issued)), chain.range());
+    assert_eq!(Some((1, authority.issued)), chain.range());
 
-    let status = site
+    let status = fixture
         .service
-        .status(root(StatusRequest {}))
+        .status(as_root(StatusRequest {}))
         .await
         .unwrap()
         .into_inner();
@@ -388,16 +396,17 @@ async fn the_issuance_log_verifies_against_the_head_that_the_authority_shows() {
         !status.sealed && status.streams == 7 && status.objects.contains_key("Service"),
         "{status:?}"
     );
-    site.supervisor.stop().await;
+    fixture.supervisor.stop().await;
 }
 
 /// What calls of some kinds come to by a certificate's role and namespaces.
 #[tokio::test]
-async fn a_role_and_its_namespaces_bound_what_may_be_asked() {
-    let site = site().await;
+async fn role_and_namespaces_limit_the_allowed_rpcs() {
+    let fixture = fixture().await;
     let ada = "spiffe://mesh.local/admin/ada";
-    let service = &site.service;
-    let caller = |role: &str, namespaces: &str| granted(ada, &format!("maille:{role}"), namespaces);
+    let service = &fixture.service;
+    let caller =
+        |role: &str, namespaces: &str| cert_caller(ada, &format!("maille:{role}"), namespaces);
     let get = async |role: &str, namespaces: &str, namespace: &str| {
         let request = GetRequest {
             kind: "services".to_owned(),
@@ -405,52 +414,52 @@ async fn a_role_and_its_namespaces_bound_what_may_be_asked() {
             all_namespaces: namespace.is_empty(),
             ..Default::default()
         };
-        let answer = service.get(from(request, caller(role, namespaces))).await;
-        answer
+        let response = service.get(from(request, caller(role, namespaces))).await;
+        response
             .map(drop)
-            .map_err(|refused| refused.message().to_owned())
+            .map_err(|error| error.message().to_owned())
     };
     let apply = async |role: &str| {
         let request = from(ApplyRequest::default(), caller(role, ""));
-        let answer = service.apply(request).await;
-        answer
+        let response = service.apply(request).await;
+        response
             .map(drop)
-            .map_err(|refused| refused.message().to_owned())
+            .map_err(|error| error.message().to_owned())
     };
     let save = async |role: &str| {
         let request = from(SaveSnapshotRequest::default(), caller(role, ""));
-        let answer = service.save_snapshot(request).await;
-        answer
+        let response = service.save_snapshot(request).await;
+        response
             .map(drop)
-            .map_err(|refused| refused.message().to_owned())
+            .map_err(|error| error.message().to_owned())
     };
-    let says = |answer: Result<(), String>, words: &str| {
-        let text = answer.expect_err(words);
-        assert!(text.contains(words), "{text}");
+    let assert_error = |response: Result<(), String>, expected: &str| {
+        let text = response.expect_err(expected);
+        assert!(text.contains(expected), "{text}");
     };
     // Who is let in comes to what the test does not have.
-    const LET_IN: &str = "not in this test";
-    says(get("viewer", "", "").await, LET_IN);
-    says(get("viewer", "shop,bench", "bench").await, LET_IN);
-    says(
+    const AUTHORIZED: &str = "not in this test";
+    assert_error(get("viewer", "", "").await, AUTHORIZED);
+    assert_error(get("viewer", "shop,bench", "bench").await, AUTHORIZED);
+    assert_error(
         get("viewer", "shop,bench", "other").await,
         "has access to shop, bench, not to namespace other",
     );
-    says(get("viewer", "shop", "").await, "not to all namespaces");
-    says(
+    assert_error(get("viewer", "shop", "").await, "not to all namespaces");
+    assert_error(
         apply("viewer").await,
         "has the role viewer; this operation requires editor",
     );
     assert_eq!(apply("editor").await, Ok(()));
-    says(save("editor").await, "this operation requires admin");
-    says(save("admin").await, LET_IN);
-    says(get("owner", "", "").await, "has no role");
-    says(get("admin", "shop", "shop").await, "has no role");
+    assert_error(save("editor").await, "this operation requires admin");
+    assert_error(save("admin").await, AUTHORIZED);
+    assert_error(get("owner", "", "").await, "has no role");
+    assert_error(get("admin", "shop", "shop").await, "has no role");
 
     let unseen = async |namespaces: &str| {
         let request = from(AwaitLiveRequest::default(), caller("viewer", namespaces));
-        let answer = service.await_live(request).await.unwrap();
-        answer.into_inner().unseen
+        let response = service.await_live(request).await.unwrap();
+        response.into_inner().unseen
     };
     for (namespaces, expected) in [("", 0), ("shop", 1), ("shop,bank", 0), ("bench", 2)] {
         assert_eq!(unseen(namespaces).await, expected, "{namespaces}");

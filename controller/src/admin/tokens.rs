@@ -9,26 +9,26 @@ use xds_api::maille::v1::{
     RevokeTokenResponse, Token as TokenView,
 };
 
-use super::Author;
-use crate::consensus::{Agreement, refusal_status};
-use crate::identity::{NewToken, TokenError, new_token};
+use super::Principal;
+use crate::consensus::{Consensus, rejection_status};
+use crate::identity::{TokenError, TokenSpec, new_token};
 use crate::model::command::RevokeToken;
 use crate::model::{Command, TokenPurpose};
 
 /// The tokens' calls.
 #[derive(Debug, Clone)]
-pub(super) struct Tokens {
-    agreement: Arc<dyn Agreement>,
+pub(super) struct TokenHandler {
+    consensus: Arc<dyn Consensus>,
 }
 
-impl Tokens {
-    pub(super) fn new(agreement: Arc<dyn Agreement>) -> Self {
-        Self { agreement }
+impl TokenHandler {
+    pub(super) fn new(consensus: Arc<dyn Consensus>) -> Self {
+        Self { consensus }
     }
 
     pub(super) async fn create(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, Status> {
         let purpose = match Purpose::try_from(request.purpose) {
@@ -36,15 +36,15 @@ impl Tokens {
             Ok(Purpose::Controller) => TokenPurpose::Controller,
             Ok(Purpose::Unspecified) | Err(_) => TokenPurpose::Unspecified,
         };
-        let wanted = NewToken {
+        let spec = TokenSpec {
             purpose,
             namespace: request.namespace,
             service_account: request.service_account,
             lifetime_seconds: request.lifetime_seconds,
         };
         // A read, so that members and roots that were agreed on a moment ago stand in the token.
-        let state = self.agreement.read().await?;
-        let (token, shown) = new_token(&state, &wanted).map_err(|error| match error {
+        let state = self.consensus.read().await?;
+        let (token, join_token) = new_token(&state, &spec).map_err(|error| match error {
             // Clients retry `Unavailable` until their timeout.
             TokenError::NoRoot => Status::unavailable(error.to_string()),
             _ => Status::invalid_argument(error.to_string()),
@@ -53,12 +53,12 @@ impl Tokens {
             (token.id.clone(), token.expires_at, token.spiffe_id.clone());
         // Not deduplicated by the caller's sequence: the secret is never stored, so a repeated call cannot be answered
         // with the first one's token. It makes another, and the first expires unused.
-        let proposal = author.proposal((String::new(), 0), Command::CreateToken(token));
-        let applied = self.agreement.propose(proposal).await?.accepted();
-        let applied = applied.map_err(|refusal| refusal_status(&refusal))?;
+        let proposal = principal.proposal((String::new(), 0), Command::CreateToken(token));
+        let applied = self.consensus.propose(proposal).await?.into_result();
+        let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
         Ok(CreateTokenResponse {
             id,
-            token: shown.to_string(),
+            token: join_token.to_string(),
             expires_at,
             spiffe_id,
             index: applied.index,
@@ -66,8 +66,8 @@ impl Tokens {
     }
 
     pub(super) async fn list(&self) -> Result<ListTokensResponse, Status> {
-        let state = self.agreement.read().await?;
-        let view = |token: &crate::model::Token| TokenView {
+        let state = self.consensus.read().await?;
+        let view = |token: &crate::model::TokenRecord| TokenView {
             id: token.id.clone(),
             purpose: match token.purpose() {
                 TokenPurpose::Workload => Purpose::Workload,
@@ -87,15 +87,15 @@ impl Tokens {
 
     pub(super) async fn revoke(
         &self,
-        author: &Author,
+        principal: &Principal,
         request: RevokeTokenRequest,
     ) -> Result<RevokeTokenResponse, Status> {
         // A caller that asks again hears that it was revoked, and not that there is no such token.
-        let write = (request.client, request.sequence);
+        let idempotency_key = (request.client, request.sequence);
         let command = Command::RevokeToken(RevokeToken { id: request.id });
-        let proposal = author.proposal(write, command);
-        let applied = self.agreement.propose(proposal).await?.accepted();
-        let applied = applied.map_err(|refusal| refusal_status(&refusal))?;
+        let proposal = principal.proposal(idempotency_key, command);
+        let applied = self.consensus.propose(proposal).await?.into_result();
+        let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
         Ok(RevokeTokenResponse {
             index: applied.index,
         })
@@ -107,7 +107,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::consensus::alone::Alone;
+    use crate::consensus::alone::FakeConsensus;
 
     #[tokio::test]
     async fn a_cluster_without_a_root_is_unavailable_so_that_clients_retry() {
@@ -115,8 +115,10 @@ mod tests {
             purpose: Purpose::Controller.into(),
             ..CreateTokenRequest::default()
         };
-        let author = Author::named("spiffe://mesh.local/admin/ann");
-        let outcome = Tokens::new(Alone::new()).create(&author, request).await;
+        let principal = Principal::named("spiffe://mesh.local/admin/ann");
+        let outcome = TokenHandler::new(FakeConsensus::new())
+            .create(&principal, request)
+            .await;
         assert_eq!(
             outcome.err().map(|status| status.code()),
             Some(Code::Unavailable)

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use xds_api::maille::v1::UnhealthyServicesResponse;
 
-use crate::model::{Change, Health, Kind, Mesh, Name, ObjectKey, State};
+use crate::model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State};
 use crate::supervise::Stage;
 
 /// Changes within this interval are indexed together. A query indexes the remainder itself.
@@ -37,7 +37,7 @@ impl UnhealthyServices {
             states,
         };
         let (follower, stopping) = (services.clone(), stage.stopping());
-        stage.task("index of unhealthy Services", async move {
+        stage.spawn("index of unhealthy Services", async move {
             stopping.run_until_cancelled(follower.follow()).await;
         });
         services
@@ -98,12 +98,12 @@ impl UnhealthyIndex {
 
     fn list(&self, includes: impl Fn(&str) -> bool) -> UnhealthyServicesResponse {
         let mut response = UnhealthyServicesResponse::default();
-        let all = self.by_namespace.iter();
-        for (namespace, names) in all.filter(|(namespace, _)| includes(namespace)) {
+        let namespaces = self.by_namespace.iter();
+        for (namespace, names) in namespaces.filter(|(namespace, _)| includes(namespace)) {
             response.count += names.len() as u64;
-            let shown = names.iter().take(MAX_NAMES - response.services.len());
-            let shown = shown.map(|name| format!("{namespace}/{name}"));
-            response.services.extend(shown);
+            let listed = names.iter().take(MAX_NAMES - response.services.len());
+            let listed = listed.map(|name| format!("{namespace}/{name}"));
+            response.services.extend(listed);
         }
         response
     }
@@ -117,13 +117,15 @@ fn is_unhealthy(mesh: &Mesh, name: &Name) -> bool {
     // A Service that is only the parent of routes needs no endpoints: its backends have them.
     let selects_nothing = || mesh.select(&name.namespace, &spec.selector).is_empty();
     let is_only_a_parent = || {
-        let mut routes = mesh.attached(name).peekable();
+        let mut routes = mesh.attached_routes(name).peekable();
         let is_routed = routes.peek().is_some();
         is_routed && selects_nothing() && !routes.any(|route| is_backend(mesh, route, name))
     };
     let lacks_endpoints = spec.ports.iter().any(|port| {
         let endpoints = mesh.endpoints(name, port.port);
-        !endpoints.iter().any(|one| one.health == Health::Healthy)
+        !endpoints
+            .iter()
+            .any(|endpoint| endpoint.health == Health::Healthy)
     });
     lacks_endpoints && !is_only_a_parent()
 }
@@ -140,29 +142,36 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
     let mut changed_labels = BTreeMap::<String, BTreeSet<Labels>>::new();
     for change in old.diff(new) {
         match change {
-            Change::Object(key) if key.kind() == Kind::Service => {
+            MeshChange::Object(key) if key.kind() == Kind::Service => {
                 services.insert(key.name);
             }
-            Change::Object(key) if key.kind().is_route() => {
+            MeshChange::Object(key) if key.kind().is_route() => {
                 let parents = old.parents_of(&key).iter().chain(new.parents_of(&key));
                 services.extend(parents.map(|parent| parent.service(&key.name)));
             }
-            Change::Object(key) if key.kind() != Kind::Workload => {}
-            Change::Object(ObjectKey { name, .. }) | Change::Instance(name) => {
+            MeshChange::Object(key) if key.kind() != Kind::Workload => {}
+            MeshChange::Object(ObjectKey { name, .. }) | MeshChange::Instance(name) => {
                 let labels = [old.merged_labels(&name), new.merged_labels(&name)];
                 let sets = changed_labels.entry(name.namespace).or_default();
                 sets.extend(labels);
             }
             // A revoked identity is no endpoint.
-            Change::Revocations => services.extend(new.services().keys().cloned()),
-            Change::Vip(_) | Change::Roots | Change::Level | Change::Incarnation => {}
+            MeshChange::Revocations => services.extend(new.services().keys().cloned()),
+            MeshChange::Vip(_)
+            | MeshChange::Roots
+            | MeshChange::Level
+            | MeshChange::Incarnation => {}
         }
     }
     for (namespace, sets) in changed_labels {
         if sets.len() > MAX_LABEL_SETS {
             let from = new.services().range(Name::new(namespace.as_str(), "")..);
             let names = from.map(|(name, _)| name);
-            services.extend(names.take_while(|one| one.namespace == namespace).cloned());
+            services.extend(
+                names
+                    .take_while(|name| name.namespace == namespace)
+                    .cloned(),
+            );
         } else {
             for labels in sets {
                 let selecting = new.services_selecting(&namespace, &labels);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::Author;
-use crate::consensus::Agreement;
+use super::Principal;
+use crate::consensus::Consensus;
 use crate::model::references::edit_distance;
 use crate::model::{Kind, Revocation, State};
 
@@ -23,9 +23,9 @@ const MAX_ADMIN_DISTANCE: usize = 2;
 
 /// Returns a warning if nothing shows that the revoked identity exists.
 pub(super) async fn warning(
-    agreement: &dyn Agreement,
+    consensus: &dyn Consensus,
     state: &State,
-    author: &Author,
+    principal: &Principal,
     revocation: &Revocation,
 ) -> Option<String> {
     let id = revocation.spiffe_id.as_str();
@@ -35,14 +35,14 @@ pub(super) async fn warning(
     }
     if revocation.is_administrator() {
         // Admin certificates are issued offline, so only a near miss is evidence of a typo.
-        let known = authors(state, author);
+        let known = authors(state, principal);
         let near = nearest(id, known, MAX_ADMIN_DISTANCE).filter(|near| *near != id)?;
         return Some(format!(
             "{id} has not written anything in this mesh; did you mean {near}? If so, revoke that \
              identity; {undo}"
         ));
     }
-    let (known, is_complete) = other_identities(agreement, state, id).await?;
+    let (known, is_complete) = other_identities(consensus, state, id).await?;
     let finding = if is_complete {
         format!("the issuance log shows that no certificate was ever issued to {id}")
     } else {
@@ -60,7 +60,7 @@ pub(super) async fn warning(
 /// Collects the identities in the issuance log, and whether all records were read. Returns `None`
 /// as soon as it finds `id`.
 async fn other_identities(
-    agreement: &dyn Agreement,
+    consensus: &dyn Consensus,
     state: &State,
     id: &str,
 ) -> Option<(BTreeSet<String>, bool)> {
@@ -69,7 +69,7 @@ async fn other_identities(
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut from = 0;
     while !known.contains(id) {
-        let Ok(Ok(records)) = timeout_at(deadline, agreement.issued(from)).await else {
+        let Ok(Ok(records)) = timeout_at(deadline, consensus.issuance_records(from)).await else {
             return Some((known, false));
         };
         let Some(last) = records.last() else {
@@ -82,9 +82,9 @@ async fn other_identities(
 }
 
 /// Returns the caller and the authors of all objects and join tokens.
-fn authors<'a>(state: &'a State, caller: &'a Author) -> BTreeSet<&'a str> {
+fn authors<'a>(state: &'a State, caller: &'a Principal) -> BTreeSet<&'a str> {
     let objects = Kind::ALL.iter();
-    let objects = objects.flat_map(|kind| state.mesh().stored_of(*kind));
+    let objects = objects.flat_map(|kind| state.mesh().list_stored(*kind));
     let objects = objects.map(|(_, stored)| &**stored.author);
     let tokens = state.tokens().values().map(|token| token.author.as_str());
     objects.chain(tokens).chain([caller.as_str()]).collect()
@@ -97,6 +97,8 @@ fn nearest<'a>(
 ) -> Option<&'a str> {
     let candidates = known.into_iter();
     let candidates = candidates.filter(|other| other.len().abs_diff(id.len()) <= max_distance);
-    let (distance, near) = candidates.map(|one| (edit_distance(id, one), one)).min()?;
+    let (distance, near) = candidates
+        .map(|other| (edit_distance(id, other), other))
+        .min()?;
     (distance <= max_distance).then_some(near)
 }

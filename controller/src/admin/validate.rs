@@ -3,24 +3,26 @@
 use tonic::Status;
 use xds_api::maille::v1::{self as api, object_result::Outcome};
 
-use super::{Author, budget, permissions};
-use crate::consensus::Agreement;
+use super::{Principal, budget, permissions};
+use crate::consensus::Consensus;
 use crate::model::command::PutObject;
 
 /// Parses the documents. The caller needs permission to read their objects, not to write them.
 pub(super) async fn validate(
-    author: &Author,
-    agreement: &dyn Agreement,
+    principal: &Principal,
+    consensus: &dyn Consensus,
     request: api::ValidateRequest,
 ) -> Result<api::ValidateResponse, Status> {
     if request.documents.is_empty() {
         return Ok(api::ValidateResponse::default());
     }
-    let plan = budget::puts(request.documents, request.namespace).await?;
+    let plan = budget::plan_puts(request.documents, request.namespace).await?;
     for PutObject { key, .. } in &plan.write.puts {
-        author.must_with(key, permissions::see(key.kind())).await?;
+        principal
+            .require_on_object(key, permissions::view(key.kind()))
+            .await?;
     }
-    let state = agreement.read().await?;
+    let state = consensus.read().await?;
     let result = |PutObject { key, json, .. }: &PutObject| {
         let outcome = match state.mesh().stored(key) {
             None => Outcome::Created,

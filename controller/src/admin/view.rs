@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
-use super::documents::{kinds, place};
+use super::documents::{parse_kinds, qualify};
 use crate::capabilities::Audience;
 use crate::model::{
-    AnyObject, Endpoint, Health, Kind, Mesh, MeshMode, Name, ObjectKey,
+    AnyObject, Health, Kind, Mesh, MeshMode, Name, ObjectKey, ServiceEndpoint,
     kinds::{
         AuthorizationPolicySpec, PortRef, ServiceSpec, TrafficPolicySpec,
         authorization_policy::TargetRef,
     },
-    mesh::{Entry, Stored},
+    mesh::{ObjectEntry, StoredObject},
     references,
 };
 use crate::xds;
@@ -28,90 +28,90 @@ pub(super) use explain::explain;
 ///
 /// `all` lists only stored objects, so that it exports exactly what was applied.
 pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Object>, Status> {
-    let kinds = kinds(&request.kind)?;
-    let audience = &Audience::of(mesh);
-    let mut all = Vec::new();
+    let kinds = parse_kinds(&request.kind)?;
+    let audience = &Audience::new(mesh);
+    let mut listed = Vec::new();
     for &kind in &kinds {
-        let namespace = place(kind, &request.namespace, "").namespace;
-        let wanted = |name: &Name| {
+        let namespace = qualify(kind, &request.namespace, "").namespace;
+        let is_selected = |name: &Name| {
             (request.all_namespaces || name.namespace == namespace)
                 && (request.name.is_empty() || name.name == request.name)
         };
-        let stored = mesh.stored_of(kind).into_iter();
+        let stored = mesh.list_stored(kind).into_iter();
         let mut objects: Vec<api::Object> = stored
-            .filter(|(name, _)| wanted(name))
-            .map(|(name, stored)| object(mesh, audience, kind, name, stored))
+            .filter(|(name, _)| is_selected(name))
+            .map(|(name, stored)| to_proto(mesh, audience, kind, name, stored))
             .collect();
         if kinds.len() == 1 {
-            let implicit = implicit::list(mesh, kind, wanted);
-            objects.extend(implicit.iter().map(|one| api::Object {
+            let implicit = implicit::list(mesh, kind, is_selected);
+            objects.extend(implicit.iter().map(|item| api::Object {
                 implicit: true,
-                ..object(mesh, audience, kind, &one.name, one.as_stored())
+                ..to_proto(mesh, audience, kind, &item.name, item.as_stored())
             }));
             objects.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         }
-        all.append(&mut objects);
+        listed.append(&mut objects);
     }
-    Ok(all)
+    Ok(listed)
 }
 
 /// What is shown of one object beside its text.
 #[derive(Default)]
-struct Shown {
+struct ObjectView {
     status: Value,
     cells: Vec<(&'static str, String)>,
     /// Only where all is to be shown.
     wide: Vec<(&'static str, String)>,
 }
 
-fn object(
+fn to_proto(
     mesh: &Mesh,
     audience: &Audience<'_>,
     kind: Kind,
     name: &Name,
-    stored: Stored<'_>,
+    stored: StoredObject<'_>,
 ) -> api::Object {
-    let shown = match kind {
+    let view = match kind {
         Kind::Service => mesh
             .services()
             .get(name)
-            .map(|entry| service(mesh, name, entry)),
+            .map(|entry| service_view(mesh, name, entry)),
         kind if kind.is_route() => {
             let key = ObjectKey::new(kind, name.clone());
-            Some(routes::shown(mesh, &key, stored.changed_at))
+            Some(routes::route_view(mesh, &key, stored.changed_at))
         }
-        Kind::Workload => Some(workload(mesh, name)),
+        Kind::Workload => Some(workload_view(mesh, name)),
         Kind::AuthorizationPolicy => mesh
             .authorization_policies()
             .get(name)
-            .map(|entry| policy(mesh, name, entry)),
+            .map(|entry| authorization_policy_view(mesh, name, entry)),
         Kind::TrafficPolicy => mesh
             .traffic_policies()
             .get(name)
-            .map(|entry| traffic_policy(mesh, name, entry)),
-        _ => Some(settings::shown(mesh)),
+            .map(|entry| traffic_policy_view(mesh, name, entry)),
+        _ => Some(settings::settings_view(mesh)),
     };
-    let mut shown = shown.unwrap_or_default();
+    let mut view = view.unwrap_or_default();
     // What is stored was read before it was written.
-    let written = AnyObject::from_json(kind, stored.json).ok();
-    let condition = written.as_ref().and_then(|one| audience.condition(one));
+    let parsed = AnyObject::from_json(kind, stored.json).ok();
+    let condition = parsed.as_ref().and_then(|any| audience.condition(any));
     if let Some(condition) = condition {
-        add(
-            &mut shown.status,
-            &routes::json(&condition, stored.changed_at),
+        add_condition(
+            &mut view.status,
+            &routes::condition_json(&condition, stored.changed_at),
         );
     }
     let mut text = stored.json.to_string();
-    if !shown.status.is_null() {
+    if !view.status.is_null() {
         // Canonical text is one object, so its last byte is the brace that closes it.
         text.truncate(text.len() - 1);
-        text = format!("{text},\"status\":{}}}", shown.status);
+        text = format!("{text},\"status\":{}}}", view.status);
     }
-    let mut wide = shown.wide;
-    let warnings = written.map(|one| warnings(audience, &one));
+    let mut wide = view.wide;
+    let warnings = parsed.map(|any| warnings(audience, &any));
     wide.push(("warnings", warnings.unwrap_or_default()));
     let wide_columns = u32::try_from(wide.len()).unwrap_or(u32::MAX);
-    let (columns, cells) = shown
+    let (columns, cells) = view
         .cells
         .into_iter()
         .chain(wide)
@@ -132,14 +132,16 @@ fn object(
 }
 
 /// Adds a condition to a status: to that of each parent, where it is a route's.
-fn add(status: &mut Value, condition: &Value) {
+fn add_condition(status: &mut Value, condition: &Value) {
     if let Some(parents) = status.get_mut("parents").and_then(Value::as_array_mut) {
-        parents.iter_mut().for_each(|one| add(one, condition));
+        parents
+            .iter_mut()
+            .for_each(|parent| add_condition(parent, condition));
         return;
     }
     match &mut status["conditions"] {
-        Value::Array(all) => all.push(condition.clone()),
-        none => *none = json!([condition]),
+        Value::Array(conditions) => conditions.push(condition.clone()),
+        slot => *slot = json!([condition]),
     }
 }
 
@@ -150,11 +152,11 @@ fn warnings(audience: &Audience<'_>, object: &AnyObject) -> String {
     texts.collect::<Vec<_>>().join("; ")
 }
 
-fn service(mesh: &Mesh, name: &Name, entry: &Entry<ServiceSpec>) -> Shown {
+fn service_view(mesh: &Mesh, name: &Name, entry: &ObjectEntry<ServiceSpec>) -> ObjectView {
     let addresses = mesh.addresses_of(name);
     let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let ports = &entry.object.spec.ports;
-    let endpoints: Vec<(u16, Endpoint)> = ports
+    let endpoints: Vec<(u16, ServiceEndpoint)> = ports
         .iter()
         .flat_map(|port| {
             mesh.endpoints(name, port.port)
@@ -166,7 +168,7 @@ fn service(mesh: &Mesh, name: &Name, entry: &Entry<ServiceSpec>) -> Shown {
         .iter()
         .filter(|(_, endpoint)| endpoint.health == Health::Healthy)
         .count();
-    let shown_ports: Vec<String> = ports
+    let port_texts: Vec<String> = ports
         .iter()
         .map(|port| match port.target() {
             PortRef::Number(target) if target == port.port => port.port.to_string(),
@@ -174,10 +176,10 @@ fn service(mesh: &Mesh, name: &Name, entry: &Entry<ServiceSpec>) -> Shown {
             PortRef::Name(target) => format!("{}→{target}", port.port),
         })
         .collect();
-    Shown {
+    ObjectView {
         cells: vec![
             ("virtual ip", addresses.first().cloned().unwrap_or_default()),
-            ("ports", shown_ports.join(",")),
+            ("ports", port_texts.join(",")),
             ("healthy", format!("{healthy}/{}", endpoints.len())),
         ],
         wide: Vec::new(),
@@ -188,14 +190,14 @@ fn service(mesh: &Mesh, name: &Name, entry: &Entry<ServiceSpec>) -> Shown {
     }
 }
 
-fn endpoint_json(mesh: &Mesh, port: u16, endpoint: &Endpoint) -> Value {
+fn endpoint_json(mesh: &Mesh, port: u16, endpoint: &ServiceEndpoint) -> Value {
     json!({
         "port": port,
         "workload": endpoint.name.name,
         "addresses": endpoint.addresses,
         "targetPort": endpoint.port,
-        "health": health(endpoint.health),
-        "mesh": mesh_mode(endpoint.mesh),
+        "health": health_name(endpoint.health),
+        "mesh": mesh_mode_name(endpoint.mesh),
         "meshPort": endpoint.mesh_port,
         "mtls": xds::mtls_at(mesh, &endpoint.name, endpoint.port),
         "identity": endpoint.identity,
@@ -203,7 +205,7 @@ fn endpoint_json(mesh: &Mesh, port: u16, endpoint: &Endpoint) -> Value {
     })
 }
 
-const fn health(health: Health) -> &'static str {
+const fn health_name(health: Health) -> &'static str {
     match health {
         Health::Unknown => "unknown",
         Health::Healthy => "healthy",
@@ -211,7 +213,7 @@ const fn health(health: Health) -> &'static str {
     }
 }
 
-const fn mesh_mode(mode: MeshMode) -> &'static str {
+const fn mesh_mode_name(mode: MeshMode) -> &'static str {
     match mode {
         MeshMode::None => "none",
         MeshMode::Native => "native",
@@ -220,7 +222,7 @@ const fn mesh_mode(mode: MeshMode) -> &'static str {
     }
 }
 
-fn workload(mesh: &Mesh, name: &Name) -> Shown {
+fn workload_view(mesh: &Mesh, name: &Name) -> ObjectView {
     let instance = mesh.instances().get(name).map(|entry| &entry.instance);
     let services: Vec<&str> = mesh
         .services_selecting(&name.namespace, &mesh.merged_labels(name))
@@ -239,13 +241,13 @@ fn workload(mesh: &Mesh, name: &Name) -> Shown {
     };
     let ports = instance.map(|instance| {
         let ports = instance.ports.iter();
-        ports.map(|port| json!({"port": port.port, "name": port.name, "health": health(port.health())})).collect::<Vec<_>>()
+        ports.map(|port| json!({"port": port.port, "name": port.name, "health": health_name(port.health())})).collect::<Vec<_>>()
     });
     let has_sidecar = instance.is_some_and(|instance| instance.mesh() != MeshMode::None);
     let identity = instance
         .map(|instance| instance.identity.clone())
         .unwrap_or_default();
-    Shown {
+    ObjectView {
         cells: vec![
             ("addresses", addresses.join(",")),
             ("sidecar", if has_sidecar { "yes" } else { "no" }.to_owned()),
@@ -263,7 +265,11 @@ fn workload(mesh: &Mesh, name: &Name) -> Shown {
     }
 }
 
-fn policy(mesh: &Mesh, name: &Name, entry: &Entry<AuthorizationPolicySpec>) -> Shown {
+fn authorization_policy_view(
+    mesh: &Mesh,
+    name: &Name,
+    entry: &ObjectEntry<AuthorizationPolicySpec>,
+) -> ObjectView {
     let spec = &entry.object.spec;
     let (target, workloads) = match (&spec.selector, &spec.target_ref) {
         (Some(selector), _) => {
@@ -294,7 +300,7 @@ fn policy(mesh: &Mesh, name: &Name, entry: &Entry<AuthorizationPolicySpec>) -> S
         .into_iter()
         .map(|workload| workload.name)
         .collect();
-    Shown {
+    ObjectView {
         cells: vec![
             ("target", target),
             (
@@ -322,8 +328,8 @@ fn workloads_of(mesh: &Mesh, namespace: &str) -> Vec<Name> {
     let workloads = workloads.take_while(|name| name.namespace == namespace);
     let instances = mesh.instances().range(start..).map(|(name, _)| name);
     let instances = instances.take_while(|name| name.namespace == namespace);
-    let all: std::collections::BTreeSet<&Name> = workloads.chain(instances).collect();
-    all.into_iter().cloned().collect()
+    let names: std::collections::BTreeSet<&Name> = workloads.chain(instances).collect();
+    names.into_iter().cloned().collect()
 }
 
 fn target_text(target: &TargetRef) -> String {
@@ -333,7 +339,11 @@ fn target_text(target: &TargetRef) -> String {
     }
 }
 
-fn traffic_policy(mesh: &Mesh, name: &Name, entry: &Entry<TrafficPolicySpec>) -> Shown {
+fn traffic_policy_view(
+    mesh: &Mesh,
+    name: &Name,
+    entry: &ObjectEntry<TrafficPolicySpec>,
+) -> ObjectView {
     let spec = &entry.object.spec;
     let key = ObjectKey::new(Kind::TrafficPolicy, name.clone());
     let problem = references::check(mesh, mesh, &[key]).into_iter().next();
@@ -341,7 +351,7 @@ fn traffic_policy(mesh: &Mesh, name: &Name, entry: &Entry<TrafficPolicySpec>) ->
         .balancer
         .as_ref()
         .map(|balancer| format!("{:?}", balancer.algorithm));
-    Shown {
+    ObjectView {
         cells: vec![
             ("service", target_text(&spec.target_ref)),
             ("balancer", balancer.unwrap_or_default()),

@@ -13,24 +13,25 @@ pub(super) const REDIRECTION: &str = "maille.dev/redirection";
 /// What stood there before, as far as it cannot be told from what was added: an annotation.
 pub(super) const ORIGINAL: &str = "maille.dev/original";
 /// Before the name of a setting.
-pub(super) const SETTING: &str = "config.maille.dev/";
+pub(super) const SETTING_PREFIX: &str = "config.maille.dev/";
 /// Linkerd's `INJECT`.
 pub(super) const LINKERD_INJECT: &str = "linkerd.io/inject";
 
 /// The container that redirects traffic, or sees that the node has done so.
-pub(super) const INIT: &str = "maille-init";
+pub(super) const INIT_CONTAINER: &str = "maille-init";
 /// The sidecar.
-pub(super) const PROXY: &str = "maille-proxy";
+pub(super) const PROXY_CONTAINER: &str = "maille-proxy";
 /// The Envoy beside it, where there is one.
-pub(super) const ENVOY: &str = "maille-envoy";
+pub(super) const ENVOY_CONTAINER: &str = "maille-envoy";
 /// Every container that we put into a pod.
-pub(super) const OURS: [&str; 3] = [INIT, PROXY, ENVOY];
+pub(super) const INJECTED_CONTAINERS: [&str; 3] =
+    [INIT_CONTAINER, PROXY_CONTAINER, ENVOY_CONTAINER];
 /// What the sidecar proves itself with.
-pub(super) const IDENTITY: &str = "maille-identity";
+pub(super) const IDENTITY_VOLUME: &str = "maille-identity";
 /// What the sidecar keeps.
-pub(super) const DATA: &str = "maille-data";
+pub(super) const DATA_VOLUME: &str = "maille-data";
 
 /// The proxy's port for probes and metrics.
 pub(super) const METRICS_PORT: u16 = 4791;
 /// Every port that the sidecar listens on: outbound, mesh, DNS, administration, probes and metrics.
-pub(super) const PORTS: [u16; 5] = [4740, 4743, 4753, 4790, METRICS_PORT];
+pub(super) const SIDECAR_PORTS: [u16; 5] = [4740, 4743, 4753, 4790, METRICS_PORT];

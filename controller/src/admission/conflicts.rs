@@ -2,21 +2,23 @@
 
 use serde_json::Value;
 
-use super::annotations::{DATA, IDENTITY, OURS, PORTS, SETTING, SIDECAR};
+use super::annotations::{
+    DATA_VOLUME, IDENTITY_VOLUME, INJECTED_CONTAINERS, SETTING_PREFIX, SIDECAR, SIDECAR_PORTS,
+};
 use super::envoy::ADMIN_PORT;
-use super::settings::{Problem, Settings, Sidecar};
+use super::settings::{SettingError, SidecarKind, SidecarSettings};
 use super::skip::containers;
 
 /// Everything that is in the way.
-pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
-    let problem = |name: String, text: String| Problem {
+pub(super) fn conflicts(spec: &Value, settings: &SidecarSettings) -> Vec<SettingError> {
+    let problem = |name: String, text: String| SettingError {
         name,
-        place: "the pod".to_owned(),
+        location: "the pod".to_owned(),
         text,
     };
     let mut problems = Vec::new();
-    if settings.sidecar == Sidecar::Envoy {
-        let missing = match (&settings.envoy_image, settings.native_sidecar) {
+    if settings.sidecar == SidecarKind::Envoy {
+        let unsupported = match (&settings.envoy_image, settings.native_sidecar) {
             (None, _) => Some(
                 "no Envoy image is configured; set `injection.envoyImage` or config.maille.dev/envoy-image",
             ),
@@ -25,21 +27,23 @@ pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
             ),
             (Some(_), true) => None,
         };
-        problems.extend(missing.map(|text| problem(SIDECAR.to_owned(), text.to_owned())));
+        problems.extend(unsupported.map(|text| problem(SIDECAR.to_owned(), text.to_owned())));
         for name in settings.native_only.names() {
             let text = "Envoy does not support this setting; use `maille.dev/sidecar: native`, or \
                 remove the setting (an empty value on the pod removes an inherited one)";
-            problems.push(problem(format!("{SETTING}{name}"), text.to_owned()));
+            problems.push(problem(format!("{SETTING_PREFIX}{name}"), text.to_owned()));
         }
     }
-    let whole = spec["securityContext"]["runAsUser"].as_u64();
+    let pod_user = spec["securityContext"]["runAsUser"].as_u64();
     for container in containers(spec) {
         let name = container["name"].as_str().unwrap_or_default();
-        if OURS.contains(&name) {
+        if INJECTED_CONTAINERS.contains(&name) {
             let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("container {name}"), text));
         }
-        let user = container["securityContext"]["runAsUser"].as_u64().or(whole);
+        let user = container["securityContext"]["runAsUser"]
+            .as_u64()
+            .or(pod_user);
         if user == Some(settings.uid.into()) {
             let text = format!(
                 "runs as user {}, the same as the sidecar, so its traffic would bypass the mesh; choose another user, or set config.maille.dev/proxy-uid",
@@ -48,20 +52,29 @@ pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
             problems.push(problem(format!("container {name}"), text));
         }
         let ports = container["ports"].as_array().into_iter().flatten();
-        let is_tcp = |port: &&Value| port["protocol"].as_str().is_none_or(|one| one == "TCP");
+        let is_tcp = |port: &&Value| {
+            port["protocol"]
+                .as_str()
+                .is_none_or(|protocol| protocol == "TCP")
+        };
         for port in ports
             .filter(is_tcp)
             .filter_map(|port| port["containerPort"].as_u64())
         {
-            let is_envoys = settings.sidecar == Sidecar::Envoy && port == u64::from(ADMIN_PORT);
-            if is_envoys || PORTS.iter().any(|own| u64::from(*own) == port) {
+            let is_envoy_admin =
+                settings.sidecar == SidecarKind::Envoy && port == u64::from(ADMIN_PORT);
+            if is_envoy_admin
+                || SIDECAR_PORTS
+                    .iter()
+                    .any(|reserved| u64::from(*reserved) == port)
+            {
                 let text = format!("port {port} is reserved for the sidecar; choose another port");
                 problems.push(problem(format!("container {name}"), text));
             }
         }
     }
     for volume in spec["volumes"].as_array().into_iter().flatten() {
-        if let Some(name @ (IDENTITY | DATA)) = volume["name"].as_str() {
+        if let Some(name @ (IDENTITY_VOLUME | DATA_VOLUME)) = volume["name"].as_str() {
             let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("volume {name}"), text));
         }

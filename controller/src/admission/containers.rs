@@ -2,47 +2,50 @@
 
 use serde_json::{Map, Value, json};
 
-use super::annotations::{DATA, IDENTITY, INIT, METRICS_PORT, PROXY};
+use super::annotations::{
+    DATA_VOLUME, IDENTITY_VOLUME, INIT_CONTAINER, METRICS_PORT, PROXY_CONTAINER,
+};
 use super::proxy_config::{DATA_PATH, IDENTITY_PATH};
-use super::settings::{Settings, Sidecar};
+use super::settings::{SidecarKind, SidecarSettings};
 
 /// The audience that the control plane wants in a pod's token.
 const AUDIENCE: &str = crate::identity::AUDIENCE;
 /// The kubelet fetches a new token at four fifths of it; the first certificate needs one only once.
 const TOKEN_SECONDS: u32 = 3_600;
 /// Where the leader writes the mesh's roots, in every namespace.
-const ROOTS: &str = crate::k8s::ROOTS;
+const ROOTS_CONFIG_MAP: &str = crate::k8s::ROOTS_CONFIG_MAP;
 /// Key, certificate and the last good configuration of a large mesh fit many times over. Memory is the pod's.
 const DATA_LIMIT: &str = "64Mi";
 /// Where Kubernetes puts the token for its own API into every container that has nothing there: the application's rights are none of the sidecar's.
-const API_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const API_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Nobody's user id.
-const BYSTANDER: u32 = 65_534;
+const NOBODY_UID: u32 = 65_534;
 /// By its whole path: an image from nothing need not say where programs are looked for.
-const AWAIT: [&str; 2] = ["/usr/bin/maille-proxy", "await"];
+const AWAIT_COMMAND: [&str; 2] = ["/usr/bin/maille-proxy", "await"];
 
 /// What the sidecar proves itself with: the pod's own token, and whom to trust first.
 pub(super) fn identity_volume() -> Value {
     let token = json!({"audience": AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"});
-    let roots = json!({"name": ROOTS, "items": [{"key": "roots.pem", "path": "roots.pem"}]});
+    let roots =
+        json!({"name": ROOTS_CONFIG_MAP, "items": [{"key": "roots.pem", "path": "roots.pem"}]});
     let sources = json!([{"serviceAccountToken": token}, {"configMap": roots}]);
-    json!({"name": IDENTITY, "projected": {"sources": sources}})
+    json!({"name": IDENTITY_VOLUME, "projected": {"sources": sources}})
 }
 
 /// What the sidecar keeps as long as the pod lives.
 pub(super) fn data_volume() -> Value {
-    json!({"name": DATA, "emptyDir": {"medium": "Memory", "sizeLimit": DATA_LIMIT}})
+    json!({"name": DATA_VOLUME, "emptyDir": {"medium": "Memory", "sizeLimit": DATA_LIMIT}})
 }
 
 /// How the pod's traffic is redirected, as arguments of `maille-init`. None has a space in it.
-pub(super) fn redirection(settings: &Settings) -> Vec<String> {
+pub(super) fn redirect_args(settings: &SidecarSettings) -> Vec<String> {
     let mut arguments = vec!["--mode=pod".to_owned()];
     arguments.push(format!("--proxy-uid={}", settings.uid));
-    let more = settings
+    let flags = settings
         .redirection
         .iter()
         .filter(|(_, value)| !value.is_empty());
-    arguments.extend(more.map(|(flag, value)| format!("--{flag}={value}")));
+    arguments.extend(flags.map(|(flag, value)| format!("--{flag}={value}")));
     if settings.native_only.preserves_source() {
         arguments.push("--preserve-source".to_owned());
     }
@@ -50,8 +53,8 @@ pub(super) fn redirection(settings: &Settings) -> Vec<String> {
 }
 
 /// Redirects the pod's traffic, once. `awaits`: ends only when the sidecar is ready, which then has to start before.
-pub(super) fn init(settings: &Settings, awaits: bool) -> Value {
-    let rights = json!({
+pub(super) fn init_container(settings: &SidecarSettings, await_proxy: bool) -> Value {
+    let security = json!({
         "allowPrivilegeEscalation": false,
         "capabilities": {"add": ["NET_ADMIN", "NET_RAW"], "drop": ["ALL"]},
         "privileged": false,
@@ -61,44 +64,48 @@ pub(super) fn init(settings: &Settings, awaits: bool) -> Value {
         "runAsUser": 0,
         "seccompProfile": {"type": "RuntimeDefault"},
     });
-    let mut container = container(INIT, &settings.init_image, settings, rights);
-    let mut arguments = redirection(settings);
-    if awaits {
+    let mut container = container(INIT_CONTAINER, &settings.init_image, settings, security);
+    let mut arguments = redirect_args(settings);
+    if await_proxy {
         arguments.push("--await-proxy".to_owned());
     }
     container.insert("args".to_owned(), json!(arguments));
     // Legacy iptables locks a file there.
-    let mounts = json!([{"name": DATA, "mountPath": "/run"}, no_api_token()]);
+    let mounts = json!([{"name": DATA_VOLUME, "mountPath": "/run"}, mask_api_token()]);
     container.insert("volumeMounts".to_owned(), mounts);
     Value::Object(container)
 }
 
 /// Sees that the node has redirected the pod's traffic. Nothing else of the pod starts before.
-pub(super) fn verify(settings: &Settings) -> Value {
-    let mut rights = confined(settings);
+pub(super) fn verify_container(settings: &SidecarSettings) -> Value {
+    let mut security = restricted_context(settings);
     // The sidecar's own traffic never is.
-    let is_taken = settings.uid == BYSTANDER;
-    rights["runAsUser"] = json!(BYSTANDER - u32::from(is_taken));
-    let mut container = container(INIT, &settings.init_image, settings, rights);
-    let mut arguments = redirection(settings);
+    let is_proxy_uid = settings.uid == NOBODY_UID;
+    security["runAsUser"] = json!(NOBODY_UID - u32::from(is_proxy_uid));
+    let mut container = container(INIT_CONTAINER, &settings.init_image, settings, security);
+    let mut arguments = redirect_args(settings);
     arguments.insert(0, "--verify".to_owned());
     container.insert("args".to_owned(), json!(arguments));
-    container.insert("volumeMounts".to_owned(), json!([no_api_token()]));
+    container.insert("volumeMounts".to_owned(), json!([mask_api_token()]));
     Value::Object(container)
 }
 
 /// The sidecar, or the agent beside an Envoy. `holds`: the next container starts only when it is ready.
-pub(super) fn proxy(settings: &Settings, configuration: &str, holds: bool) -> Value {
-    let mut rights = confined(settings);
+pub(super) fn proxy_container(
+    settings: &SidecarSettings,
+    configuration: &str,
+    blocks_start: bool,
+) -> Value {
+    let mut security = restricted_context(settings);
     if settings.native_only.preserves_source() {
         // Binding to the client's address needs IP_TRANSPARENT.
-        rights["capabilities"]["add"] = json!(["NET_RAW"]);
+        security["capabilities"]["add"] = json!(["NET_RAW"]);
     }
-    let mut container = container(PROXY, &settings.proxy_image, settings, rights);
+    let mut container = container(PROXY_CONTAINER, &settings.proxy_image, settings, security);
     let mut set = |name: &str, value: Value| container.insert(name.to_owned(), value);
     let command = match settings.sidecar {
-        Sidecar::Native => "run",
-        Sidecar::Envoy => "agent",
+        SidecarKind::Native => "run",
+        SidecarKind::Envoy => "agent",
     };
     set("args", json!([command, "--inline", configuration]));
     set("env", environment());
@@ -106,19 +113,19 @@ pub(super) fn proxy(settings: &Settings, configuration: &str, holds: bool) -> Va
         "ports",
         json!([{"name": "maille-metrics", "containerPort": METRICS_PORT}]),
     );
-    set("livenessProbe", asks("/live", 10));
+    set("livenessProbe", http_probe("/live", 10));
     // It is back within seconds where it has ended unasked.
-    set("readinessProbe", asks("/ready", 2));
+    set("readinessProbe", http_probe("/ready", 2));
     let mounts = json!([
-        {"name": IDENTITY, "mountPath": IDENTITY_PATH, "readOnly": true},
-        {"name": DATA, "mountPath": DATA_PATH},
-        no_api_token(),
+        {"name": IDENTITY_VOLUME, "mountPath": IDENTITY_PATH, "readOnly": true},
+        {"name": DATA_VOLUME, "mountPath": DATA_PATH},
+        mask_api_token(),
     ]);
     set("volumeMounts", mounts);
     if settings.native_sidecar {
         set("restartPolicy", json!("Always"));
     }
-    let lifecycle = lifecycle(settings, holds);
+    let lifecycle = lifecycle(settings, blocks_start);
     if !lifecycle.is_empty() {
         set("lifecycle", Value::Object(lifecycle));
     }
@@ -126,13 +133,13 @@ pub(super) fn proxy(settings: &Settings, configuration: &str, holds: bool) -> Va
 }
 
 /// A volume without a token in the token's place. All of it: for a part of one the kubelet runs `mount` twice before each container.
-pub(super) fn no_api_token() -> Value {
-    json!({"name": DATA, "mountPath": API_TOKEN, "readOnly": true})
+pub(super) fn mask_api_token() -> Value {
+    json!({"name": DATA_VOLUME, "mountPath": API_TOKEN_PATH, "readOnly": true})
 }
 
 /// The rights of what stands in the way of traffic: those of any program, and none more.
-pub(super) fn confined(settings: &Settings) -> Value {
-    let mut rights = json!({
+pub(super) fn restricted_context(settings: &SidecarSettings) -> Value {
+    let mut security = json!({
         "allowPrivilegeEscalation": false,
         "capabilities": {"drop": ["ALL"]},
         "privileged": false,
@@ -142,51 +149,54 @@ pub(super) fn confined(settings: &Settings) -> Value {
         "seccompProfile": {"type": "RuntimeDefault"},
     });
     if let Some(gid) = settings.gid {
-        rights["runAsGroup"] = json!(gid);
+        security["runAsGroup"] = json!(gid);
     }
-    rights
+    security
 }
 
 pub(super) fn container(
     name: &str,
     image: &str,
-    settings: &Settings,
-    rights: Value,
+    settings: &SidecarSettings,
+    security: Value,
 ) -> Map<String, Value> {
     let mut container = Map::new();
     let mut set = |name: &str, value: Value| container.insert(name.to_owned(), value);
     set("name", json!(name));
     set("image", json!(image));
     set("imagePullPolicy", json!(settings.pull_policy.name()));
-    set("securityContext", rights);
+    set("securityContext", security);
     // So that `kubectl describe` says why it ended.
     set("terminationMessagePolicy", json!("FallbackToLogsOnError"));
     container
 }
 
-fn lifecycle(settings: &Settings, holds: bool) -> Map<String, Value> {
+fn lifecycle(settings: &SidecarSettings, blocks_start: bool) -> Map<String, Value> {
     let mut lifecycle = Map::new();
-    if holds {
+    if blocks_start {
         // The next container starts when this returns; a probe would let it wait for up to a second more.
-        lifecycle.insert("postStart".to_owned(), json!({"exec": {"command": AWAIT}}));
+        lifecycle.insert(
+            "postStart".to_owned(),
+            json!({"exec": {"command": AWAIT_COMMAND}}),
+        );
     }
     if settings.wait_before_exit > 0 {
-        let pause = json!({"sleep": {"seconds": settings.wait_before_exit}});
-        lifecycle.insert("preStop".to_owned(), pause);
+        let sleep = json!({"sleep": {"seconds": settings.wait_before_exit}});
+        lifecycle.insert("preStop".to_owned(), sleep);
     }
     lifecycle
 }
 
 /// What Kubernetes knows of the pod and puts into the configuration.
 pub(super) fn environment() -> Value {
-    let from = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let field_ref = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     json!([
-        from("POD_NAME", "metadata.name"),
-        from("POD_NAMESPACE", "metadata.namespace"),
-        from("POD_IPS", "status.podIPs"),
+        field_ref("POD_NAME", "metadata.name"),
+        field_ref("POD_NAMESPACE", "metadata.namespace"),
+        field_ref("POD_IPS", "status.podIPs"),
     ])
 }
 
-fn asks(path: &str, seconds: u32) -> Value {
+fn http_probe(path: &str, seconds: u32) -> Value {
     json!({"httpGet": {"path": path, "port": METRICS_PORT}, "periodSeconds": seconds})
 }

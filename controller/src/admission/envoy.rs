@@ -2,47 +2,47 @@
 
 use serde_json::{Map, Value, json};
 
-use super::annotations::{DATA, ENVOY, METRICS_PORT};
+use super::annotations::{DATA_VOLUME, ENVOY_CONTAINER, METRICS_PORT};
 use super::containers::{self, container};
-use super::probes::Probe;
+use super::probes::ProxiedProbe;
 use super::proxy_config::DATA_PATH;
-use super::settings::Settings;
+use super::settings::SidecarSettings;
 
 /// Where Envoy is administered, loopback only.
 pub(super) const ADMIN_PORT: u16 = 4792;
 /// The cluster that is the agent, and the authority of its calls.
-const AGENT: &str = "agent";
+const AGENT_CLUSTER: &str = "agent";
 /// Connections live on so long after what they rest on has been revoked. Envoy's own ten minutes are too long.
 const DRAIN_SECONDS: &str = "10";
 /// Lines of the access log wait so long to be written. Envoy's own ten seconds are longer than whoever looks at a log waits.
 const FLUSH_MILLISECONDS: &str = "1000";
 /// For its first configuration: as long as it takes. After 15 s Envoy would call itself ready, without a listener.
-const WAIT: &str = "0s";
+const INITIAL_FETCH_TIMEOUT: &str = "0s";
 /// How many seconds it may take until it is ready. One that waits for a controller would, started anew, wait for the kubelet's pauses, too.
-const PATIENCE: u32 = 86_400;
+const STARTUP_TIMEOUT_SECONDS: u32 = 86_400;
 /// Envoy's own limit for expressions is less than a long name of somebody who is kept out needs.
-const PROGRAM: u32 = 512;
+const MAX_REGEX_PROGRAM_SIZE: u32 = 512;
 
 /// The Unix socket, which both containers see.
-fn socket() -> String {
+fn socket_path() -> String {
     format!("{DATA_PATH}/agent.sock")
 }
 
 /// What the agent's configuration says of it.
-pub(super) fn agent() -> Value {
-    json!({"kind": "envoy", "socket": socket()})
+pub(super) fn agent_config() -> Value {
+    json!({"kind": "envoy", "socket": socket_path()})
 }
 
 /// Envoy is ready when it has its listeners. The kubelet cannot ask it, but the agent can.
-pub(super) fn readiness() -> Probe {
-    let asked = json!({"port": ADMIN_PORT, "path": "/ready", "host": "127.0.0.1"});
-    Probe::of(ENVOY, "startup", "http", asked)
+pub(super) fn readiness_probe() -> ProxiedProbe {
+    let handler = json!({"port": ADMIN_PORT, "path": "/ready", "host": "127.0.0.1"});
+    ProxiedProbe::new(ENVOY_CONTAINER, "startup", "http", handler)
 }
 
 /// The container. `image`: of an Envoy whose entrypoint takes Envoy's arguments.
-pub(super) fn envoy(settings: &Settings, image: &str, account: &str) -> Value {
-    let rights = containers::confined(settings);
-    let mut container: Map<String, Value> = container(ENVOY, image, settings, rights);
+pub(super) fn envoy_container(settings: &SidecarSettings, image: &str, account: &str) -> Value {
+    let security = containers::restricted_context(settings);
+    let mut container: Map<String, Value> = container(ENVOY_CONTAINER, image, settings, security);
     let mut set = |name: &str, value: Value| container.insert(name.to_owned(), value);
     let workers = settings
         .proxy
@@ -61,10 +61,11 @@ pub(super) fn envoy(settings: &Settings, image: &str, account: &str) -> Value {
     ];
     set("args", json!(arguments));
     set("env", containers::environment());
-    let path = format!("/probe/{ENVOY}/startup");
-    let asked = json!({"httpGet": {"path": path, "port": METRICS_PORT}, "periodSeconds": 1, "failureThreshold": PATIENCE});
-    set("startupProbe", asked);
-    let mounts = json!([{"name": DATA, "mountPath": DATA_PATH}, containers::no_api_token()]);
+    let path = format!("/probe/{ENVOY_CONTAINER}/startup");
+    let handler = json!({"httpGet": {"path": path, "port": METRICS_PORT}, "periodSeconds": 1, "failureThreshold": STARTUP_TIMEOUT_SECONDS});
+    set("startupProbe", handler);
+    let mounts =
+        json!([{"name": DATA_VOLUME, "mountPath": DATA_PATH}, containers::mask_api_token()]);
     set("volumeMounts", mounts);
     set("restartPolicy", json!("Always"));
     Value::Object(container)
@@ -73,12 +74,12 @@ pub(super) fn envoy(settings: &Settings, image: &str, account: &str) -> Value {
 /// Everything comes through the agent's socket. Kubernetes puts the pod's name in; there is no other dollar sign.
 fn bootstrap(account: &str) -> Value {
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
-    let by_ads = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": WAIT});
+    let ads_source = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": INITIAL_FETCH_TIMEOUT});
     let back_off = json!({"base_interval": "0.1s", "max_interval": "1s"});
-    let service = json!({"envoy_grpc": {"cluster_name": AGENT, "retry_policy": {"retry_back_off": back_off}}});
-    let address = json!({"pipe": {"path": socket()}});
+    let service = json!({"envoy_grpc": {"cluster_name": AGENT_CLUSTER, "retry_policy": {"retry_back_off": back_off}}});
+    let address = json!({"pipe": {"path": socket_path()}});
     let cluster = json!({
-        "name": AGENT,
+        "name": AGENT_CLUSTER,
         "type": "STATIC",
         "connect_timeout": "1s",
         "typed_extension_protocol_options": {OPTIONS: {
@@ -86,7 +87,7 @@ fn bootstrap(account: &str) -> Value {
             "explicit_http_config": {"http2_protocol_options": {}},
         }},
         "load_assignment": {
-            "cluster_name": AGENT,
+            "cluster_name": AGENT_CLUSTER,
             "endpoints": [{"lb_endpoints": [{"endpoint": {"address": address}}]}],
         },
     });
@@ -99,8 +100,8 @@ fn bootstrap(account: &str) -> Value {
                 "set_node_on_first_message_only": true,
                 "grpc_services": [service],
             },
-            "lds_config": by_ads,
-            "cds_config": by_ads,
+            "lds_config": ads_source,
+            "cds_config": ads_source,
         },
         "cluster_manager": {"load_stats_config": {
             "api_type": "GRPC",
@@ -110,7 +111,7 @@ fn bootstrap(account: &str) -> Value {
         "static_resources": {"clusters": [cluster]},
         "layered_runtime": {"layers": [{
             "name": "maille",
-            "static_layer": {"re2.max_program_size.error_level": PROGRAM},
+            "static_layer": {"re2.max_program_size.error_level": MAX_REGEX_PROGRAM_SIZE},
         }]},
         "admin": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": ADMIN_PORT}}},
     })

@@ -14,58 +14,64 @@ use tracing::debug;
 use crate::supervise::Stage;
 
 /// Events that wait for the API server. More than these in one moment say nothing new.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// An owner is told the same thing so often: a rollout of a hundred pods is one event.
-const REPEAT: Duration = Duration::from_secs(300);
+const DEDUP_WINDOW: Duration = Duration::from_secs(300);
 /// How many owners are told something in that time. Whoever reaches the webhook can name owners, and the API server keeps each event for an hour.
-const REMEMBERED: usize = 4_096;
+const MAX_TRACKED: usize = 4_096;
 /// A server that does not answer must not hold up what comes after.
-const LIMIT: Duration = Duration::from_secs(5);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Whose events they are.
 const REPORTER: &str = "maille.dev/injector";
 
 /// What can be told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Told {
+pub(super) enum InjectionEventKind {
     Injected,
     Skipped,
 }
 
-struct News {
+struct InjectionEvent {
     owner: ObjectReference,
-    what: Told,
+    outcome: InjectionEventKind,
     text: String,
 }
 
 /// Tells owners, in its own time.
 #[derive(Debug, Clone)]
-pub(super) struct Events {
-    queue: mpsc::Sender<News>,
+pub(super) struct EventPublisher {
+    queue: mpsc::Sender<InjectionEvent>,
     dropped: Counter,
 }
 
-impl Events {
+impl EventPublisher {
     /// Tells until the stage stops.
     pub(super) fn start(stage: &Stage, client: Client, dropped: Counter) -> Self {
-        let (queue, news) = mpsc::channel(QUEUE);
+        let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let stopping = stage.stopping();
-        let telling = tell(client, news, dropped.clone());
-        stage.vital("injection events", async move {
+        let publishing = publish_loop(client, receiver, dropped.clone());
+        stage.spawn_critical("injection events", async move {
             tokio::select! {
                 () = stopping.cancelled() => {}
-                () = telling => {}
+                () = publishing => {}
             }
         });
         Self { queue, dropped }
     }
 
     /// Of a pod that nobody owns nothing is told: whoever makes it gets the warning.
-    pub(super) fn tell(&self, namespace: &str, pod: &Value, what: Told, text: String) {
+    pub(super) fn publish(
+        &self,
+        namespace: &str,
+        pod: &Value,
+        outcome: InjectionEventKind,
+        text: String,
+    ) {
         let owners = pod["metadata"]["ownerReferences"].as_array();
         let Some(owner) = owners
             .into_iter()
             .flatten()
-            .find(|one| one["controller"] == true)
+            .find(|owner| owner["controller"] == true)
         else {
             return;
         };
@@ -78,31 +84,48 @@ impl Events {
             namespace: Some(namespace.to_owned()),
             ..ObjectReference::default()
         };
-        if self.queue.try_send(News { owner, what, text }).is_err() {
+        if self
+            .queue
+            .try_send(InjectionEvent {
+                owner,
+                outcome,
+                text,
+            })
+            .is_err()
+        {
             self.dropped.inc();
         }
     }
 }
 
-async fn tell(client: Client, mut news: mpsc::Receiver<News>, dropped: Counter) {
+async fn publish_loop(
+    client: Client,
+    mut receiver: mpsc::Receiver<InjectionEvent>,
+    dropped: Counter,
+) {
     let reporter = Reporter {
         controller: REPORTER.to_owned(),
         instance: None,
     };
     let recorder = Recorder::new(client, reporter);
-    let mut told: BTreeMap<(String, Told), Instant> = BTreeMap::new();
-    while let Some(News { owner, what, text }) = news.recv().await {
-        let key = (owner.uid.clone().unwrap_or_default(), what);
-        if told.get(&key).is_some_and(is_fresh) {
+    let mut recent: BTreeMap<(String, InjectionEventKind), Instant> = BTreeMap::new();
+    while let Some(InjectionEvent {
+        owner,
+        outcome,
+        text,
+    }) = receiver.recv().await
+    {
+        let key = (owner.uid.clone().unwrap_or_default(), outcome);
+        if recent.get(&key).is_some_and(is_recent) {
             continue;
         }
-        if !has_room(&mut told) {
+        if !has_capacity(&mut recent) {
             dropped.inc();
             continue;
         }
-        let (type_, reason) = match what {
-            Told::Injected => (EventType::Normal, "Injected"),
-            Told::Skipped => (EventType::Warning, "InjectionSkipped"),
+        let (type_, reason) = match outcome {
+            InjectionEventKind::Injected => (EventType::Normal, "Injected"),
+            InjectionEventKind::Skipped => (EventType::Warning, "InjectionSkipped"),
         };
         let event = Event {
             type_,
@@ -111,9 +134,10 @@ async fn tell(client: Client, mut news: mpsc::Receiver<News>, dropped: Counter) 
             action: "Inject".to_owned(),
             secondary: None,
         };
-        let published = tokio::time::timeout(LIMIT, recorder.publish(&event, &owner)).await;
-        match published.unwrap_or_else(|late| Err(kube::Error::Service(Box::new(late)))) {
-            Ok(()) => drop(told.insert(key, Instant::now())),
+        let published =
+            tokio::time::timeout(PUBLISH_TIMEOUT, recorder.publish(&event, &owner)).await;
+        match published.unwrap_or_else(|elapsed| Err(kube::Error::Service(Box::new(elapsed)))) {
+            Ok(()) => drop(recent.insert(key, Instant::now())),
             Err(error) => {
                 debug!(%error, "cannot publish the injection event; retrying with the owner's next pod")
             }
@@ -121,16 +145,16 @@ async fn tell(client: Client, mut news: mpsc::Receiver<News>, dropped: Counter) 
     }
 }
 
-fn is_fresh(at: &Instant) -> bool {
-    at.elapsed() < REPEAT
+fn is_recent(at: &Instant) -> bool {
+    at.elapsed() < DEDUP_WINDOW
 }
 
 /// Whether one more owner can be told something.
-fn has_room(told: &mut BTreeMap<(String, Told), Instant>) -> bool {
-    if told.len() >= REMEMBERED {
-        told.retain(|_, at| is_fresh(at));
+fn has_capacity(recent: &mut BTreeMap<(String, InjectionEventKind), Instant>) -> bool {
+    if recent.len() >= MAX_TRACKED {
+        recent.retain(|_, at| is_recent(at));
     }
-    told.len() < REMEMBERED
+    recent.len() < MAX_TRACKED
 }
 
 #[cfg(test)]
@@ -146,16 +170,16 @@ mod tests {
     use crate::k8s::stub;
 
     #[tokio::test]
-    async fn an_event_that_was_not_taken_is_told_with_the_next_pod_and_one_that_was_is_not() {
-        let asked = Arc::new(AtomicU32::new(0));
-        let count = Arc::clone(&asked);
+    async fn failed_event_is_retried_with_the_next_pod_and_then_deduplicated() {
+        let requests = Arc::new(AtomicU32::new(0));
+        let count = Arc::clone(&requests);
         let client = stub::client(
             move |_, event| match count.fetch_add(1, Ordering::Relaxed) {
                 0 => (StatusCode::INTERNAL_SERVER_ERROR, json!({})),
                 _ => (StatusCode::CREATED, event),
             },
         );
-        let (queue, news) = mpsc::channel(3);
+        let (queue, receiver) = mpsc::channel(3);
         for _ in 0..3 {
             let owner = ObjectReference {
                 name: Some("web".to_owned()),
@@ -163,22 +187,27 @@ mod tests {
                 uid: Some("u".to_owned()),
                 ..ObjectReference::default()
             };
-            let (what, text) = (Told::Injected, "sidecar injected".to_owned());
-            let sent = queue.try_send(News { owner, what, text });
+            let (outcome, text) = (InjectionEventKind::Injected, "sidecar injected".to_owned());
+            let sent = queue.try_send(InjectionEvent {
+                owner,
+                outcome,
+                text,
+            });
             assert!(sent.is_ok());
         }
         drop(queue);
-        tell(client, news, Counter::default()).await;
-        assert_eq!(asked.load(Ordering::Relaxed), 2);
+        publish_loop(client, receiver, Counter::default()).await;
+        assert_eq!(requests.load(Ordering::Relaxed), 2);
     }
 
     #[test]
-    fn however_many_owners_are_named_a_few_are_told() {
+    fn tracked_owners_are_bounded() {
         let now = Instant::now();
-        let owners = (0..REMEMBERED).map(|owner| ((owner.to_string(), Told::Injected), now));
-        let mut told: BTreeMap<_, _> = owners.collect();
-        assert!(!has_room(&mut told));
-        *told.values_mut().next().unwrap() = now.checked_sub(REPEAT).unwrap();
-        assert!(has_room(&mut told));
+        let owners =
+            (0..MAX_TRACKED).map(|owner| ((owner.to_string(), InjectionEventKind::Injected), now));
+        let mut recent: BTreeMap<_, _> = owners.collect();
+        assert!(!has_capacity(&mut recent));
+        *recent.values_mut().next().unwrap() = now.checked_sub(DEDUP_WINDOW).unwrap();
+        assert!(has_capacity(&mut recent));
     }
 }

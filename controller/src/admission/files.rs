@@ -7,19 +7,19 @@ use serde_json::Value;
 use xds_api::pod_templates;
 use xds_api::yaml::{self, Budget};
 
-use super::inject::{Injector, Outcome, Surroundings};
+use super::inject::{InjectOutcome, InjectionContext, Injector};
 use super::uninject::uninject;
 
 /// What became of one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct InjectionReport {
     /// `deployment web`.
     pub object: String,
     /// For a person.
     pub text: String,
 }
 
-impl std::fmt::Display for Report {
+impl std::fmt::Display for InjectionReport {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}: {}", self.object, self.text)
     }
@@ -27,10 +27,10 @@ impl std::fmt::Display for Report {
 
 /// Nothing comes out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FileError {
+pub enum InjectFileError {
     /// A document cannot be read.
     #[error("document {number} is not valid YAML or JSON: {text}")]
-    Unreadable {
+    Parse {
         /// From 1.
         number: usize,
         /// What is wrong with it.
@@ -38,10 +38,10 @@ pub enum FileError {
     },
     /// Some workloads ask for what they cannot have.
     #[error("{}", lines(.0))]
-    Refused(Vec<Report>),
+    Rejected(Vec<InjectionReport>),
 }
 
-fn lines(reports: &[Report]) -> String {
+fn lines(reports: &[InjectionReport]) -> String {
     let lines: Vec<String> = reports.iter().map(ToString::to_string).collect();
     lines.join("\n")
 }
@@ -50,36 +50,40 @@ fn lines(reports: &[Report]) -> String {
 ///
 /// # Errors
 /// The text cannot be read, or a workload must not be injected as it is.
-pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Report>), FileError> {
-    let documents = read(text)?;
+pub fn inject_file(
+    text: &str,
+    injector: &Injector,
+) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
+    let documents = parse_documents(text)?;
     let namespaces = namespaces(&documents);
-    let mut refused = Vec::new();
-    let done = rewrite(text, documents, |namespace, pod| {
-        let around = Surroundings {
+    let mut rejected = Vec::new();
+    let rewritten = rewrite(text, documents, |namespace, pod| {
+        let context = InjectionContext {
             namespace: namespaces.get(namespace).unwrap_or(&Value::Null),
             is_file: true,
             vip_range: None,
             resource_policy: None,
         };
-        match injector.inject(pod, around) {
-            Outcome::Injected { pod, warnings, .. } => {
-                let told = ["injected".to_owned()].into_iter().chain(warnings);
-                (Some(pod), told.collect::<Vec<_>>().join("; "))
+        match injector.inject(pod, context) {
+            InjectOutcome::Injected { pod, warnings, .. } => {
+                let notes = ["injected".to_owned()].into_iter().chain(warnings);
+                (Some(pod), notes.collect::<Vec<_>>().join("; "))
             }
-            Outcome::Skipped(skip) => (None, format!("skipped: {skip}")),
-            Outcome::Refused(problems) => {
+            InjectOutcome::Skipped(skip) => (None, format!("skipped: {skip}")),
+            InjectOutcome::Rejected(problems) => {
                 let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
-                refused.push(texts.join("; "));
+                rejected.push(texts.join("; "));
                 (None, texts.join("; "))
             }
         }
     });
-    match refused.is_empty() {
-        true => Ok(done),
-        false => Err(FileError::Refused(
-            done.1
+    match rejected.is_empty() {
+        true => Ok(rewritten),
+        false => Err(InjectFileError::Rejected(
+            rewritten
+                .1
                 .into_iter()
-                .filter(|report| refused.contains(&report.text))
+                .filter(|report| rejected.contains(&report.text))
                 .collect(),
         )),
     }
@@ -89,58 +93,62 @@ pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Repor
 ///
 /// # Errors
 /// The text cannot be read.
-pub fn uninject_file(text: &str) -> Result<(String, Vec<Report>), FileError> {
-    Ok(rewrite(text, read(text)?, |_, pod| match uninject(pod) {
-        Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),
-        None => (None, "skipped: no sidecar to remove".to_owned()),
-    }))
+pub fn uninject_file(text: &str) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
+    Ok(rewrite(
+        text,
+        parse_documents(text)?,
+        |_, pod| match uninject(pod) {
+            Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),
+            None => (None, "skipped: no sidecar to remove".to_owned()),
+        },
+    ))
 }
 
 /// A document, and its bytes in the text.
-struct Document {
+struct SourceDocument {
     bytes: Range<usize>,
     value: Value,
 }
 
-fn read(text: &str) -> Result<Vec<Document>, FileError> {
+fn parse_documents(text: &str) -> Result<Vec<SourceDocument>, InjectFileError> {
     let mut budget = Budget::for_filter(text.len());
-    let read = |(index, document): (usize, Result<yaml::Document, yaml::Error>)| {
-        let document = document.map_err(|error| FileError::Unreadable {
+    let convert = |(index, document): (usize, Result<yaml::Document, yaml::Error>)| {
+        let document = document.map_err(|error| InjectFileError::Parse {
             number: index + 1,
             text: error.to_string(),
         })?;
-        Ok(Document {
+        Ok(SourceDocument {
             bytes: document.root.span.range().start..document.end,
             value: document.root.merged().to_json(),
         })
     };
     yaml::parse(text, &mut budget)
         .enumerate()
-        .map(read)
+        .map(convert)
         .collect()
 }
 
-fn namespaces(documents: &[Document]) -> BTreeMap<String, Value> {
+fn namespaces(documents: &[SourceDocument]) -> BTreeMap<String, Value> {
     let values = documents.iter().map(|document| &document.value);
     let namespaces = values.filter(|value| value["kind"] == "Namespace");
-    let named = namespaces.filter_map(|value| {
+    let by_name = namespaces.filter_map(|value| {
         let metadata = &value["metadata"];
         Some((metadata["name"].as_str()?.to_owned(), metadata.clone()))
     });
-    named.collect()
+    by_name.collect()
 }
 
 /// Replaces the documents that `with` changes, and copies the rest of the text.
 fn rewrite(
     text: &str,
-    documents: Vec<Document>,
-    mut with: impl FnMut(&str, &Value) -> (Option<Value>, String),
-) -> (String, Vec<Report>) {
+    documents: Vec<SourceDocument>,
+    mut transform: impl FnMut(&str, &Value) -> (Option<Value>, String),
+) -> (String, Vec<InjectionReport>) {
     let (mut output, mut copied, mut reports) = (String::new(), 0, Vec::new());
-    for Document { bytes, mut value } in documents {
+    for SourceDocument { bytes, mut value } in documents {
         let mut has_changed = false;
-        each_object(&mut value, &mut |object| {
-            has_changed |= rewrite_object(object, &mut with, &mut reports);
+        for_each_object(&mut value, &mut |object| {
+            has_changed |= rewrite_object(object, &mut transform, &mut reports);
         });
         if !has_changed {
             continue;
@@ -160,21 +168,23 @@ fn rewrite(
 }
 
 /// A list's items are objects of their own.
-fn each_object(value: &mut Value, with: &mut dyn FnMut(&mut Value)) {
+fn for_each_object(value: &mut Value, transform: &mut dyn FnMut(&mut Value)) {
     let is_list = value["kind"]
         .as_str()
         .is_some_and(|kind| kind.ends_with("List"));
     match value.get_mut("items").and_then(Value::as_array_mut) {
-        Some(items) if is_list => items.iter_mut().for_each(|item| each_object(item, with)),
-        _ => with(value),
+        Some(items) if is_list => items
+            .iter_mut()
+            .for_each(|item| for_each_object(item, transform)),
+        _ => transform(value),
     }
 }
 
 /// Rewrites every pod template of an object. Returns whether one has changed.
 fn rewrite_object(
     object: &mut Value,
-    with: &mut impl FnMut(&str, &Value) -> (Option<Value>, String),
-    reports: &mut Vec<Report>,
+    transform: &mut impl FnMut(&str, &Value) -> (Option<Value>, String),
+    reports: &mut Vec<InjectionReport>,
 ) -> bool {
     let metadata = &object["metadata"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -190,9 +200,9 @@ fn rewrite_object(
         let Some(pod) = pod.filter(|pod| pod["spec"]["containers"].is_array()) else {
             continue;
         };
-        let (changed, text) = with(&namespace, pod);
+        let (changed, text) = transform(&namespace, pod);
         let object = name.clone();
-        reports.push(Report { object, text });
+        reports.push(InjectionReport { object, text });
         if let Some(changed) = changed {
             *pod = changed;
             has_changed = true;

@@ -8,13 +8,13 @@ use serde_json::Value;
 
 /// A value under change.
 #[derive(Debug)]
-pub(super) struct Edit {
+pub(super) struct PatchBuilder {
     value: Value,
     operations: Vec<PatchOperation>,
 }
 
-impl Edit {
-    pub(super) fn of(value: Value) -> Self {
+impl PatchBuilder {
+    pub(super) fn new(value: Value) -> Self {
         Self {
             value,
             operations: Vec::new(),
@@ -34,18 +34,18 @@ impl Edit {
 
     /// Sets what stands at a place. What holds it must be there.
     pub(super) fn set(&mut self, path: &[&str], value: Value) {
-        let is_there = self.get(path).is_some();
+        let exists = self.get(path).is_some();
         let path = PointerBuf::from_tokens(path.iter().copied());
-        self.apply(match is_there {
+        self.apply(match exists {
             true => PatchOperation::Replace(ReplaceOperation { path, value }),
             false => PatchOperation::Add(AddOperation { path, value }),
         });
     }
 
     /// Puts an item into a list that is there.
-    pub(super) fn insert(&mut self, list: &[&str], at: usize, value: Value) {
+    pub(super) fn insert(&mut self, list: &[&str], index: usize, value: Value) {
         let mut path = PointerBuf::from_tokens(list.iter().copied());
-        path.push_back(at);
+        path.push_back(index);
         self.apply(PatchOperation::Add(AddOperation { path, value }));
     }
 

@@ -2,65 +2,69 @@
 
 use serde_json::{Value, json};
 
-use super::patch::Edit;
-use super::settings::Settings;
-use super::undo::Original;
+use super::patch::PatchBuilder;
+use super::settings::SidecarSettings;
+use super::undo::UndoRecord;
 
 /// The path of the pod's grace period, which includes `preStop` hooks.
-pub(super) const GRACE: [&str; 2] = ["spec", "terminationGracePeriodSeconds"];
+pub(super) const GRACE_PERIOD_PATH: [&str; 2] = ["spec", "terminationGracePeriodSeconds"];
 /// Where it does not say (Kubernetes).
-const DEFAULT_GRACE: i64 = 30;
+const DEFAULT_GRACE_SECONDS: i64 = 30;
 
 /// Seconds that a pod has to end in. Without any it is killed at once, and nothing may happen before.
-pub(super) fn grace(pod: &Value) -> i64 {
-    match &pod[GRACE[0]][GRACE[1]] {
-        Value::Null => DEFAULT_GRACE,
+pub(super) fn grace_period(pod: &Value) -> i64 {
+    match &pod[GRACE_PERIOD_PATH[0]][GRACE_PERIOD_PATH[1]] {
+        Value::Null => DEFAULT_GRACE_SECONDS,
         // What is no number the API server refuses.
-        said => said.as_i64().unwrap_or_default(),
+        value => value.as_i64().unwrap_or_default(),
     }
 }
 
 /// Has each container wait that does nothing of its own before it stops. The pod gets as much longer to end, so that the application has the time that it had;
 /// so it does where its sidecar waits, for Kubernetes takes no longer pause than a pod has time.
-pub(super) fn add(pod: &mut Edit, original: &mut Original, settings: &mut Settings) {
-    let grace = grace(pod.value());
+pub(super) fn add(
+    pod: &mut PatchBuilder,
+    original: &mut UndoRecord,
+    settings: &mut SidecarSettings,
+) {
+    let grace = grace_period(pod.value());
     if grace <= 0 {
         return;
     }
     let seconds = settings.stop_delay;
     if seconds > 0 {
-        pause(pod, original, seconds);
+        add_sleep(pod, original, seconds);
     }
-    let is_paused = !original.pauses.is_empty();
+    let has_sleep = !original.pauses.is_empty();
     // Told at once, a classic sidecar would be gone while its application still works as ever.
-    if is_paused && !settings.native_sidecar && settings.wait_before_exit == 0 {
+    if has_sleep && !settings.native_sidecar && settings.wait_before_exit == 0 {
         settings.wait_before_exit = seconds;
     }
     let sidecar = settings.wait_before_exit;
-    let longest = match is_paused {
+    let longest = match has_sleep {
         false => sidecar,
         true => seconds.max(sidecar),
     };
     if longest > 0 {
-        let longer = json!(grace.saturating_add(i64::from(longest)));
-        original.grace = vec![longer.clone()];
-        original.grace.extend(pod.get(&GRACE).cloned());
-        pod.set(&GRACE, longer);
+        let extended = json!(grace.saturating_add(i64::from(longest)));
+        original.grace = vec![extended.clone()];
+        original.grace.extend(pod.get(&GRACE_PERIOD_PATH).cloned());
+        pod.set(&GRACE_PERIOD_PATH, extended);
     }
 }
 
-fn pause(pod: &mut Edit, original: &mut Original, seconds: u32) {
-    let pause = json!({"sleep": {"seconds": seconds}});
-    for (at, container) in containers(&pod.value()["spec"]).iter().enumerate() {
+fn add_sleep(pod: &mut PatchBuilder, original: &mut UndoRecord, seconds: u32) {
+    let sleep = json!({"sleep": {"seconds": seconds}});
+    for (index, container) in containers(&pod.value()["spec"]).iter().enumerate() {
         let (Some(name), lifecycle) = (container["name"].as_str(), container.get("lifecycle"))
         else {
             continue;
         };
-        let place = ["spec", "containers", &at.to_string(), "lifecycle"];
+        let path = ["spec", "containers", &index.to_string(), "lifecycle"];
         match lifecycle {
-            None => pod.set(&place, json!({"preStop": pause})),
-            Some(Value::Object(known)) if !known.contains_key("preStop") => {
-                pod.set(&[&place[..], &["preStop"]].concat(), pause.clone());
+            None => pod.set(&path, json!({"preStop": sleep})),
+            Some(Value::Object(hooks)) if !hooks.contains_key("preStop") => {
+                pod.set(&[&path[..], &["preStop"]].concat(), sleep.clone());
             }
             Some(_) => continue,
         }
@@ -69,8 +73,8 @@ fn pause(pod: &mut Edit, original: &mut Original, seconds: u32) {
 }
 
 /// Takes the pauses out again.
-pub(super) fn remove(pod: &mut Edit, original: &Original) {
-    for (at, container) in containers(&pod.value()["spec"]).iter().enumerate() {
+pub(super) fn remove(pod: &mut PatchBuilder, original: &UndoRecord) {
+    for (index, container) in containers(&pod.value()["spec"]).iter().enumerate() {
         let name = container["name"].as_str().unwrap_or_default();
         let Some(had_lifecycle) = original.pauses.get(name) else {
             continue;
@@ -79,17 +83,17 @@ pub(super) fn remove(pod: &mut Edit, original: &Original) {
             // Somebody has put something else there.
             continue;
         }
-        let place = ["spec", "containers", &at.to_string(), "lifecycle"];
-        pod.remove(&[&place[..], &["preStop"]].concat());
-        if !had_lifecycle && pod.get(&place) == Some(&json!({})) {
-            pod.remove(&place);
+        let path = ["spec", "containers", &index.to_string(), "lifecycle"];
+        pod.remove(&[&path[..], &["preStop"]].concat());
+        if !had_lifecycle && pod.get(&path) == Some(&json!({})) {
+            pod.remove(&path);
         }
     }
     match original.grace.as_slice() {
         // Somebody has changed it since.
-        [longer, ..] if pod.get(&GRACE) != Some(longer) => {}
-        [_, before, ..] => pod.set(&GRACE, before.clone()),
-        [_] => pod.remove(&GRACE),
+        [extended, ..] if pod.get(&GRACE_PERIOD_PATH) != Some(extended) => {}
+        [_, before, ..] => pod.set(&GRACE_PERIOD_PATH, before.clone()),
+        [_] => pod.remove(&GRACE_PERIOD_PATH),
         [] => {}
     }
 }

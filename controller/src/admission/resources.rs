@@ -11,16 +11,16 @@ mod resource;
 
 use serde_json::{Value, json};
 
-use super::settings::{Settings, Sidecar};
+use super::settings::{SidecarKind, SidecarSettings};
 use crate::k8s::ResourcePolicy;
 use constraints::Constraints;
 use pod::{PodResources, QosClass};
-use profile::Role;
-use resource::{Field, Resource, parse};
+use profile::ContainerRole;
+use resource::{Resource, ResourceField, parse};
 
 /// Chooses the resources of the containers that are injected into one pod.
-pub(super) struct Sizing<'a> {
-    settings: &'a Settings,
+pub(super) struct ResourceSizer<'a> {
+    settings: &'a SidecarSettings,
     pod: PodResources<'a>,
     policy: Option<&'a ResourcePolicy>,
     /// The class that the pod is to have with the sidecar.
@@ -40,17 +40,18 @@ struct Amounts {
     limit: Option<u64>,
 }
 
-impl<'a> Sizing<'a> {
+impl<'a> ResourceSizer<'a> {
     /// `spec` is the pod's spec without injected containers.
     pub(super) fn new(
         spec: &'a Value,
-        settings: &'a Settings,
+        settings: &'a SidecarSettings,
         policy: Option<&'a ResourcePolicy>,
     ) -> Self {
-        let pod = PodResources::of(spec);
+        let pod = PodResources::new(spec);
         let annotated = Resource::COMPUTE.map(|resource| annotated(settings, resource));
-        let is_set = |one: &Amounts| one.request.or(one.limit).is_some();
-        let differs = |one: &Amounts| one.request.is_some() && one.request != one.limit;
+        let is_set = |amounts: &Amounts| amounts.request.or(amounts.limit).is_some();
+        let differs =
+            |amounts: &Amounts| amounts.request.is_some() && amounts.request != amounts.limit;
         let class = match pod.qos_class() {
             QosClass::BestEffort if annotated.iter().any(is_set) => QosClass::Burstable,
             QosClass::Guaranteed if annotated.iter().any(differs) => QosClass::Burstable,
@@ -66,20 +67,20 @@ impl<'a> Sizing<'a> {
 
     pub(super) fn resources(&self) -> InjectedResources {
         InjectedResources {
-            init: self.resources_of(Role::Init),
+            init: self.resources_of(ContainerRole::Init),
             proxy: self.resources_of(self.sidecars()[0]),
-            envoy: self.resources_of(Role::Envoy),
+            envoy: self.resources_of(ContainerRole::Envoy),
         }
     }
 
-    fn resources_of(&self, role: Role) -> Value {
+    fn resources_of(&self, role: ContainerRole) -> Value {
         let mut resources = Value::Null;
         for resource in Resource::ALL {
             let Amounts { request, limit } = self.choose(role, resource);
             let name = resource.name();
             for (field, amount, annotations) in [
-                (Field::Requests, request, &self.settings.requests),
-                (Field::Limits, limit, &self.settings.limits),
+                (ResourceField::Requests, request, &self.settings.requests),
+                (ResourceField::Limits, limit, &self.settings.limits),
             ] {
                 let Some(amount) = amount else { continue };
                 // An annotated value keeps its spelling.
@@ -116,14 +117,14 @@ impl<'a> Sizing<'a> {
     }
 
     /// Returns the injected containers that run for as long as the pod does.
-    fn sidecars(&self) -> &'static [Role] {
+    fn sidecars(&self) -> &'static [ContainerRole] {
         match self.settings.sidecar {
-            Sidecar::Native => &[Role::Proxy],
-            Sidecar::Envoy => &[Role::Agent, Role::Envoy],
+            SidecarKind::Native => &[ContainerRole::Proxy],
+            SidecarKind::Envoy => &[ContainerRole::Agent, ContainerRole::Envoy],
         }
     }
 
-    fn choose(&self, role: Role, resource: Resource) -> Amounts {
+    fn choose(&self, role: ContainerRole, resource: Resource) -> Amounts {
         let annotated = annotated(self.settings, resource);
         if let Some(limit) = annotated.limit {
             // Kubernetes defaults a missing request to the limit, which satisfies every ratio.
@@ -134,7 +135,7 @@ impl<'a> Sizing<'a> {
                 limit: Some(usable),
             };
         }
-        let constraints = Constraints::of(self.policy, &self.pod, resource);
+        let constraints = Constraints::new(self.policy, &self.pod, resource);
         let is_guaranteed = self.class == QosClass::Guaranteed && resource.affects_qos();
         let limit = (is_guaranteed || constraints.needs_limit).then(|| {
             let limit = self.preferred_limit(role, resource, &constraints);
@@ -152,7 +153,7 @@ impl<'a> Sizing<'a> {
 
     fn preferred_request(
         &self,
-        role: Role,
+        role: ContainerRole,
         resource: Resource,
         constraints: &Constraints,
     ) -> Option<u64> {
@@ -161,20 +162,25 @@ impl<'a> Sizing<'a> {
         if requests_nothing || !resource.affects_qos() {
             return (constraints.needs_request || constraints.needs_limit).then_some(0);
         }
-        let headroom = self.headroom(role, resource, Field::Requests, constraints);
+        let headroom = self.headroom(role, resource, ResourceField::Requests, constraints);
         Some(role.profile(resource).request.min(headroom))
     }
 
-    fn preferred_limit(&self, role: Role, resource: Resource, constraints: &Constraints) -> u64 {
+    fn preferred_limit(
+        &self,
+        role: ContainerRole,
+        resource: Resource,
+        constraints: &Constraints,
+    ) -> u64 {
         if self.class == QosClass::BestEffort && resource.affects_qos() {
             // Kubernetes reads zero as no limit.
             return 0;
         }
         let profile = role.profile(resource);
         let workers = self.settings.proxy.get("workers").and_then(Value::as_u64);
-        let threads = workers.filter(|_| role != Role::Init).unwrap_or(1);
-        let limit = profile.limit(self.pod.total(Field::Limits, resource), threads);
-        let headroom = self.headroom(role, resource, Field::Limits, constraints);
+        let threads = workers.filter(|_| role != ContainerRole::Init).unwrap_or(1);
+        let limit = profile.limit(self.pod.total(ResourceField::Limits, resource), threads);
+        let headroom = self.headroom(role, resource, ResourceField::Limits, constraints);
         let limit = resource.round_down(limit.min(headroom.max(profile.request)));
         limit.min(self.pod.pod_level_limit(resource).unwrap_or(u64::MAX))
     }
@@ -182,28 +188,28 @@ impl<'a> Sizing<'a> {
     /// Returns the container's share of the amount that a LimitRange's maximum for pods leaves.
     fn headroom(
         &self,
-        role: Role,
+        role: ContainerRole,
         resource: Resource,
-        field: Field,
+        field: ResourceField,
         constraints: &Constraints,
     ) -> u64 {
         let Some(pod_max) = constraints.pod_max else {
             return u64::MAX;
         };
         let application = self.pod.total(field, resource);
-        if role == Role::Init && application > 0 {
+        if role == ContainerRole::Init && application > 0 {
             // It exits before the application starts, so it can use the application's part.
             return application;
         }
-        let weight = |role: &Role| role.profile(resource).request.max(1);
-        let all: u64 = self.sidecars().iter().map(weight).sum();
+        let weight = |role: &ContainerRole| role.profile(resource).request.max(1);
+        let total_weight: u64 = self.sidecars().iter().map(weight).sum();
         let left = u128::from(pod_max.saturating_sub(application));
-        let share = left * u128::from(weight(&role)) / u128::from(all);
+        let share = left * u128::from(weight(&role)) / u128::from(total_weight);
         resource.round_down(u64::try_from(share).unwrap_or(u64::MAX))
     }
 }
 
-fn annotated(settings: &Settings, resource: Resource) -> Amounts {
+fn annotated(settings: &SidecarSettings, resource: Resource) -> Amounts {
     let name = resource.name();
     Amounts {
         request: settings.requests.get(name).and_then(|text| parse(text)),

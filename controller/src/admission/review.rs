@@ -11,21 +11,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The API server's own limit for one warning.
-const WARNING: usize = 256;
-const VERSION: &str = "admission.k8s.io/v1";
+const MAX_WARNING_BYTES: usize = 256;
+const API_VERSION: &str = "admission.k8s.io/v1";
 
 /// A question.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Asked {
+pub(super) struct ReviewRequest {
     api_version: String,
-    request: Request,
+    request: AdmissionRequest,
 }
 
 /// What is about to happen.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Request {
+pub(super) struct AdmissionRequest {
     pub(super) uid: String,
     #[serde(default)]
     pub(super) namespace: String,
@@ -42,16 +42,16 @@ pub(super) struct Request {
 /// The answer.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Answered {
+pub(super) struct ReviewResponse {
     api_version: &'static str,
     kind: &'static str,
-    response: Answer,
+    response: AdmissionResponse,
 }
 
 /// What is to happen.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Answer {
+pub(super) struct AdmissionResponse {
     uid: String,
     allowed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,7 +59,7 @@ pub(super) struct Answer {
     #[serde(skip_serializing_if = "Option::is_none")]
     patch: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    status: Option<Refusal>,
+    status: Option<DenialStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
     /// For the API server's own record.
@@ -68,49 +68,51 @@ pub(super) struct Answer {
 }
 
 #[derive(Debug, Clone, Serialize)]
-struct Refusal {
+struct DenialStatus {
     code: u16,
     reason: &'static str,
     message: String,
 }
 
 /// Reads a question.
-pub(super) fn read(body: &[u8]) -> Result<Request, String> {
-    let asked: Asked = serde_json::from_slice(body)
+pub(super) fn parse(body: &[u8]) -> Result<AdmissionRequest, String> {
+    let review: ReviewRequest = serde_json::from_slice(body)
         .map_err(|error| format!("invalid AdmissionReview: {error}"))?;
-    if asked.api_version != VERSION {
-        let version = asked.api_version;
-        return Err(format!("unsupported API version {version}; use {VERSION}"));
+    if review.api_version != API_VERSION {
+        let version = review.api_version;
+        return Err(format!(
+            "unsupported API version {version}; use {API_VERSION}"
+        ));
     }
-    Ok(asked.request)
+    Ok(review.request)
 }
 
-impl Request {
+impl AdmissionRequest {
     /// Let it happen.
-    pub(super) fn allow(&self) -> Answer {
-        Answer {
+    pub(super) fn allow(&self) -> AdmissionResponse {
+        AdmissionResponse {
             uid: self.uid.clone(),
             allowed: true,
-            ..Answer::default()
+            ..AdmissionResponse::default()
         }
     }
 
     /// It must not happen, for a reason that whoever asked can read.
-    pub(super) fn refuse(&self, message: String) -> Answer {
-        let refusal = Refusal {
+    pub(super) fn deny(&self, message: String) -> AdmissionResponse {
+        let status = DenialStatus {
             code: 422,
             reason: "Invalid",
             message: format!("maille: {message}"),
         };
-        Answer {
+        AdmissionResponse {
             uid: self.uid.clone(),
-            status: Some(refusal),
-            ..Answer::default()
+            status: Some(status),
+            ..AdmissionResponse::default()
         }
     }
 }
 
-impl Answer {
+impl AdmissionResponse {
     /// Let it happen so.
     pub(super) fn with_patch(mut self, patch: &Patch) -> Self {
         let patch = serde_json::to_vec(patch).expect("a patch is JSON");
@@ -120,7 +122,7 @@ impl Answer {
     }
 
     /// Says in the API server's audit log what became of it.
-    pub(super) fn note(mut self, outcome: &str, reason: &str) -> Self {
+    pub(super) fn with_audit(mut self, outcome: &str, reason: &str) -> Self {
         let text = match reason {
             "" => outcome.to_owned(),
             reason => format!("{outcome}: {reason}"),
@@ -134,26 +136,26 @@ impl Answer {
         self.warnings.extend(
             warnings
                 .into_iter()
-                .map(|text| cut(format!("maille: {text}"))),
+                .map(|text| truncate(format!("maille: {text}"))),
         );
         self
     }
 
-    pub(super) fn written(self) -> Vec<u8> {
-        let answered = Answered {
-            api_version: VERSION,
+    pub(super) fn into_json(self) -> Vec<u8> {
+        let review = ReviewResponse {
+            api_version: API_VERSION,
             kind: "AdmissionReview",
             response: self,
         };
-        serde_json::to_vec(&answered).expect("an answer is texts")
+        serde_json::to_vec(&review).expect("an answer is texts")
     }
 }
 
-fn cut(mut text: String) -> String {
-    if text.len() > WARNING {
-        let end = (0..=WARNING - '…'.len_utf8())
+fn truncate(mut text: String) -> String {
+    if text.len() > MAX_WARNING_BYTES {
+        let end = (0..=MAX_WARNING_BYTES - '…'.len_utf8())
             .rev()
-            .find(|at| text.is_char_boundary(*at));
+            .find(|index| text.is_char_boundary(*index));
         text.truncate(end.unwrap_or_default());
         text.push('…');
     }
@@ -167,48 +169,52 @@ mod tests {
 
     use super::*;
 
-    fn ask(version: &str) -> Result<Request, String> {
+    fn parse_sample(version: &str) -> Result<AdmissionRequest, String> {
         let request =
             json!({"uid": "u1", "namespace": "shop", "object": {"kind": "Pod"}, "userInfo": {}});
-        let asked = json!({"apiVersion": version, "kind": "AdmissionReview", "request": request});
-        read(asked.to_string().as_bytes())
+        let review = json!({"apiVersion": version, "kind": "AdmissionReview", "request": request});
+        parse(review.to_string().as_bytes())
     }
 
     #[test]
-    fn an_answer_carries_the_questions_uid_and_its_patch_as_text() {
-        let asked = ask(VERSION).unwrap();
+    fn response_carries_the_request_uid_and_a_base64_patch() {
+        let review = parse_sample(API_VERSION).unwrap();
         let patch: Patch = serde_json::from_value(json!([{"op": "remove", "path": "/a"}])).unwrap();
         let long = "é".repeat(200);
-        let answer = asked
+        let reply = review
             .allow()
             .with_patch(&patch)
             .warn([long])
-            .note("injected", "");
-        let answer: Value = serde_json::from_slice(&answer.written()).unwrap();
-        let response = &answer["response"];
+            .with_audit("injected", "");
+        let reply: Value = serde_json::from_slice(&reply.into_json()).unwrap();
+        let response = &reply["response"];
         let patch = BASE64_STANDARD
             .decode(response["patch"].as_str().unwrap())
             .unwrap();
         assert_eq!(patch, br#"[{"op":"remove","path":"/a"}]"#);
-        assert!(response["warnings"][0].as_str().unwrap().len() <= WARNING);
-        let rest = json!({
+        assert!(response["warnings"][0].as_str().unwrap().len() <= MAX_WARNING_BYTES);
+        let expected = json!({
             "uid": "u1", "allowed": true, "patchType": "JSONPatch", "auditAnnotations": {"sidecar": "injected"},
             "patch": response["patch"], "warnings": response["warnings"],
         });
-        assert_eq!(*response, rest);
+        assert_eq!(*response, expected);
     }
 
     #[test]
-    fn a_refusal_says_why_and_another_version_is_not_guessed_at() {
-        let answer = ask(VERSION).unwrap().refuse("no".to_owned());
-        let answer: Value = serde_json::from_slice(&answer.written()).unwrap();
-        assert_eq!(answer["response"]["allowed"], false);
-        assert_eq!(answer["response"]["status"]["message"], "maille: no");
+    fn denial_has_a_message_and_unknown_versions_are_rejected() {
+        let reply = parse_sample(API_VERSION).unwrap().deny("no".to_owned());
+        let reply: Value = serde_json::from_slice(&reply.into_json()).unwrap();
+        assert_eq!(reply["response"]["allowed"], false);
+        assert_eq!(reply["response"]["status"]["message"], "maille: no");
         assert!(
-            ask("admission.k8s.io/v2")
+            parse_sample("admission.k8s.io/v2")
                 .unwrap_err()
                 .contains("use admission.k8s.io/v1")
         );
-        assert!(read(b"{}").unwrap_err().contains("invalid AdmissionReview"));
+        assert!(
+            parse(b"{}")
+                .unwrap_err()
+                .contains("invalid AdmissionReview")
+        );
     }
 }

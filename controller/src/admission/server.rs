@@ -27,15 +27,15 @@ use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::events::{Events, Told};
-use super::inject::{Injector, Outcome, Surroundings};
-use super::limits::{BODY_TIMEOUT, Failure, Room};
-use super::review::{self, Answer};
-use super::settings::Problem;
-use super::skip::Skip;
+use super::events::{EventPublisher, InjectionEventKind};
+use super::inject::{InjectOutcome, InjectionContext, Injector};
+use super::limits::{BODY_TIMEOUT, HttpError, RequestLimiter};
+use super::review::{self, AdmissionResponse};
+use super::settings::SettingError;
+use super::skip::SkipReason;
 use super::update::keep_injected;
-use crate::connection_limit::Guests;
-use crate::k8s::{self, Namespaces, ResourcePolicies, ResourcePolicy, Validation};
+use crate::connection_limit::ConnectionLimiter;
+use crate::k8s::{self, NamespaceCache, ResourcePolicies, ResourcePolicy, ValidationResult};
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::supervise::Stage;
@@ -43,21 +43,21 @@ use crate::telemetry::Metrics;
 use crate::tls::{self, AcceptLimits};
 
 /// API servers keep their connections; a cluster has few of them.
-const LIMITS: AcceptLimits = AcceptLimits {
+const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
     handshakes: 16,
     per_second: 100,
     burst: 200,
 };
 /// Connections at once. An API server has one for each question that it waits for, and keeps some.
-const CONNECTIONS: usize = 1_024;
+const MAX_CONNECTIONS: usize = 1_024;
 /// An idle connection is kept so long: pods are made in bursts.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// For how long one is kept once this controller stops. The API server refuses the pod whose question crosses the connection's end.
-const LEAVE: Duration = Duration::from_secs(1);
+const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
 /// What became of a question.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Labels {
+struct InjectionLabels {
     outcome: &'static str,
     reason: &'static str,
 }
@@ -65,7 +65,7 @@ struct Labels {
 /// What is counted.
 #[derive(Debug, Clone)]
 pub struct AdmissionMetrics {
-    answers: Family<Labels, Counter>,
+    injections: Family<InjectionLabels, Counter>,
     seconds: Histogram,
     dropped: Counter,
 }
@@ -74,43 +74,43 @@ impl AdmissionMetrics {
     /// Registers them.
     pub fn new(metrics: &Metrics) -> Self {
         let buckets = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0];
-        let own = Self {
-            answers: Family::default(),
+        let this = Self {
+            injections: Family::default(),
             seconds: Histogram::new(buckets),
             dropped: Counter::default(),
         };
         metrics.register(|registry| {
             let text = "Pod admission requests, by outcome and reason";
-            registry.register("injections", text, own.answers.clone());
+            registry.register("injections", text, this.injections.clone());
             let text = "Time taken to respond to a pod admission request";
-            registry.register("injection_seconds", text, own.seconds.clone());
+            registry.register("injection_seconds", text, this.seconds.clone());
             let text =
                 "Injection events dropped because too many were queued or recently published";
-            registry.register("injection_events_dropped", text, own.dropped.clone());
+            registry.register("injection_events_dropped", text, this.dropped.clone());
         });
-        own
+        this
     }
 }
 
 /// Answers the API server.
 #[derive(Debug)]
-pub struct Admission {
+pub struct AdmissionServer {
     injector: Injector,
-    namespaces: Namespaces,
+    namespaces: NamespaceCache,
     resource_policies: ResourcePolicies,
-    events: Events,
+    events: EventPublisher,
     state: watch::Receiver<Arc<State>>,
     metrics: AdmissionMetrics,
-    room: Room,
+    limiter: RequestLimiter,
 }
 
-impl Admission {
+impl AdmissionServer {
     /// Serves nobody yet. Events go out by `client`; what is written is looked at beside `state`.
     pub fn new(
         stage: &Stage,
         client: Client,
         injector: Injector,
-        namespaces: Namespaces,
+        namespaces: NamespaceCache,
         resource_policies: ResourcePolicies,
         state: watch::Receiver<Arc<State>>,
         metrics: AdmissionMetrics,
@@ -119,19 +119,20 @@ impl Admission {
             injector,
             namespaces,
             resource_policies,
-            events: Events::start(stage, client, metrics.dropped.clone()),
+            events: EventPublisher::start(stage, client, metrics.dropped.clone()),
             state,
             metrics,
-            room: Room::new(),
+            limiter: RequestLimiter::new(),
         }
     }
 
     /// Serves until the stage stops.
     pub fn serve(self, stage: &Stage, listener: TcpListener, tls: Arc<ServerConfig>) {
-        let mut connections = tls::accept(stage, "webhook", listener, tls, LIMITS);
-        let (serving, admission) = (stage.clone(), Arc::new(self));
-        let (mut guests, stopping) = (Guests::new(CONNECTIONS), stage.stopping());
-        stage.vital("webhook port", async move {
+        let mut connections = tls::accept(stage, "webhook", listener, tls, ACCEPT_LIMITS);
+        let (spawner, admission) = (stage.clone(), Arc::new(self));
+        let (mut connection_limit, stopping) =
+            (ConnectionLimiter::new(MAX_CONNECTIONS), stage.stopping());
+        stage.spawn_critical("webhook port", async move {
             while let Some(connection) = connections.next().await {
                 let Ok(connection) = connection else { continue };
                 let admission = Arc::clone(&admission);
@@ -139,18 +140,18 @@ impl Admission {
                     let admission = Arc::clone(&admission);
                     async move { admission.respond(request).await }
                 };
-                let leaving = guests.enter(&stopping);
-                serving.task("webhook connection", async move {
-                    answer_all(connection, respond, leaving.clone()).await;
-                    leaving.cancel();
+                let closing = connection_limit.admit(&stopping);
+                spawner.spawn("webhook connection", async move {
+                    serve_connection(connection, respond, closing.clone()).await;
+                    closing.cancel();
                 });
             }
         });
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let (status, kind, body) = match self.answer(request).await {
-            Ok(answer) => (StatusCode::OK, "application/json", answer.written()),
+        let (status, kind, body) = match self.handle(request).await {
+            Ok(reply) => (StatusCode::OK, "application/json", reply.into_json()),
             Err((status, text)) => {
                 warn!(%status, text, "cannot process an admission request");
                 (
@@ -167,141 +168,148 @@ impl Admission {
         response
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Result<Answer, Failure> {
-        let begun = Instant::now();
+    async fn handle(&self, request: Request<Incoming>) -> Result<AdmissionResponse, HttpError> {
+        let started = Instant::now();
         if request.method() != Method::POST {
             let text = "only POST is allowed".to_owned();
             return Err((StatusCode::METHOD_NOT_ALLOWED, text));
         }
         let path = request.uri().path().to_owned();
-        let (asked, _room) = self.room.read(request.into_body()).await?;
+        let (review, _permit) = self.limiter.read(request.into_body()).await?;
         match path.as_str() {
             "/inject" => {
-                let answer = self.inject(&asked).await;
-                self.metrics.seconds.observe(begun.elapsed().as_secs_f64());
-                answer
+                let reply = self.inject(&review).await;
+                self.metrics
+                    .seconds
+                    .observe(started.elapsed().as_secs_f64());
+                reply
             }
             "/update" => {
-                let patch = keep_injected(&asked.old_object, &asked.object);
-                Ok(asked.allow().with_patch(&patch))
+                let patch = keep_injected(&review.old_object, &review.object);
+                Ok(review.allow().with_patch(&patch))
             }
-            "/validate" => Ok(self.validate(&asked)),
+            "/validate" => Ok(self.validate(&review)),
             _ => Err((StatusCode::NOT_FOUND, format!("unknown path {path}"))),
         }
     }
 
     /// What is deleted, or about to be, is nobody's concern any more.
-    fn validate(&self, asked: &review::Request) -> Answer {
-        let object = &asked.object;
+    fn validate(&self, review: &review::AdmissionRequest) -> AdmissionResponse {
+        let object = &review.object;
         if object.is_null() || !object["metadata"]["deletionTimestamp"].is_null() {
-            return asked.allow();
+            return review.allow();
         }
-        let told = match object["kind"].as_str() {
-            Some("Namespace") => validate_namespace(&self.injector, &asked.old_object, object),
+        let validation = match object["kind"].as_str() {
+            Some("Namespace") => validate_namespace(&self.injector, &review.old_object, object),
             _ => {
                 let state = self.state.borrow().clone();
                 k8s::validate(object, &state)
             }
         };
-        let Validation { errors, warnings } = told;
+        let ValidationResult { errors, warnings } = validation;
         match errors.is_empty() {
-            true => asked.allow().warn(warnings),
-            false => asked.refuse(errors.join("; ")).warn(warnings),
+            true => review.allow().warn(warnings),
+            false => review.deny(errors.join("; ")).warn(warnings),
         }
     }
 
-    async fn inject(&self, asked: &review::Request) -> Result<Answer, Failure> {
-        let known = self.namespaces.metadata(&asked.namespace).await;
-        let now = self.namespaces.metadata_now(&asked.namespace);
+    async fn inject(
+        &self,
+        review: &review::AdmissionRequest,
+    ) -> Result<AdmissionResponse, HttpError> {
+        let cached = self.namespaces.metadata(&review.namespace).await;
+        let fresh = self.namespaces.fetch_metadata(&review.namespace);
         let state = self.state.borrow().clone();
         let settings = state.mesh().settings();
         let vip_range = settings.map(|entry| &entry.object.spec.vip_range);
-        let policy = self.resource_policies.of(&asked.namespace);
-        let outcome = decide(
+        let policy = self.resource_policies.for_namespace(&review.namespace);
+        let outcome = inject_with_fallback(
             &self.injector,
-            &asked.object,
+            &review.object,
             vip_range,
             &policy,
-            known,
-            now,
+            cached,
+            fresh,
         )
         .await;
         let outcome = outcome.map_err(|error| {
-            let text = format!("cannot look up namespace {}: {error}", asked.namespace);
+            let text = format!("cannot look up namespace {}: {error}", review.namespace);
             (StatusCode::SERVICE_UNAVAILABLE, text)
         })?;
-        let pod = name(&asked.object);
-        let tell = |what, text| {
-            if asked.dry_run != Some(true) {
+        let pod = pod_name(&review.object);
+        let publish = |kind, text| {
+            if review.dry_run != Some(true) {
                 self.events
-                    .tell(&asked.namespace, &asked.object, what, text);
+                    .publish(&review.namespace, &review.object, kind, text);
             }
         };
-        let (answer, outcome, reason) = match outcome {
-            Outcome::Injected {
+        let (reply, outcome, reason) = match outcome {
+            InjectOutcome::Injected {
                 patch, warnings, ..
             } => {
-                debug!(namespace = asked.namespace, pod, "injected");
+                debug!(namespace = review.namespace, pod, "injected");
                 let text = ["sidecar injected"].into_iter().map(str::to_owned);
-                tell(
-                    Told::Injected,
+                publish(
+                    InjectionEventKind::Injected,
                     text.chain(warnings.clone()).collect::<Vec<_>>().join("; "),
                 );
                 (
-                    asked.allow().with_patch(&patch).warn(warnings),
+                    review.allow().with_patch(&patch).warn(warnings),
                     "injected",
                     "",
                 )
             }
-            Outcome::Skipped(skip) => {
+            InjectOutcome::Skipped(skip) => {
                 let text = format!("sidecar not injected: {skip}");
-                let surprise = skip.is_surprise().then_some(text);
-                if let Some(text) = &surprise {
-                    info!(namespace = asked.namespace, pod, text, "not injected");
-                    tell(Told::Skipped, text.clone());
+                let warning = skip.is_unexpected().then_some(text);
+                if let Some(text) = &warning {
+                    info!(namespace = review.namespace, pod, text, "not injected");
+                    publish(InjectionEventKind::Skipped, text.clone());
                 }
-                (asked.allow().warn(surprise), "skipped", skip.name())
+                (review.allow().warn(warning), "skipped", skip.name())
             }
-            Outcome::Refused(problems) => {
+            InjectOutcome::Rejected(problems) => {
                 let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
                 let text = texts.join("; ");
-                info!(namespace = asked.namespace, pod, text, "refused");
-                (asked.refuse(text), "refused", "")
+                info!(namespace = review.namespace, pod, text, "refused");
+                (review.deny(text), "refused", "")
             }
         };
-        let labels = Labels { outcome, reason };
-        self.metrics.answers.get_or_create(&labels).inc();
-        Ok(answer.note(outcome, reason))
+        let labels = InjectionLabels { outcome, reason };
+        self.metrics.injections.get_or_create(&labels).inc();
+        Ok(reply.with_audit(outcome, reason))
     }
 }
 
 /// Answers what is asked on a connection until it ends, or is to end: this controller stops, or somebody else needs the place. Then the next answer tells the
 /// API server to leave, and an idle connection ends soon.
-async fn answer_all<F: Future<Output = Response<Full<Bytes>>>>(
+async fn serve_connection<F: Future<Output = Response<Full<Bytes>>>>(
     connection: impl AsyncRead + AsyncWrite + Unpin,
     respond: impl Fn(Request<Incoming>) -> F,
     stopping: CancellationToken,
 ) {
     let service = service_fn(|request| {
-        respond(request).map(|mut answer| {
+        respond(request).map(|mut reply| {
             if stopping.is_cancelled() {
                 let close = header::HeaderValue::from_static("close");
-                answer.headers_mut().insert(header::CONNECTION, close);
+                reply.headers_mut().insert(header::CONNECTION, close);
             }
-            Ok::<_, Infallible>(answer)
+            Ok::<_, Infallible>(reply)
         })
     });
-    let serving = http1::Builder::new()
+    let http = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(IDLE_TIMEOUT)
         .serve_connection(TokioIo::new(connection), service);
-    let mut serving = pin!(serving);
-    let leaving = stopping.cancelled().then(|()| tokio::time::sleep(LEAVE));
+    let mut http = pin!(http);
+    let drain = stopping
+        .cancelled()
+        .then(|()| tokio::time::sleep(DRAIN_DELAY));
     let served = tokio::select! {
-        served = serving.as_mut() => served,
-        () = leaving => {
-            serving.as_mut().graceful_shutdown();
-            let served = tokio::time::timeout(BODY_TIMEOUT, serving).await;
+        served = http.as_mut() => served,
+        () = drain => {
+            http.as_mut().graceful_shutdown();
+            let served = tokio::time::timeout(BODY_TIMEOUT, http).await;
             served.unwrap_or(Ok(()))
         }
     };
@@ -311,12 +319,18 @@ async fn answer_all<F: Future<Output = Response<Full<Bytes>>>>(
 }
 
 /// What a namespace says anew of its pods is refused where they would be. What was wrong before is only told: somebody may be changing something else.
-pub(super) fn validate_namespace(injector: &Injector, before: &Value, now: &Value) -> Validation {
-    let known = injector.problems_of(&before["metadata"]);
-    let problems = injector.problems_of(&now["metadata"]);
-    let (old, new): (Vec<_>, Vec<_>) = problems.into_iter().partition(|one| known.contains(one));
-    let texts = |problems: Vec<Problem>| problems.iter().map(ToString::to_string).collect();
-    Validation {
+pub(super) fn validate_namespace(
+    injector: &Injector,
+    before: &Value,
+    after: &Value,
+) -> ValidationResult {
+    let existing = injector.validate_namespace(&before["metadata"]);
+    let problems = injector.validate_namespace(&after["metadata"]);
+    let (old, new): (Vec<_>, Vec<_>) = problems
+        .into_iter()
+        .partition(|problem| existing.contains(problem));
+    let texts = |problems: Vec<SettingError>| problems.iter().map(ToString::to_string).collect();
+    ValidationResult {
         errors: texts(new),
         warnings: texts(old),
     }
@@ -324,31 +338,33 @@ pub(super) fn validate_namespace(injector: &Injector, before: &Value, now: &Valu
 
 /// What becomes of a pod in a namespace, by what is `known` of that. The API server asks only about pods that are to have a sidecar: where nobody seems to
 /// want one, it has seen more than the watch has told, and is asked how things are `now`.
-pub(super) async fn decide(
+pub(super) async fn inject_with_fallback(
     injector: &Injector,
     pod: &Value,
     vip_range: Option<&VipRange>,
     resource_policy: &ResourcePolicy,
-    known: Result<Value, String>,
-    now: impl Future<Output = Result<Value, String>>,
-) -> Result<Outcome, String> {
+    cached: Result<Value, String>,
+    fresh: impl Future<Output = Result<Value, String>>,
+) -> Result<InjectOutcome, String> {
     let inject = |namespace: &Value| {
-        let around = Surroundings {
+        let context = InjectionContext {
             namespace,
             is_file: false,
             vip_range,
             resource_policy: Some(resource_policy),
         };
-        injector.inject(pod, around)
+        injector.inject(pod, context)
     };
-    match inject(&known?) {
-        Outcome::Skipped(Skip::NotAsked | Skip::Disabled) => Ok(inject(&now.await?)),
+    match inject(&cached?) {
+        InjectOutcome::Skipped(SkipReason::NotRequested | SkipReason::Disabled) => {
+            Ok(inject(&fresh.await?))
+        }
         outcome => Ok(outcome),
     }
 }
 
 /// One that is made of a template has only the beginning of a name yet.
-fn name(pod: &Value) -> &str {
+fn pod_name(pod: &Value) -> &str {
     let metadata = &pod["metadata"];
     let name = metadata["name"]
         .as_str()
@@ -364,43 +380,43 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_on_which_nothing_is_asked_ends_as_soon_as_this_controller_stops() {
-        let (mut server, connection) = tokio::io::duplex(1024);
+    async fn idle_connection_closes_on_shutdown() {
+        let (mut api_server, connection) = tokio::io::duplex(1024);
         let stopping = CancellationToken::new();
         let respond = async |_: Request<Incoming>| Response::new(Full::new(Bytes::from("done")));
-        let answering = answer_all(connection, respond, stopping.clone());
-        let asking = async {
-            let question = b"POST / HTTP/1.1\r\nhost: webhook\r\ncontent-length: 0\r\n\r\n";
-            server.write_all(question).await.unwrap();
-            let mut answer = Vec::new();
-            while !answer.ends_with(b"done") {
-                server.read_buf(&mut answer).await.unwrap();
+        let server_side = serve_connection(connection, respond, stopping.clone());
+        let client_side = async {
+            let request = b"POST / HTTP/1.1\r\nhost: webhook\r\ncontent-length: 0\r\n\r\n";
+            api_server.write_all(request).await.unwrap();
+            let mut reply = Vec::new();
+            while !reply.ends_with(b"done") {
+                api_server.read_buf(&mut reply).await.unwrap();
             }
             stopping.cancel();
         };
-        let both = async { tokio::join!(answering, asking) };
-        let ended = tokio::time::timeout(BODY_TIMEOUT / 2, both).await;
-        assert!(ended.is_ok(), "it waits for another question");
+        let both = async { tokio::join!(server_side, client_side) };
+        let finished = tokio::time::timeout(BODY_TIMEOUT / 2, both).await;
+        assert!(finished.is_ok(), "it waits for another question");
     }
 
     #[tokio::test]
-    async fn a_question_that_comes_just_after_the_end_is_answered_and_is_the_last() {
-        let (mut server, connection) = tokio::io::duplex(1024);
+    async fn request_just_after_shutdown_is_served_and_closes_the_connection() {
+        let (mut api_server, connection) = tokio::io::duplex(1024);
         let stopping = CancellationToken::new();
         stopping.cancel();
         let respond = async |_: Request<Incoming>| Response::new(Full::new(Bytes::from("done")));
-        let answering = answer_all(connection, respond, stopping);
-        let asking = async {
+        let server_side = serve_connection(connection, respond, stopping);
+        let client_side = async {
             // The connection has seen that it is to end.
             tokio::task::yield_now().await;
-            let question = b"POST / HTTP/1.1\r\nhost: webhook\r\ncontent-length: 0\r\n\r\n";
-            server.write_all(question).await.unwrap();
-            let mut answer = String::new();
-            server.read_to_string(&mut answer).await.unwrap();
-            answer
+            let request = b"POST / HTTP/1.1\r\nhost: webhook\r\ncontent-length: 0\r\n\r\n";
+            api_server.write_all(request).await.unwrap();
+            let mut reply = String::new();
+            api_server.read_to_string(&mut reply).await.unwrap();
+            reply
         };
-        let ((), answer) = tokio::join!(answering, asking);
-        assert!(answer.contains("connection: close\r\n"), "{answer}");
-        assert!(answer.ends_with("done"), "{answer}");
+        let ((), reply) = tokio::join!(server_side, client_side);
+        assert!(reply.contains("connection: close\r\n"), "{reply}");
+        assert!(reply.ends_with("done"), "{reply}");
     }
 }

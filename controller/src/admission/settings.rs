@@ -9,8 +9,8 @@ use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-use super::annotations::{SETTING, SIDECAR};
-use crate::config::{Injection, PullPolicy};
+use super::annotations::{SETTING_PREFIX, SIDECAR};
+use crate::config::{InjectionConfig, PullPolicy};
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::model::vip;
 use native::NativeSettings;
@@ -18,20 +18,20 @@ pub(super) use native::PRESERVE_SOURCE;
 pub(super) use values::amount;
 
 /// The user that the sidecar runs as: `maille-init` knows its traffic by it.
-const UID: u32 = 2740;
+const DEFAULT_UID: u32 = 2740;
 /// The controllers tell callers within milliseconds that a pod goes. One whose controller has fallen silent notices after five seconds, and asks another.
-const STOP_DELAY: u32 = 6;
+const DEFAULT_STOP_DELAY: u32 = 6;
 
 /// What takes a pod's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sidecar {
+pub(super) enum SidecarKind {
     /// Maille's own.
     Native,
     /// An Envoy with an agent.
     Envoy,
 }
 
-impl Sidecar {
+impl SidecarKind {
     /// As annotations have it.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -43,17 +43,17 @@ impl Sidecar {
 
 /// Everything that can be set, with what holds where nothing is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Settings {
-    pub(super) sidecar: Sidecar,
+pub(super) struct SidecarSettings {
+    pub(super) sidecar: SidecarKind,
     pub(super) proxy_image: String,
     pub(super) init_image: String,
     pub(super) envoy_image: Option<String>,
     pub(super) pull_policy: PullPolicy,
     pub(super) native_sidecar: bool,
     /// Whether the next container waits for the sidecar.
-    pub(super) awaited: bool,
+    pub(super) await_proxy: bool,
     /// Whether the pod's node redirects, and no init container does.
-    pub(super) by_node: bool,
+    pub(super) use_cni: bool,
     pub(super) uid: u32,
     pub(super) gid: Option<u32>,
     /// `cpu` and its like, and how much.
@@ -75,34 +75,34 @@ pub(super) struct Settings {
 
 /// Something that is wrong with what a person wrote.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct SettingError {
     /// What, as it is written: `config.maille.dev/proxy-uid`.
     pub name: String,
     /// Where: `the pod`, `namespace shop` …
-    pub place: String,
+    pub location: String,
     /// What is wrong with it and what to do.
     pub text: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for SettingError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} of {}: {}", self.name, self.place, self.text)
+        write!(out, "{} of {}: {}", self.name, self.location, self.text)
     }
 }
 
-impl Settings {
+impl SidecarSettings {
     /// What holds in all namespaces, or everything that is wrong with it.
-    pub(super) fn of_all(injection: &Injection) -> Result<Self, Vec<Problem>> {
+    pub(super) fn from_config(injection: &InjectionConfig) -> Result<Self, Vec<SettingError>> {
         let mut settings = Self {
-            sidecar: Sidecar::Native,
+            sidecar: SidecarKind::Native,
             proxy_image: injection.proxy_image.clone(),
             init_image: injection.init_image.clone(),
             envoy_image: injection.envoy_image.clone(),
             pull_policy: injection.image_pull_policy,
             native_sidecar: injection.native_sidecars,
-            awaited: true,
-            by_node: injection.cni,
-            uid: UID,
+            await_proxy: true,
+            use_cni: injection.cni,
+            uid: DEFAULT_UID,
             gid: None,
             requests: BTreeMap::new(),
             limits: BTreeMap::new(),
@@ -110,15 +110,15 @@ impl Settings {
             proxy: BTreeMap::new(),
             native_only: NativeSettings::default(),
             wait_before_exit: 0,
-            stop_delay: STOP_DELAY,
+            stop_delay: DEFAULT_STOP_DELAY,
             access_log: None,
         };
         let mut problems = Vec::new();
         for (name, value) in &injection.defaults {
             if let Err(text) = settings.set(name, value) {
-                problems.push(Problem {
+                problems.push(SettingError {
                     name: format!("injection.defaults.{name}"),
-                    place: "the configuration".to_owned(),
+                    location: "the configuration".to_owned(),
                     text,
                 });
             }
@@ -130,23 +130,23 @@ impl Settings {
     }
 
     /// Takes what these annotations say. `linkerd`: Linkerd's are understood too, and ours win.
-    pub(super) fn take(
+    pub(super) fn apply_annotations(
         &mut self,
         annotations: &Value,
-        place: &str,
+        location: &str,
         linkerd: bool,
-        problems: &mut Vec<Problem>,
+        problems: &mut Vec<SettingError>,
     ) {
-        let given = annotations.as_object().into_iter().flatten();
-        let texts = given.filter_map(|(name, value)| Some((name, value.as_str()?)));
-        let problem = |name: &str, text| Problem {
+        let entries = annotations.as_object().into_iter().flatten();
+        let texts = entries.filter_map(|(name, value)| Some((name, value.as_str()?)));
+        let problem = |name: &str, text| SettingError {
             name: name.to_owned(),
-            place: place.to_owned(),
+            location: location.to_owned(),
             text,
         };
-        let theirs = texts.clone().filter(|_| linkerd);
-        for (name, value) in theirs {
-            if let Some(setting) = table::of_linkerd(name)
+        let linkerd_entries = texts.clone().filter(|_| linkerd);
+        for (name, value) in linkerd_entries {
+            if let Some(setting) = table::linkerd_equivalent(name)
                 && let Err(text) = (setting.read)(self, value.trim())
             {
                 problems.push(problem(name, text));
@@ -154,16 +154,16 @@ impl Settings {
         }
         match annotations[SIDECAR].as_str() {
             None => {}
-            Some("native") => self.sidecar = Sidecar::Native,
-            Some("envoy") => self.sidecar = Sidecar::Envoy,
+            Some("native") => self.sidecar = SidecarKind::Native,
+            Some("envoy") => self.sidecar = SidecarKind::Envoy,
             Some(other) => {
                 let text = format!("`{other}` is not valid; use `native` or `envoy`");
                 problems.push(problem(SIDECAR, text));
             }
         }
         for (name, value) in texts {
-            if let Some(own) = name.strip_prefix(SETTING)
-                && let Err(text) = self.set(own, value)
+            if let Some(setting_name) = name.strip_prefix(SETTING_PREFIX)
+                && let Err(text) = self.set(setting_name, value)
             {
                 problems.push(problem(name, text));
             }
@@ -171,18 +171,18 @@ impl Settings {
     }
 
     /// Virtual addresses lead nowhere but into the mesh. Where it has a range of its own, those of the default one may be somebody's, and must stay theirs.
-    pub(super) fn reserve(&mut self, range: Option<&VipRange>) {
+    pub(super) fn set_virtual_ranges(&mut self, range: Option<&VipRange>) {
         let (v4, v6) = vip::ranges(range.unwrap_or(&VipRange::default()));
         let ranges = [v4.to_string(), v6.to_string()];
         if range.is_some() {
             self.redirection.insert("virtual-range", ranges.join(","));
         }
         // A sidecar takes a family without a range for one that is not redirected to it.
-        let is_v4_alone = self
+        let is_v4_only = self
             .redirection
             .get("ipv6")
-            .is_some_and(|said| said == "off");
-        if is_v4_alone {
+            .is_some_and(|value| value == "off");
+        if is_v4_only {
             self.proxy.insert("virtualRanges", json!([ranges[0]]));
         } else if range.is_some() {
             self.proxy.insert("virtualRanges", json!(ranges));
@@ -192,20 +192,20 @@ impl Settings {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match table::SETTINGS.iter().find(|setting| setting.name == name) {
             Some(setting) => (setting.read)(self, value.trim()),
-            None => Err(table::unknown(name)),
+            None => Err(table::unknown_setting_error(name)),
         }
     }
 }
 
 /// What of Linkerd's settings has no counterpart, with the reason; for those who ask for them to be understood.
-pub(super) fn not_understood(annotations: &Value) -> Vec<String> {
+pub(super) fn linkerd_warnings(annotations: &Value) -> Vec<String> {
     let names = annotations.as_object().into_iter().flat_map(Map::keys);
-    let without = names.filter(|name| table::of_linkerd(name).is_none());
-    let told = without.filter_map(|name| {
-        let why = table::why_not(name)?;
-        Some(format!("{name} has no effect in Maille: {why}"))
+    let unmapped = names.filter(|name| table::linkerd_equivalent(name).is_none());
+    let warnings = unmapped.filter_map(|name| {
+        let reason = table::unsupported_reason(name)?;
+        Some(format!("{name} has no effect in Maille: {reason}"))
     });
-    told.collect()
+    warnings.collect()
 }
 
 /// All settings for a person at a terminal.

@@ -4,16 +4,16 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::annotations::{IDENTITY, INJECTED, OURS};
+use super::annotations::{IDENTITY_VOLUME, INJECTED, INJECTED_CONTAINERS};
 
 /// What the kubelet writes on the API server's copy of a pod that it has from a file.
-const MIRROR: &str = "kubernetes.io/config.mirror";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// What a node with Windows is called.
 const OS_LABEL: &str = "kubernetes.io/os";
 /// What EKS writes on pods that are to run on Fargate, before we are asked.
-const FARGATE: &str = "fargate-scheduler";
+const FARGATE_SCHEDULER: &str = "fargate-scheduler";
 /// Sidecars of other meshes, and what redirects traffic for them.
-const OTHERS: [(&str, &str); 8] = [
+const OTHER_MESHES: [(&str, &str); 8] = [
     ("linkerd-proxy", "Linkerd"),
     ("linkerd-init", "Linkerd"),
     ("istio-proxy", "Istio"),
@@ -26,9 +26,9 @@ const OTHERS: [(&str, &str); 8] = [
 
 /// A reason for leaving a pod alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Skip {
+pub enum SkipReason {
     /// Neither it nor its namespace asks for a sidecar.
-    NotAsked,
+    NotRequested,
     /// It, or its namespace, says that it is not to have one.
     Disabled,
     /// It has one.
@@ -47,11 +47,11 @@ pub enum Skip {
     OtherMesh(&'static str),
 }
 
-impl Skip {
+impl SkipReason {
     /// For a metric.
     pub fn name(self) -> &'static str {
         match self {
-            Self::NotAsked => "not_asked",
+            Self::NotRequested => "not_asked",
             Self::Disabled => "disabled",
             Self::Injected => "injected",
             Self::HostNetwork => "host_network",
@@ -64,18 +64,20 @@ impl Skip {
     }
 
     /// Whether somebody who asked for a sidecar does not get it.
-    pub fn is_surprise(self) -> bool {
+    pub fn is_unexpected(self) -> bool {
         !matches!(
             self,
-            Self::NotAsked | Self::Disabled | Self::Injected | Self::Mirror
+            Self::NotRequested | Self::Disabled | Self::Injected | Self::Mirror
         )
     }
 }
 
-impl fmt::Display for Skip {
+impl fmt::Display for SkipReason {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Self::NotAsked => "neither the pod nor its namespace has maille.dev/inject: enabled",
+            Self::NotRequested => {
+                "neither the pod nor its namespace has maille.dev/inject: enabled"
+            }
             Self::Disabled => "maille.dev/inject is disabled",
             Self::Injected => "the pod already has a sidecar",
             Self::HostNetwork => {
@@ -96,38 +98,39 @@ impl fmt::Display for Skip {
 }
 
 /// What speaks against a sidecar in this pod, whoever asks for it.
-pub(super) fn obstacle(pod: &Value) -> Option<Skip> {
+pub(super) fn ineligible_reason(pod: &Value) -> Option<SkipReason> {
     let spec = &pod["spec"];
     let annotations = &pod["metadata"]["annotations"];
-    if annotations.get(MIRROR).is_some() {
-        return Some(Skip::Mirror);
+    if annotations.get(MIRROR_ANNOTATION).is_some() {
+        return Some(SkipReason::Mirror);
     }
     if spec["hostNetwork"] == true {
-        return Some(Skip::HostNetwork);
+        return Some(SkipReason::HostNetwork);
     }
     if spec["os"]["name"] == "windows" || spec["nodeSelector"][OS_LABEL] == "windows" {
-        return Some(Skip::Windows);
+        return Some(SkipReason::Windows);
     }
-    if spec["schedulerName"] == FARGATE {
-        return Some(Skip::Fargate);
+    if spec["schedulerName"] == FARGATE_SCHEDULER {
+        return Some(SkipReason::Fargate);
     }
     let names = containers(spec).filter_map(|container| container["name"].as_str());
-    let other = |name: &str| OTHERS.iter().find(|(other, _)| *other == name);
+    let other = |name: &str| OTHER_MESHES.iter().find(|(other, _)| *other == name);
     let other = names.into_iter().find_map(other);
-    other.map(|(_, mesh)| Skip::OtherMesh(mesh))
+    other.map(|(_, mesh)| SkipReason::OtherMesh(mesh))
 }
 
 /// Whether a pod has what we put into it.
 pub(super) fn is_injected(pod: &Value) -> bool {
-    let mut names = containers(&pod["spec"]).filter_map(|one| one["name"].as_str());
-    names.any(|name| OURS.contains(&name)) && pod["metadata"]["annotations"].get(INJECTED).is_some()
+    let mut names = containers(&pod["spec"]).filter_map(|item| item["name"].as_str());
+    names.any(|name| INJECTED_CONTAINERS.contains(&name))
+        && pod["metadata"]["annotations"].get(INJECTED).is_some()
 }
 
 /// Whether it is a copy of a pod with a sidecar, as `kubectl debug --copy-to` makes them: without the annotations, and perhaps without init containers. What
 /// a sidecar proves itself with is always left, and nobody else projects a volume of that name.
 pub(super) fn is_copied(pod: &Value) -> bool {
     let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
-    volumes.any(|one| one["name"] == IDENTITY && one["projected"].is_object())
+    volumes.any(|item| item["name"] == IDENTITY_VOLUME && item["projected"].is_object())
 }
 
 /// The containers and the init containers of a pod.

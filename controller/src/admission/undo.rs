@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::annotations::ORIGINAL;
-use super::patch::Edit;
+use super::patch::PatchBuilder;
 
 /// Kept in an annotation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Original {
+pub(super) struct UndoRecord {
     /// Empty lists and maps, and nothings, by their places: where there was nothing at all, nothing is kept.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     empty: BTreeMap<String, Value>,
@@ -29,37 +29,37 @@ pub(super) struct Original {
 }
 
 /// What holds what was added, the innermost first.
-const HOLDERS: [&[&str]; 4] = [
+const PARENT_PATHS: [&[&str]; 4] = [
     &["metadata", "annotations"],
     &["metadata"],
     &["spec", "initContainers"],
     &["spec", "volumes"],
 ];
 
-impl Original {
+impl UndoRecord {
     /// Reads the annotation of `pod`. A missing or malformed annotation counts as empty.
-    pub(super) fn of(pod: &Value) -> Self {
+    pub(super) fn from_pod(pod: &Value) -> Self {
         let text = pod["metadata"]["annotations"][ORIGINAL].as_str();
         let parsed = text.and_then(|text| serde_json::from_str(text).ok());
         parsed.unwrap_or_default()
     }
 
     /// Makes sure that there is a list or a map at a place, and keeps what was there instead.
-    pub(super) fn hold(&mut self, pod: &mut Edit, place: &[&str], empty: Value) {
-        let before = pod.get(place).cloned();
+    pub(super) fn ensure_exists(&mut self, pod: &mut PatchBuilder, path: &[&str], empty: Value) {
+        let before = pod.get(path).cloned();
         if let Some(before) = &before
             && is_empty(before)
         {
-            self.empty.insert(place.join("."), before.clone());
+            self.empty.insert(path.join("."), before.clone());
         }
         if before.is_none_or(|before| before.is_null()) {
-            pod.set(place, empty);
+            pod.set(path, empty);
         }
     }
 
-    pub(super) fn keep_probe(&mut self, container: &str, field: &str, asked: Value) {
+    pub(super) fn record_probe(&mut self, container: &str, field: &str, handler: Value) {
         let probes = self.probes.entry(container.to_owned()).or_default();
-        probes.insert(field.to_owned(), asked);
+        probes.insert(field.to_owned(), handler);
     }
 
     /// What a container's probes asked before, by their fields.
@@ -68,21 +68,21 @@ impl Original {
     }
 
     /// What is empty by now goes, or is as empty as it was.
-    pub(super) fn release(&self, pod: &mut Edit) {
-        for place in HOLDERS {
-            if pod.get(place).is_none_or(|now| !is_empty(now)) {
+    pub(super) fn restore_empty(&self, pod: &mut PatchBuilder) {
+        for path in PARENT_PATHS {
+            if pod.get(path).is_none_or(|current| !is_empty(current)) {
                 continue;
             }
-            match self.empty.get(&place.join(".")) {
-                Some(before) if pod.get(place) == Some(before) => {}
-                Some(before) => pod.set(place, before.clone()),
-                None => pod.remove(place),
+            match self.empty.get(&path.join(".")) {
+                Some(before) if pod.get(path) == Some(before) => {}
+                Some(before) => pod.set(path, before.clone()),
+                None => pod.remove(path),
             }
         }
     }
 
     /// For the annotation; none where there is nothing to keep.
-    pub(super) fn written(&self) -> Option<String> {
+    pub(super) fn to_annotation(&self) -> Option<String> {
         (*self != Self::default())
             .then(|| serde_json::to_string(self).expect("texts and JSON always have a JSON form"))
     }

@@ -4,31 +4,32 @@ use json_patch::Patch;
 use serde_json::Value;
 
 use super::annotations::{
-    ACCESS_LOG, DATA, IDENTITY, INJECTED, METRICS_PORT, ORIGINAL, OURS, REDIRECTION,
+    ACCESS_LOG, DATA_VOLUME, IDENTITY_VOLUME, INJECTED, INJECTED_CONTAINERS, METRICS_PORT,
+    ORIGINAL, REDIRECTION,
 };
-use super::patch::Edit;
+use super::patch::PatchBuilder;
 use super::pre_stop;
 use super::skip::is_injected;
-use super::undo::Original;
+use super::undo::UndoRecord;
 
 /// What `inject` may add to lists, by name.
 const ADDED: [(&str, &[&str]); 3] = [
-    ("initContainers", &OURS),
-    ("containers", &OURS),
-    ("volumes", &[IDENTITY, DATA]),
+    ("initContainers", &INJECTED_CONTAINERS),
+    ("containers", &INJECTED_CONTAINERS),
+    ("volumes", &[IDENTITY_VOLUME, DATA_VOLUME]),
 ];
 
 /// The pod without a sidecar, and what was changed; none where it has none.
 pub fn uninject(pod: &Value) -> Option<(Value, Patch)> {
     is_injected(pod).then(|| {
-        let mut edit = Edit::of(pod.clone());
+        let mut edit = PatchBuilder::new(pod.clone());
         undo(&mut edit);
         edit.finish()
     })
 }
 
-pub(super) fn undo(pod: &mut Edit) {
-    let original = Original::of(pod.value());
+pub(super) fn undo(pod: &mut PatchBuilder) {
+    let original = UndoRecord::from_pod(pod.value());
     for (list, names) in ADDED {
         remove_named(pod, list, names);
     }
@@ -41,52 +42,52 @@ pub(super) fn undo(pod: &mut Edit) {
         added.push(super::inject::DEFAULT_CONTAINER);
     }
     for name in added {
-        let place = ["metadata", "annotations", name];
-        if pod.get(&place).is_some() {
-            pod.remove(&place);
+        let path = ["metadata", "annotations", name];
+        if pod.get(&path).is_some() {
+            pod.remove(&path);
         }
     }
-    original.release(pod);
+    original.restore_empty(pod);
 }
 
-fn remove_named(pod: &mut Edit, list: &str, names: &[&str]) {
+fn remove_named(pod: &mut PatchBuilder, list: &str, names: &[&str]) {
     let items = pod.value()["spec"][list].as_array().into_iter().flatten();
-    let ours = |item: &Value| {
+    let is_injected_item = |item: &Value| {
         item["name"]
             .as_str()
             .is_some_and(|name| names.contains(&name))
     };
-    let places = items.enumerate().filter(|(_, item)| ours(item));
-    let places: Vec<usize> = places.map(|(at, _)| at).collect();
-    for at in places.into_iter().rev() {
-        pod.remove(&["spec", list, &at.to_string()]);
+    let indices = items.enumerate().filter(|(_, item)| is_injected_item(item));
+    let indices: Vec<usize> = indices.map(|(index, _)| index).collect();
+    for index in indices.into_iter().rev() {
+        pod.remove(&["spec", list, &index.to_string()]);
     }
 }
 
 /// Only where the probe is still the one that was put there.
-fn restore_probes(pod: &mut Edit, list: &str, original: &Original) {
+fn restore_probes(pod: &mut PatchBuilder, list: &str, original: &UndoRecord) {
     let containers = pod.value()["spec"][list].as_array().cloned();
-    for (at, container) in containers.unwrap_or_default().iter().enumerate() {
-        let Some(kept) = container["name"]
+    for (index, container) in containers.unwrap_or_default().iter().enumerate() {
+        let Some(saved) = container["name"]
             .as_str()
             .and_then(|name| original.probes(name))
         else {
             continue;
         };
-        for (field, before) in kept {
-            let at = at.to_string();
-            let place: Vec<&str> = ["spec", list, &at]
+        for (field, before) in saved {
+            let index = index.to_string();
+            let path: Vec<&str> = ["spec", list, &index]
                 .into_iter()
                 .chain(field.split('/'))
                 .collect();
             // The names are the pod's word: what is looked at has to be what is changed.
-            let now = pod.get(&[&place[..], &["httpGet", "port"]].concat());
-            if now.is_none_or(|port| *port != METRICS_PORT) {
+            let current_port = pod.get(&[&path[..], &["httpGet", "port"]].concat());
+            if current_port.is_none_or(|port| *port != METRICS_PORT) {
                 continue;
             }
-            pod.remove(&[&place[..], &["httpGet"]].concat());
-            for (form, asked) in before.as_object().into_iter().flatten() {
-                pod.set(&[&place[..], &[form]].concat(), asked.clone());
+            pod.remove(&[&path[..], &["httpGet"]].concat());
+            for (handler_type, handler) in before.as_object().into_iter().flatten() {
+                pod.set(&[&path[..], &[handler_type]].concat(), handler.clone());
             }
         }
     }

@@ -8,20 +8,20 @@
 use json_patch::Patch;
 use serde_json::Value;
 
-use super::patch::Edit;
-use super::pre_stop::GRACE;
-use super::probes::{FORMS, fields};
-use super::undo::Original;
+use super::patch::PatchBuilder;
+use super::pre_stop::GRACE_PERIOD_PATH;
+use super::probes::{NETWORK_HANDLERS, fields};
+use super::undo::UndoRecord;
 
 /// Returns the patch for `updated` that keeps the injected values of the `stored` pod.
 pub(super) fn keep_injected(stored: &Value, updated: &Value) -> Patch {
-    let original = Original::of(stored);
-    let mut pod = Edit::of(updated.clone());
+    let original = UndoRecord::from_pod(stored);
+    let mut pod = PatchBuilder::new(updated.clone());
     if let [extended, before] = original.grace.as_slice()
-        && stored[GRACE[0]][GRACE[1]] == *extended
-        && pod.get(&GRACE) == Some(before)
+        && stored[GRACE_PERIOD_PATH[0]][GRACE_PERIOD_PATH[1]] == *extended
+        && pod.get(&GRACE_PERIOD_PATH) == Some(before)
     {
-        pod.set(&GRACE, extended.clone());
+        pod.set(&GRACE_PERIOD_PATH, extended.clone());
     }
     for list in ["initContainers", "containers"] {
         // An update cannot add, remove or reorder containers.
@@ -44,17 +44,17 @@ pub(super) fn keep_injected(stored: &Value, updated: &Value) -> Patch {
 
 /// Restores the handler of the probe at `path` if each of its fields has the original or the
 /// injected value. A patch mixes the two: it sets only the fields that the manifest lists.
-fn keep_handler(pod: &mut Edit, path: &[&str], before: &Value, injected: &Value) {
+fn keep_handler(pod: &mut PatchBuilder, path: &[&str], before: &Value, injected: &Value) {
     let Some(Value::Object(mut probe)) = pod.get(path).cloned() else {
         return;
     };
     let mut has_handler = false;
-    for form in FORMS {
-        let Some(Value::Object(handler)) = probe.remove(form) else {
+    for handler_type in NETWORK_HANDLERS {
+        let Some(Value::Object(handler)) = probe.remove(handler_type) else {
             continue;
         };
         let is_known = |(name, value): (&String, &Value)| {
-            *value == before[form][name] || *value == injected[form][name]
+            *value == before[handler_type][name] || *value == injected[handler_type][name]
         };
         if !handler.iter().all(is_known) {
             return;

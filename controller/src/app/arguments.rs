@@ -18,7 +18,7 @@ pub(super) enum Command {
     ///
     /// The controller runs until SIGTERM or SIGINT, and transfers leadership before it exits. A second
     /// signal makes it exit immediately.
-    Run(WithConfig),
+    Run(ConfigArgs),
     /// Create the secrets of a new cluster and its first administrator certificate
     ///
     /// Run this once per cluster, then copy the secrets to each controller's host.
@@ -47,13 +47,13 @@ pub(super) enum Command {
     /// Reads YAML or JSON from standard input and writes the result to standard output. Only
     /// `injection` and `trustDomain` of the configuration file are used.
     #[command(after_long_help = crate::admission::settings_help())]
-    Inject(WithConfig),
+    Inject(ConfigArgs),
     /// Remove injected sidecars from workload manifests
     ///
     /// Reads YAML or JSON from standard input and writes the result to standard output.
     Uninject,
     /// Validate a configuration file and print it with all defaults filled in
-    CheckConfig(WithConfig),
+    CheckConfig(ConfigArgs),
     /// Print the version
     Version,
     /// Write the man pages to a directory
@@ -65,7 +65,7 @@ pub(super) enum Command {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct WithConfig {
+pub(super) struct ConfigArgs {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub(super) config: PathBuf,

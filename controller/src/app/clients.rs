@@ -12,201 +12,207 @@ use xds_api::maille::v1::{
 };
 
 use super::{convergence, loads, preview};
-use crate::admin::{Choice, Clients, Sight};
-use crate::consensus::{Agreement, Peers};
-use crate::identity::{Witness, now};
-use crate::k8s::Acknowledgements;
+use crate::admin::{ClientsBackend, NamespaceFilter, NodeFilter};
+use crate::consensus::{Consensus, PeerQueries};
+use crate::identity::{TrustProgress, now};
+use crate::k8s::AckSource;
 use crate::model::{Command, State};
 use crate::raft::Raft;
-use crate::xds::{Hashes, LoadReports, Xds};
+use crate::xds::{LoadReportService, ResourceHashes, XdsServer};
 
 /// How long the xDS side may take to follow the state that is asked about: it publishes every 10 ms.
-const FOLLOW_LIMIT: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two looks.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(20);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// Between two looks at all clients of all controllers.
-const LIVE_PAUSE: Duration = Duration::from_millis(100);
+const CONVERGENCE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct AllClients {
-    xds: Xds,
-    loads: LoadReports,
+pub(super) struct ClusterClients {
+    xds: XdsServer,
+    loads: LoadReportService,
     raft: Raft,
-    agreement: Arc<dyn Agreement>,
+    consensus: Arc<dyn Consensus>,
     controller: String,
 }
 
-impl AllClients {
+impl ClusterClients {
     pub(super) fn new(
-        xds: Xds,
-        loads: LoadReports,
+        xds: XdsServer,
+        loads: LoadReportService,
         raft: Raft,
-        agreement: Arc<dyn Agreement>,
+        consensus: Arc<dyn Consensus>,
         controller: &str,
     ) -> Self {
         Self {
             xds,
             loads,
             raft,
-            agreement,
+            consensus,
             controller: controller.to_owned(),
         }
     }
 }
 
 /// Every stream that is known of.
-struct Streams {
+struct ClusterStreams {
     /// By node.
     proxies: Vec<Proxy>,
     /// Controllers that did not answer.
-    silent: Vec<String>,
+    unreachable: Vec<String>,
 }
 
-impl AllClients {
-    async fn all(&self) -> Streams {
-        let mut all = Streams {
+impl ClusterClients {
+    async fn all(&self) -> ClusterStreams {
+        let mut streams = ClusterStreams {
             proxies: self.xds.proxies(),
-            silent: Vec::new(),
+            unreachable: Vec::new(),
         };
-        for (controller, answer) in self.raft.proxies().await {
-            match answer {
-                Ok(proxies) => all.proxies.extend(proxies),
-                Err(_) => all.silent.push(controller),
+        for (controller, response) in self.raft.proxies().await {
+            match response {
+                Ok(proxies) => streams.proxies.extend(proxies),
+                Err(_) => streams.unreachable.push(controller),
             }
         }
-        all.proxies.sort_by(|one, other| {
-            (&one.node, one.connected_at).cmp(&(&other.node, other.connected_at))
-        });
-        all
+        streams
+            .proxies
+            .sort_by(|a, b| (&a.node, a.connected_at).cmp(&(&b.node, b.connected_at)));
+        streams
     }
 }
 
 /// When the last certificate of each of these workloads ends, in Unix seconds, as far as it is on the record.
-fn certificate_ends(state: &State, proxies: &[Proxy]) -> BTreeMap<String, i64> {
-    let wanted: BTreeSet<&str> = proxies.iter().map(|one| one.node.as_str()).collect();
-    let mut ends = BTreeMap::new();
-    if wanted.is_empty() {
-        return ends;
+fn certificate_expiries(state: &State, proxies: &[Proxy]) -> BTreeMap<String, i64> {
+    let nodes: BTreeSet<&str> = proxies.iter().map(|proxy| proxy.node.as_str()).collect();
+    let mut expiries = BTreeMap::new();
+    if nodes.is_empty() {
+        return expiries;
     }
     for record in state.issuance().records_from(0) {
-        if wanted.contains(record.workload.as_str()) {
-            let end = ends.entry(record.workload.clone()).or_insert(0);
-            *end = record.not_after.max(*end);
+        if nodes.contains(record.workload.as_str()) {
+            let expiry = expiries.entry(record.workload.clone()).or_insert(0);
+            *expiry = record.not_after.max(*expiry);
         }
     }
-    ends
+    expiries
 }
 
-impl Acknowledgements for AllClients {
-    fn all(&self) -> BoxFuture<'_, Vec<Proxy>> {
+impl AckSource for ClusterClients {
+    fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
         Box::pin(async {
-            let mut proxies = AllClients::all(self).await.proxies;
-            let state = self.agreement.state().borrow().clone();
-            proxies.extend(convergence::absent(state.mesh(), &proxies));
+            let mut proxies = ClusterClients::all(self).await.proxies;
+            let state = self.consensus.state().borrow().clone();
+            proxies.extend(convergence::disconnected(state.mesh(), &proxies));
             proxies
         })
     }
 }
 
-impl Witness for AllClients {
-    fn behind(&self) -> BoxFuture<'_, u32> {
-        Box::pin(async { self.trust(Box::new(|_| true)).await.behind })
+impl TrustProgress for ClusterClients {
+    fn lagging(&self) -> BoxFuture<'_, u32> {
+        Box::pin(async { self.trust_progress(Box::new(|_| true)).await.behind })
     }
 }
 
 #[async_trait]
-impl Clients for AllClients {
+impl ClientsBackend for ClusterClients {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
-        let state = self.agreement.state().borrow().clone();
-        let Streams {
+        let state = self.consensus.state().borrow().clone();
+        let ClusterStreams {
             mut proxies,
-            silent,
+            unreachable,
         } = self.all().await;
-        let mut absent = convergence::absent(state.mesh(), &proxies);
-        let ends = certificate_ends(&state, &absent);
+        let mut absent = convergence::disconnected(state.mesh(), &proxies);
+        let expiries = certificate_expiries(&state, &absent);
         for proxy in &mut absent {
-            let end = ends.get(proxy.node.as_str()).copied();
-            proxy.certificate_not_after = end.unwrap_or_default();
+            let expiry = expiries.get(proxy.node.as_str()).copied();
+            proxy.certificate_not_after = expiry.unwrap_or_default();
         }
         proxies.extend(absent);
-        proxies.sort_by(|one, other| one.node.cmp(&other.node));
+        proxies.sort_by(|a, b| a.node.cmp(&b.node));
         let read = ReadState {
             index: state.mesh().index(),
             incarnation: state.mesh().incarnation(),
-            age_millis: u64::try_from(self.raft.silence().as_millis()).unwrap_or(u64::MAX),
+            age_millis: u64::try_from(self.raft.staleness().as_millis()).unwrap_or(u64::MAX),
             controller: self.controller.clone(),
         };
         Ok(ProxiesResponse {
             state: Some(read),
             proxies,
-            silent_controllers: silent,
+            silent_controllers: unreachable,
         })
     }
 
     async fn await_live(
         &self,
         index: u64,
-        limit: Duration,
-        sees: Choice,
+        timeout: Duration,
+        visible: NodeFilter,
     ) -> Result<AwaitLiveResponse, Status> {
-        let deadline = tokio::time::Instant::now() + limit;
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
             let streams = self.all().await;
-            let state = self.agreement.state().borrow().clone();
-            let mut answer = convergence::judge(state.mesh(), streams.proxies, index, &sees);
-            answer.silent_controllers = streams.silent;
-            let refused = convergence::is_refused(&answer, index);
-            if answer.behind == 0 || refused || tokio::time::Instant::now() >= deadline {
-                return Ok(answer);
+            let state = self.consensus.state().borrow().clone();
+            let mut response =
+                convergence::evaluate(state.mesh(), streams.proxies, index, &visible);
+            response.silent_controllers = streams.unreachable;
+            let rejected = convergence::is_rejected(&response, index);
+            if response.behind == 0 || rejected || tokio::time::Instant::now() >= deadline {
+                return Ok(response);
             }
-            tokio::time::sleep(LIVE_PAUSE).await;
+            tokio::time::sleep(CONVERGENCE_INTERVAL).await;
         }
     }
 
-    async fn trust(&self, sees: Choice) -> AwaitLiveResponse {
+    async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse {
         let streams = self.all().await;
-        let state = self.agreement.state().borrow().clone();
-        let mut answer = convergence::judge_trust(&state, streams.proxies, &sees, now());
-        answer.silent_controllers = streams.silent;
-        answer
+        let state = self.consensus.state().borrow().clone();
+        let mut response = convergence::evaluate_trust(&state, streams.proxies, &visible, now());
+        response.silent_controllers = streams.unreachable;
+        response
     }
 
     async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {
-        let (here, others) = futures_util::future::join(
+        let (local, others) = futures_util::future::join(
             self.xds.preview(command.clone(), index),
             self.raft.preview(command, index),
         )
         .await;
-        let mut all = preview::Merged::new(here?);
-        for (controller, answer) in others {
-            match answer {
-                Ok(preview) => all.add(preview),
-                Err(status) => all.silent(controller, &status),
+        let mut merged = preview::MergedPreview::new(local?);
+        for (controller, response) in others {
+            match response {
+                Ok(preview) => merged.add(preview),
+                Err(status) => merged.add_unreachable(controller, &status),
             }
         }
-        Ok(all.finish())
+        Ok(merged.finish())
     }
 
     async fn client_status(
         &self,
-        choice: Choice,
+        filter: NodeFilter,
         contents: bool,
     ) -> Result<(Vec<ClientConfig>, u32), Status> {
-        self.xds.client_status(choice, contents).await
+        self.xds.client_status(filter, contents).await
     }
 
-    async fn loads(&self, request: LoadsRequest, sees: Sight) -> Result<LoadsResponse, Status> {
-        let mut all = loads::Merged::new(self.loads.look(&request)?);
+    async fn loads(
+        &self,
+        request: LoadsRequest,
+        visible: NamespaceFilter,
+    ) -> Result<LoadsResponse, Status> {
+        let mut merged = loads::MergedLoads::new(self.loads.query(&request)?);
         let (others, streams) =
-            futures_util::future::join(Peers::loads(&self.raft, request.clone()), self.all()).await;
-        for (controller, answer) in others {
-            match answer {
-                Ok(loads) => all.add(loads),
-                Err(status) => all.silent(controller, &status),
+            futures_util::future::join(PeerQueries::loads(&self.raft, request.clone()), self.all())
+                .await;
+        for (controller, response) in others {
+            match response {
+                Ok(loads) => merged.add(loads),
+                Err(status) => merged.add_unreachable(controller, &status),
             }
         }
-        all.connected(&request, streams.proxies);
-        all.seen_by(sees)
+        merged.add_connected(&request, streams.proxies);
+        merged.finish(visible)
     }
 
     fn streams(&self) -> u32 {
@@ -215,20 +221,22 @@ impl Clients for AllClients {
 
     /// Empty where the xDS side has moved past the state meanwhile: hashes of another index would only mislead.
     async fn resource_hashes(&self, state: &Arc<State>) -> BTreeMap<String, String> {
-        let (wanted, deadline) = (
+        let (index, deadline) = (
             state.mesh().index(),
-            tokio::time::Instant::now() + FOLLOW_LIMIT,
+            tokio::time::Instant::now() + CATCH_UP_TIMEOUT,
         );
         loop {
             let xds = self.xds.clone();
             // Translates what nobody has asked for yet: too long for a thread that serves others.
-            let found = tokio::task::spawn_blocking(move || xds.resource_hashes(wanted)).await;
+            let found = tokio::task::spawn_blocking(move || xds.resource_hashes(index)).await;
             match found {
-                Ok(Hashes::Made(hashes)) => return hashes,
-                Ok(Hashes::NotYet) if tokio::time::Instant::now() < deadline => {}
-                Ok(Hashes::NotYet | Hashes::Past) | Err(_) => return BTreeMap::new(),
+                Ok(ResourceHashes::Ready(hashes)) => return hashes,
+                Ok(ResourceHashes::Behind) if tokio::time::Instant::now() < deadline => {}
+                Ok(ResourceHashes::Behind | ResourceHashes::Ahead) | Err(_) => {
+                    return BTreeMap::new();
+                }
             }
-            tokio::time::sleep(FOLLOW_PAUSE).await;
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
         }
     }
 }

@@ -8,16 +8,16 @@ use tracing::info;
 
 use super::arguments::{self, Arguments, Command, RoleName, SnapshotCommand};
 use super::signals::Signals;
-use super::{Engine, Failure};
+use super::{AppError, RaftOptions};
 use super::{controller, inject, inspect, recover, restore};
 use crate::config::Config;
 use crate::k8s;
-use crate::peer_ca::{self, AdminCertificate, Grant, Role};
+use crate::peer_ca::{self, AdminCertificateSpec, AdminGrant, Role};
 use crate::telemetry::{self, LogFormat};
 
-pub(super) fn dispatch(command: Command) -> Result<(), Failure> {
+pub(super) fn dispatch(command: Command) -> Result<(), AppError> {
     match command {
-        Command::Run(arguments) => run(&arguments.config, Engine::default()),
+        Command::Run(arguments) => run(&arguments.config, RaftOptions::default()),
         Command::Restore(arguments) => {
             restore::restore(&Config::load(&arguments.config)?, &arguments.snapshot)
         }
@@ -35,7 +35,7 @@ pub(super) fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Uninject => inject::uninject(),
         Command::CheckConfig(arguments) => print(&Config::load(&arguments.config)?.to_yaml()),
         Command::Man { directory } => {
-            clap_mangen::generate_to(Arguments::command(), directory).map_err(Failure::ManPages)
+            clap_mangen::generate_to(Arguments::command(), directory).map_err(AppError::ManPages)
         }
         Command::Version => print(&format!(
             "maille-controller {}\n",
@@ -44,27 +44,27 @@ pub(super) fn dispatch(command: Command) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn run(config: &Path, engine: Engine) -> Result<(), Failure> {
-    controller::run(Config::load(config)?, engine)
+pub(super) fn run(config: &Path, options: RaftOptions) -> Result<(), AppError> {
+    controller::run(Config::load(config)?, options)
 }
 
-fn idle() -> Result<(), Failure> {
+fn idle() -> Result<(), AppError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(Failure::Runtime)?;
+        .map_err(AppError::Runtime)?;
     runtime.block_on(async {
-        Signals::listen()?.told().await;
+        Signals::listen()?.recv().await;
         Ok(())
     })
 }
 
-fn init(arguments: arguments::Init) -> Result<(), Failure> {
+fn init(arguments: arguments::Init) -> Result<(), AppError> {
     let Some(directory) = arguments.admin_dir else {
         return init_in_pod(&arguments);
     };
-    let admin = admin_of(arguments.admin, directory, Grant::everything());
-    let made = peer_ca::init(
+    let admin = admin_request(arguments.admin, directory, AdminGrant::full_access());
+    let created = peer_ca::init(
         &arguments.secrets,
         &arguments.trust_domain,
         &admin,
@@ -72,10 +72,10 @@ fn init(arguments: arguments::Init) -> Result<(), Failure> {
     )?;
     eprintln!(
         "created the secrets of cluster {} in {}",
-        made.cluster_id,
+        created.cluster_id,
         arguments.secrets.display()
     );
-    wrote_admin(&made.admin_id, &admin.directory);
+    report_admin(&created.admin_id, &admin.directory);
     eprintln!(
         "next: copy the secrets to each controller's host, and run `maille-controller run` there"
     );
@@ -83,29 +83,29 @@ fn init(arguments: arguments::Init) -> Result<(), Failure> {
 }
 
 /// The same for all controllers of a Kubernetes together: whichever comes first makes the secrets.
-fn init_in_pod(arguments: &arguments::Init) -> Result<(), Failure> {
-    telemetry::start_log("info", LogFormat::Text)?;
+fn init_in_pod(arguments: &arguments::Init) -> Result<(), AppError> {
+    telemetry::init_logging("info", LogFormat::Text)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(Failure::Runtime)?;
+        .map_err(AppError::Runtime)?;
     let cluster = runtime.block_on(async {
         let client = k8s::connect(None).await?;
         let endpoints = &arguments.admin.endpoint;
-        let kept = k8s::keep_secrets(
+        let secrets = k8s::ensure_secrets(
             client,
             &arguments.secrets,
             &arguments.trust_domain,
             endpoints,
         );
-        Ok::<_, Failure>(kept.await?)
+        Ok::<_, AppError>(secrets.await?)
     })?;
     info!(cluster, directory = %arguments.secrets.display(), "wrote the secrets");
     Ok(())
 }
 
-fn admin_certificate(arguments: arguments::AdminCertificate) -> Result<(), Failure> {
-    let grant = Grant {
+fn admin_certificate(arguments: arguments::AdminCertificate) -> Result<(), AppError> {
+    let grant = AdminGrant {
         role: match arguments.role {
             RoleName::Viewer => Role::Viewer,
             RoleName::Editor => Role::Editor,
@@ -113,21 +113,25 @@ fn admin_certificate(arguments: arguments::AdminCertificate) -> Result<(), Failu
         },
         namespaces: arguments.namespace,
     };
-    let admin = admin_of(arguments.admin, arguments.admin_dir, grant);
+    let admin = admin_request(arguments.admin, arguments.admin_dir, grant);
     let id = peer_ca::write_admin_certificate(&arguments.secrets, &admin)?;
-    wrote_admin(&id, &admin.directory);
+    report_admin(&id, &admin.directory);
     Ok(())
 }
 
-fn wrote_admin(id: &str, directory: &Path) {
+fn report_admin(id: &str, directory: &Path) {
     eprintln!(
         "created the certificate of {id} in {} (use it with `maille --admin {0}`)",
         directory.display()
     );
 }
 
-fn admin_of(arguments: arguments::Admin, directory: PathBuf, grant: Grant) -> AdminCertificate {
-    AdminCertificate {
+fn admin_request(
+    arguments: arguments::Admin,
+    directory: PathBuf,
+    grant: AdminGrant,
+) -> AdminCertificateSpec {
+    AdminCertificateSpec {
         name: arguments.admin_name,
         grant,
         directory,
@@ -135,8 +139,8 @@ fn admin_of(arguments: arguments::Admin, directory: PathBuf, grant: Grant) -> Ad
     }
 }
 
-fn print(text: &str) -> Result<(), Failure> {
+fn print(text: &str) -> Result<(), AppError> {
     std::io::stdout()
         .write_all(text.as_bytes())
-        .map_err(Failure::Output)
+        .map_err(AppError::Output)
 }

@@ -7,65 +7,69 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use xds_api::maille::v1::registration_server::RegistrationServer;
 
-use super::clients::AllClients;
-use super::consensus::Consensus;
-use super::gauges::Troubles;
-use super::reads::RaftReads;
-use super::{Failure, partition, readiness};
+use super::clients::ClusterClients;
+use super::consensus::StartedRaft;
+use super::gauges::AlertGauges;
+use super::reads::RaftReader;
+use super::{AppError, partition, readiness};
 use crate::admin::{
-    self, AdminService, Callers, ClientStatusService, Cluster, Families, Listening, MeshObjects,
-    Services,
+    self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
+    ClientStatusService, MeshObjects, RaftClusterBackend,
 };
 use crate::audit::Audit;
 use crate::config::Config;
-use crate::consensus::Agreement;
+use crate::consensus::Consensus;
 use crate::health::Readiness;
-use crate::identity::{Accounts, Authority, AuthoritySettings, Keyring, ServerTls};
-use crate::k8s::{ClusterRules, Observer, ObserverMetrics, Reviewer};
-use crate::peer_ca::{self, Kek, Rules};
+use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
+use crate::k8s::{AccessReviewer, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer};
+use crate::peer_ca::{self, K8sRbac, Kek};
 use crate::registration::{Leases, RegistrationService};
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
-use crate::xds::{LoadReports, Xds};
+use crate::xds::{LoadReportService, XdsServer};
 
 /// What all of them stand on.
-pub(super) struct Ground {
+pub(super) struct AppContext {
     pub(super) config: Config,
     pub(super) metrics: Metrics,
     pub(super) ready: Readiness,
-    pub(super) consensus: Consensus,
+    pub(super) node: StartedRaft,
     /// The same cluster, as parts see it that know nothing of Raft.
-    pub(super) agreement: Arc<dyn Agreement>,
+    pub(super) consensus: Arc<dyn Consensus>,
     pub(super) kubernetes: Option<kube::Client>,
 }
 
-impl Ground {
+impl AppContext {
     /// `tls` gets the mesh's roots and this controller's certificate from it.
     pub(super) fn authority(&self, stage: &Stage, kek: Kek, tls: &ServerTls) -> Authority {
         let authority = Authority::start(
             stage,
             authority_settings(&self.config, self.kubernetes.clone()),
             Keyring::new(kek),
-            Arc::clone(&self.agreement),
+            Arc::clone(&self.consensus),
             tls.clone(),
         );
-        authority.count_in(&self.metrics);
+        authority.register_metrics(&self.metrics);
         authority
     }
 
     /// Keeps what readiness says true. Answers whether this controller is cut off, as it changes.
-    pub(super) fn watch(&self, stage: &Stage, authority: &Authority) -> watch::Receiver<bool> {
-        let raft = &self.consensus.raft;
-        let cut_off = partition::watch(stage, raft);
+    pub(super) fn watch_readiness(
+        &self,
+        stage: &Stage,
+        authority: &Authority,
+    ) -> watch::Receiver<bool> {
+        let raft = &self.node.raft;
+        let partitioned = partition::watch(stage, raft);
         readiness::watch(
             stage,
             &self.ready,
             raft,
             authority,
             &self.config.name,
-            cut_off.clone(),
+            partitioned.clone(),
         );
-        cut_off
+        partitioned
     }
 
     pub(super) fn registration(
@@ -73,10 +77,10 @@ impl Ground {
         stage: &Stage,
     ) -> (Leases, RegistrationServer<RegistrationService>) {
         let leases = Leases::new(&self.metrics);
-        leases.start(stage, Arc::clone(&self.agreement), &self.config.name);
+        leases.start(stage, Arc::clone(&self.consensus), &self.config.name);
         let service = RegistrationService::server(
             stage,
-            Arc::clone(&self.agreement),
+            Arc::clone(&self.consensus),
             self.config.is_pod(),
             &self.metrics,
         );
@@ -89,43 +93,47 @@ impl Ground {
         stage: &Stage,
         authority: &Authority,
         leases: Leases,
-    ) -> (Xds, LoadReports) {
+    ) -> (XdsServer, LoadReportService) {
         let (config, metrics) = (&self.config, &self.metrics);
-        let xds = Xds::start(stage, Arc::clone(&self.agreement), &config.name, metrics);
-        let troubles = Troubles {
+        let xds = XdsServer::start(stage, Arc::clone(&self.consensus), &config.name, metrics);
+        let alerts = AlertGauges {
             authority: authority.clone(),
             xds: xds.clone(),
         };
-        metrics.register(|registry| registry.register_collector(Box::new(troubles)));
-        let loads = LoadReports::new(
+        metrics.register(|registry| registry.register_collector(Box::new(alerts)));
+        let loads = LoadReportService::new(
             stage,
-            self.agreement.state(),
+            self.consensus.state(),
             &config.name,
             Duration::from_secs(config.load_report_seconds),
             metrics,
         );
         let ready = self.ready.clone();
-        self.consensus
-            .answer_peers(leases, xds.clone(), loads.clone(), ready);
+        self.node
+            .serve_peer_queries(leases, xds.clone(), loads.clone(), ready);
         (xds, loads)
     }
 
     /// The clients of all controllers.
-    pub(super) fn clients(&self, xds: Xds, loads: LoadReports) -> Arc<AllClients> {
-        Arc::new(AllClients::new(
+    pub(super) fn clients(&self, xds: XdsServer, loads: LoadReportService) -> Arc<ClusterClients> {
+        Arc::new(ClusterClients::new(
             xds,
             loads,
-            self.consensus.raft.clone(),
-            Arc::clone(&self.agreement),
+            self.node.raft.clone(),
+            Arc::clone(&self.consensus),
             &self.config.name,
         ))
     }
 
     /// What makes Kubernetes a source of the mesh.
-    pub(super) fn observer(&self, client: &kube::Client, clients: Arc<AllClients>) -> Observer {
-        let log = Arc::new(self.consensus.raft.clone());
-        let metrics = ObserverMetrics::new(&self.metrics);
-        Observer::new(client.clone(), log, clients, &self.config.name, metrics)
+    pub(super) fn observer(
+        &self,
+        client: &kube::Client,
+        clients: Arc<ClusterClients>,
+    ) -> K8sSyncer {
+        let log = Arc::new(self.node.raft.clone());
+        let metrics = K8sSyncMetrics::new(&self.metrics);
+        K8sSyncer::new(client.clone(), log, clients, &self.config.name, metrics)
     }
 
     pub(super) async fn admin(
@@ -133,36 +141,37 @@ impl Ground {
         stage: &Stage,
         port: TcpListener,
         audit: &Audit,
-        clients: Arc<AllClients>,
+        clients: Arc<ClusterClients>,
         authority: Authority,
-    ) -> Result<(), Failure> {
-        let (config, raft) = (&self.config, &self.consensus.raft);
-        let rules = self.kubernetes.clone().map(ClusterRules::new);
-        let rules = rules.map(|rules| Arc::new(rules) as Arc<dyn Rules>);
-        let callers = Callers::new(&config.trust_domain, self.agreement.state(), rules);
-        let families = Families {
+    ) -> Result<(), AppError> {
+        let (config, raft) = (&self.config, &self.node.raft);
+        let reviewer = self.kubernetes.clone().map(AccessReviewer::new);
+        let reviewer = reviewer.map(|reviewer| Arc::new(reviewer) as Arc<dyn K8sRbac>);
+        let authenticator =
+            Authenticator::new(&config.trust_domain, self.consensus.state(), reviewer);
+        let backends = AdminBackends {
             objects: Arc::new(MeshObjects::new(
-                Arc::clone(&self.agreement),
-                Arc::new(RaftReads(raft.clone())),
+                Arc::clone(&self.consensus),
+                Arc::new(RaftReader(raft.clone())),
                 config.name.clone(),
             )),
-            cluster: Arc::new(Cluster::new(raft.clone(), &config.name)),
+            cluster: Arc::new(RaftClusterBackend::new(raft.clone(), &config.name)),
             clients: clients.clone(),
             authority,
         };
-        let status = ClientStatusService::server(stage, callers.clone(), clients);
-        let service = AdminService::server(stage, callers, families);
-        let services = Services {
-            admin: audit.watch("admin", service),
-            client_status: audit.watch("admin", status),
+        let status = ClientStatusService::server(stage, authenticator.clone(), clients);
+        let service = AdminService::server(stage, authenticator, backends);
+        let services = AdminServices {
+            admin: audit.wrap("admin", service),
+            client_status: audit.wrap("admin", status),
         };
-        let listening = Listening {
+        let listeners = AdminListeners {
             port,
-            tls: peer_ca::admin_server_config(&self.consensus.peer_tls),
+            tls: peer_ca::admin_server_config(&self.node.peer_tls),
             socket: config.admin_socket.clone(),
         };
-        let served = admin::serve(stage, listening, services).await;
-        served.map_err(|source| Failure::Refused {
+        let served = admin::serve(stage, listeners, services).await;
+        served.map_err(|source| AppError::Refused {
             action: "use the local admin socket",
             source,
         })
@@ -170,17 +179,18 @@ impl Ground {
 }
 
 fn authority_settings(config: &Config, kubernetes: Option<kube::Client>) -> AuthoritySettings {
-    let accounts = kubernetes.map(|client| Arc::new(Reviewer::new(client)) as Arc<dyn Accounts>);
+    let accounts =
+        kubernetes.map(|client| Arc::new(K8sTokenReviewer::new(client)) as Arc<dyn TokenReviewer>);
     AuthoritySettings {
         controller: config.name.clone(),
         leaf_lifetime: Duration::from_secs(config.leaf_lifetime_seconds),
         renew_expired_for: Duration::from_secs(config.renew_expired_for_seconds),
         root: config.root.clone(),
-        names: config
+        dns_names: config
             .webhook
             .iter()
-            .map(|one| one.service.clone())
+            .map(|webhook| webhook.service.clone())
             .collect(),
-        accounts,
+        token_reviewer: accounts,
     }
 }

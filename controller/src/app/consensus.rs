@@ -10,27 +10,27 @@ use tonic::Status;
 use tracing::error;
 use xds_api::maille::v1::{LoadsRequest, LoadsResponse, Preview, Proxy};
 
-use super::{Engine, Failure};
+use super::{AppError, RaftOptions};
 use crate::config::Config;
-use crate::consensus::RosterSource;
+use crate::consensus::LocalClients;
 use crate::health::Readiness;
 use crate::model::Command;
-use crate::peer_ca::{PeerTls, Secrets};
-use crate::raft::{Addresses, Raft, RaftError, Settings, system_clock};
+use crate::peer_ca::{ClusterSecrets, PeerTls};
+use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings, system_clock};
 use crate::registration::Leases;
 use crate::store::StoreError;
-use crate::store::directory::Directory;
+use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
-use crate::xds::{LoadReports, Xds};
+use crate::xds::{LoadReportService, XdsServer};
 
 /// As `app::EXIT_CODES` says.
 const EXIT_REFUSED: i32 = 3;
 const EXIT_VITAL_PART: i32 = 4;
 
 /// Raft, running, and who this controller is to its peers.
-pub(super) struct Consensus {
+pub(super) struct StartedRaft {
     pub(super) raft: Raft,
     pub(super) peer_tls: PeerTls,
 }
@@ -39,57 +39,60 @@ pub(super) struct Consensus {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the data directory {path} belongs to cluster {found}, but the secrets belong to cluster \
-     {ours}; set dataDir to this cluster's directory, or to an empty one"
+     {expected}; set dataDir to this cluster's directory, or to an empty one"
 )]
 struct ForeignDirectory {
     path: PathBuf,
     found: String,
-    ours: String,
+    expected: String,
 }
 
-impl Consensus {
+impl StartedRaft {
     /// Peers may ask for what is not in the log.
-    pub(super) fn answer_peers(
+    pub(super) fn serve_peer_queries(
         &self,
         leases: Leases,
-        xds: Xds,
-        loads: LoadReports,
+        xds: XdsServer,
+        loads: LoadReportService,
         ready: Readiness,
     ) {
-        self.raft.take_leases(Arc::new(leases));
-        let roster = Roster { xds, loads, ready };
-        self.raft.name_clients(Arc::new(roster));
+        self.raft.set_lease_sink(Arc::new(leases));
+        let clients = LocalXdsClients { xds, loads, ready };
+        self.raft.set_client_source(Arc::new(clients));
     }
 }
 
 pub(super) async fn start(
     supervisor: &mut Supervisor,
     config: &Config,
-    engine: Engine,
-    secrets: &Secrets,
+    options: RaftOptions,
+    secrets: &ClusterSecrets,
     listener: std::net::TcpListener,
-) -> Result<Consensus, Failure> {
+) -> Result<StartedRaft, AppError> {
     let directory = Arc::new(open_directory(&config.data_dir, secrets)?);
     let id = directory.id().to_string();
     let peer_tls = PeerTls::new(secrets, &config.secrets, &config.name, &id)?;
     let stage = supervisor.stage("raft");
-    peer_tls.keep_fresh(&stage);
-    let settings = settings(config, engine, secrets, &directory)?;
+    peer_tls.start_renewal(&stage);
+    let settings = settings(config, options, secrets, &directory)?;
     let raft = Raft::start(settings, directory, listener, &peer_tls, stage)
         .await
-        .map_err(failure)?;
-    Ok(Consensus { raft, peer_tls })
+        .map_err(start_error)?;
+    Ok(StartedRaft { raft, peer_tls })
 }
 
-pub(super) fn open_directory(path: &Path, secrets: &Secrets) -> Result<Directory, Failure> {
-    let directory = Directory::open(path, Arc::new(Disk)).map_err(refused)?;
+pub(super) fn open_directory(
+    path: &Path,
+    secrets: &ClusterSecrets,
+) -> Result<DataDirectory, AppError> {
+    let directory = DataDirectory::open(path, Arc::new(Disk)).map_err(directory_error)?;
     match directory.identity().membership {
-        Some(membership) if membership.cluster != secrets.cluster_id() => Err(Failure::Refused {
+        Some(membership) if membership.cluster != secrets.cluster_id() => Err(AppError::Refused {
             action: "use the data directory",
             source: Box::new(ForeignDirectory {
                 path: path.to_owned(),
                 found: membership.cluster,
-                ours: secrets.cluster_id().to_owned(),
+                expected: secrets.cluster_id().to_owned(),
             }),
         }),
         _ => Ok(directory),
@@ -98,15 +101,15 @@ pub(super) fn open_directory(path: &Path, secrets: &Secrets) -> Result<Directory
 
 pub(super) fn settings(
     config: &Config,
-    engine: Engine,
-    secrets: &Secrets,
-    directory: &Directory,
-) -> Result<Settings, Failure> {
-    Ok(Settings {
+    options: RaftOptions,
+    secrets: &ClusterSecrets,
+    directory: &DataDirectory,
+) -> Result<RaftSettings, AppError> {
+    Ok(RaftSettings {
         name: config.name.clone(),
         cluster: secrets.cluster_id().to_owned(),
         trust_domain: config.trust_domain.clone(),
-        advertise: Addresses {
+        advertise: AdvertisedAddresses {
             peers: config.advertise.peers.clone(),
             xds: config.advertise.xds.clone(),
             admin: config.advertise.admin.clone(),
@@ -116,28 +119,28 @@ pub(super) fn settings(
         peers_are_members: config.peers_are_members,
         join_token: join_token(config.join_token_file.as_deref(), directory)?,
         snapshot_every: config.snapshot_every,
-        keep_log: config.keep_log,
-        keep_issuance: Duration::from_secs(config.keep_issuance_seconds),
-        issuance_room: None,
+        log_retention: config.keep_log,
+        issuance_retention: Duration::from_secs(config.keep_issuance_seconds),
+        issuance_max_bytes: None,
         reserve: None,
-        segment_bytes: Settings::SEGMENT_BYTES,
-        timing: engine.timing,
+        segment_bytes: RaftSettings::SEGMENT_BYTES,
+        timing: options.timing,
         clock: system_clock,
-        open_log: engine.open_log,
-        on_failure: OnFailure(Arc::new(end_process)),
+        open_log: options.open_log,
+        on_failure: OnFailure(Arc::new(exit_process)),
     })
 }
 
 /// What this directory joins with. A member needs nothing: its token was good once, and the file may be gone.
-fn join_token(file: Option<&Path>, directory: &Directory) -> Result<Option<String>, Failure> {
+fn join_token(file: Option<&Path>, directory: &DataDirectory) -> Result<Option<String>, AppError> {
     match file {
         Some(file) if directory.identity().membership.is_none() => read_token(file).map(Some),
         _ => Ok(None),
     }
 }
 
-pub(super) fn read_token(path: &Path) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(path).map_err(|source| Failure::Read {
+pub(super) fn read_token(path: &Path) -> Result<String, AppError> {
+    let text = std::fs::read_to_string(path).map_err(|source| AppError::Read {
         path: path.to_owned(),
         remedy: match source.kind() {
             io::ErrorKind::PermissionDenied => {
@@ -152,33 +155,33 @@ pub(super) fn read_token(path: &Path) -> Result<String, Failure> {
 
 /// What the kernel could not write it may have dropped: nothing that follows could be believed. A cluster that refuses this
 /// controller ends it here too.
-fn end_process(failure: &StoreError) {
+fn exit_process(failure: &StoreError) {
     let text = failure.full_text();
     error!(failure = text, "fatal error; exiting immediately");
     xds_api::stderr::say_last(&format!("error: {text}\n"));
     std::process::exit(match failure {
-        StoreError::Refused(_) | StoreError::Foreign { .. } | StoreError::Damaged { .. } => {
+        StoreError::Rejected(_) | StoreError::Foreign { .. } | StoreError::Corrupt { .. } => {
             EXIT_REFUSED
         }
         _ => EXIT_VITAL_PART,
     });
 }
 
-fn refused(source: StoreError) -> Failure {
-    Failure::Refused {
+fn directory_error(source: StoreError) -> AppError {
+    AppError::Refused {
         action: "use the data directory",
         source: Box::new(source),
     }
 }
 
-pub(super) fn failure(failure: RaftError) -> Failure {
+pub(super) fn start_error(failure: RaftError) -> AppError {
     match failure {
-        RaftError::Store(source) => refused(source),
-        RaftError::Refused(_) => Failure::Refused {
+        RaftError::Store(source) => directory_error(source),
+        RaftError::Rejected(_) => AppError::Refused {
             action: "set up this cluster member",
             source: Box::new(failure),
         },
-        _ => Failure::Start {
+        _ => AppError::Start {
             part: "Raft",
             source: Box::new(failure),
         },
@@ -187,13 +190,13 @@ pub(super) fn failure(failure: RaftError) -> Failure {
 
 /// This controller's xDS clients, for the others.
 #[derive(Debug)]
-struct Roster {
-    xds: Xds,
-    loads: LoadReports,
+struct LocalXdsClients {
+    xds: XdsServer,
+    loads: LoadReportService,
     ready: Readiness,
 }
 
-impl RosterSource for Roster {
+impl LocalClients for LocalXdsClients {
     fn proxies(&self) -> Vec<Proxy> {
         self.xds.proxies()
     }
@@ -202,8 +205,8 @@ impl RosterSource for Roster {
         self.xds.streams()
     }
 
-    fn serves(&self) -> bool {
-        self.ready.serves()
+    fn is_serving(&self) -> bool {
+        self.ready.is_serving()
     }
 
     fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, Result<Preview, Status>> {
@@ -212,7 +215,7 @@ impl RosterSource for Roster {
     }
 
     fn loads(&self, request: &LoadsRequest) -> Result<LoadsResponse, Status> {
-        self.loads.look(request)
+        self.loads.query(request)
     }
 }
 
@@ -220,22 +223,25 @@ impl RosterSource for Roster {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::directory::Membership;
+    use crate::store::directory::DirectoryMembership;
 
     #[test]
-    fn a_member_starts_without_the_token_by_which_it_has_joined() {
+    fn member_starts_without_its_join_token() {
         let temporary = tempfile::tempdir().unwrap();
-        let directory = Directory::open(&temporary.path().join("data"), Arc::new(Disk)).unwrap();
+        let directory =
+            DataDirectory::open(&temporary.path().join("data"), Arc::new(Disk)).unwrap();
         let file = temporary.path().join("token");
         let token = || join_token(Some(file.as_path()), &directory);
-        let refused = token().unwrap_err().to_string();
-        assert!(refused.contains("write the token from"), "{refused}");
+        let error = token().unwrap_err().to_string();
+        assert!(error.contains("write the token from"), "{error}");
         std::fs::write(&file, "t1\n").unwrap();
         assert_eq!(token().unwrap().as_deref(), Some("t1"));
 
         std::fs::remove_file(&file).unwrap();
         let cluster = "one".to_owned();
-        directory.join(Membership { cluster, node: 4 }).unwrap();
+        directory
+            .join(DirectoryMembership { cluster, node: 4 })
+            .unwrap();
         assert_eq!(token().unwrap(), None);
     }
 }

@@ -10,106 +10,112 @@ use crate::identity::controller_identity;
 use crate::model::{Health, Instance, InstanceEntry, Mesh, MeshMode, Name, State};
 
 /// How many of those that are behind are named.
-const NAMED: usize = 100;
+const MAX_LISTED: usize = 100;
 
 /// Looks at every stream of every controller, and at the registered workloads, which have one or are behind. Only whom the caller sees is named.
-pub(super) fn judge(
+pub(super) fn evaluate(
     mesh: &Mesh,
     streams: Vec<Proxy>,
     index: u64,
-    sees: &dyn Fn(&str) -> bool,
+    visible: &dyn Fn(&str) -> bool,
 ) -> AwaitLiveResponse {
-    let absent = absent(mesh, &streams);
-    told(streams, absent, index, sees)
+    let missing = disconnected(mesh, &streams);
+    summarize(streams, missing, index, visible)
 }
 
 /// The same for the mesh's roots as they are at this time (Unix seconds): whoever can come back with a good certificate has to know them, too.
-pub(super) fn judge_trust(
+pub(super) fn evaluate_trust(
     state: &State,
     streams: Vec<Proxy>,
-    sees: &dyn Fn(&str) -> bool,
+    visible: &dyn Fn(&str) -> bool,
     now: i64,
 ) -> AwaitLiveResponse {
-    let mut away = absent(state.mesh(), &streams);
-    let known = streams.iter().chain(&away);
-    let known: BTreeSet<&str> = known.map(|one| one.node.as_str()).collect();
-    let holders = holders(state, &known, now);
-    away.extend(holders);
-    told(streams, away, state.mesh().roots_changed_at(), sees)
+    let mut offline = disconnected(state.mesh(), &streams);
+    let known = streams.iter().chain(&offline);
+    let known: BTreeSet<&str> = known.map(|client| client.node.as_str()).collect();
+    let holders = certificate_holders(state, &known, now);
+    offline.extend(holders);
+    summarize(streams, offline, state.mesh().roots_changed_at(), visible)
 }
 
 /// Counts the proxies and lists those that lag. A proxy and its agent count as one.
-fn told(
+fn summarize(
     streams: Vec<Proxy>,
-    absent: Vec<Proxy>,
+    missing: Vec<Proxy>,
     index: u64,
-    sees: &dyn Fn(&str) -> bool,
+    visible: &dyn Fn(&str) -> bool,
 ) -> AwaitLiveResponse {
-    let with_agent = nodes_with_agent(streams.iter().chain(&absent));
-    let is_agent = |one: &Proxy| one.kind == NATIVE_AGENT && with_agent.contains(&one.node);
-    let clients = streams.iter().filter(|one| !is_agent(one)).count() + absent.len();
-    let late = streams.into_iter().filter(|one| !one.has_taken(index));
-    let mut behind: Vec<Proxy> = late.chain(absent).collect();
+    let with_agent = nodes_with_agent(streams.iter().chain(&missing));
+    let is_agent =
+        |client: &Proxy| client.kind == NATIVE_AGENT && with_agent.contains(&client.node);
+    let clients = streams.iter().filter(|client| !is_agent(client)).count() + missing.len();
+    let lagging = streams
+        .into_iter()
+        .filter(|client| !client.has_taken(index));
+    let mut behind: Vec<Proxy> = lagging.chain(missing).collect();
     let listed = nodes_with_agent(behind.iter());
     // An agent's own rejection must stay visible, because it ends the wait.
-    behind.retain(|one| !is_agent(one) || !listed.contains(&one.node) || one.refuses(index));
+    behind.retain(|client| {
+        !is_agent(client) || !listed.contains(&client.node) || client.refuses(index)
+    });
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let all = count(behind.len());
+    let total = count(behind.len());
     let (mut laggards, unseen): (Vec<Proxy>, Vec<Proxy>) =
-        behind.into_iter().partition(|one| sees(&one.node));
-    laggards.sort_by_key(|one| !one.refuses(index));
-    laggards.truncate(NAMED);
-    let refusals = unseen.iter().filter(|one| one.refuses(index)).count();
+        behind.into_iter().partition(|client| visible(&client.node));
+    laggards.sort_by_key(|client| !client.refuses(index));
+    laggards.truncate(MAX_LISTED);
+    let nacks = unseen.iter().filter(|client| client.refuses(index)).count();
     AwaitLiveResponse {
         clients: count(clients),
-        behind: all,
+        behind: total,
         laggards,
         unseen: count(unseen.len()),
-        unseen_refusals: count(refusals),
+        unseen_refusals: count(nacks),
         silent_controllers: Vec::new(),
     }
 }
 
 /// Returns the nodes of the Envoys and gRPC applications, whose agents have their own streams.
 fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<String> {
-    let foreign = proxies.filter(|one| matches!(family(&one.kind), ENVOY_AGENT | GRPC_AGENTS));
-    foreign.map(|one| one.node.clone()).collect()
+    let foreign =
+        proxies.filter(|client| matches!(agent_family(&client.kind), ENVOY_AGENT | GRPC_AGENTS));
+    foreign.map(|client| client.node.clone()).collect()
 }
 
 /// Whether waiting longer is of no use: somebody has refused it.
-pub(super) fn is_refused(answer: &AwaitLiveResponse, index: u64) -> bool {
-    answer.unseen_refusals > 0 || answer.laggards.iter().any(|one| one.refuses(index))
+pub(super) fn is_rejected(response: &AwaitLiveResponse, index: u64) -> bool {
+    response.unseen_refusals > 0 || response.laggards.iter().any(|client| client.refuses(index))
 }
 
 /// The registered workloads whose program has no stream at any controller that answers. An agent beside it has one of its own, which says nothing of it.
-pub(super) fn absent(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
+pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
     let connected: BTreeSet<(&str, &str)> = streams
         .iter()
-        .map(|one| (one.node.as_str(), family(&one.kind)))
+        .map(|client| (client.node.as_str(), agent_family(&client.kind)))
         .collect();
     let proxy = |(name, entry): (&Name, &Arc<InstanceEntry>)| Proxy {
         node: name.to_string(),
-        kind: program(&entry.instance).to_owned(),
+        kind: expected_agent(&entry.instance).to_owned(),
         spiffe_id: entry.instance.identity.clone(),
         ..Default::default()
     };
     let registered = mesh.instances().iter();
     registered
-        .filter(|(_, entry)| has_stream(&entry.instance))
+        .filter(|(_, entry)| expects_stream(&entry.instance))
         // It may have no stream.
         .filter(|(_, entry)| !mesh.revocations().contains_key(&entry.instance.identity))
         .map(proxy)
-        .filter(|one| !connected.contains(&(one.node.as_str(), &one.kind)))
+        .filter(|client| !connected.contains(&(client.node.as_str(), &client.kind)))
         .collect()
 }
 
 /// Who holds a good certificate and is not `known`: a host that sleeps, or is cut off, and was not told of the newest root.
-fn holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
+fn certificate_holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
     let mesh = state.mesh();
     let changed = mesh.roots().iter().map(|root| root.since).max();
     let controller = controller_identity(mesh.trust_domain());
     let mut holders = BTreeMap::new();
-    for record in state.good_certificates(now) {
+    for record in state.valid_certificates(now) {
         // A certificate comes with the roots of its day, and is good from five minutes before it was made.
         if record.spiffe_id == controller || Some(record.not_before) > changed {
             continue;
@@ -118,7 +124,7 @@ fn holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
             "" => record.spiffe_id.as_str(),
             workload => workload,
         };
-        if known.contains(node) || is_gone(mesh, node) {
+        if known.contains(node) || is_deleted_pod(mesh, node) {
             continue;
         }
         let holder = holders.entry(node).or_insert_with(|| Proxy {
@@ -132,30 +138,30 @@ fn holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
 }
 
 /// Whether it was a pod: its key went with it.
-fn is_gone(mesh: &Mesh, node: &str) -> bool {
+fn is_deleted_pod(mesh: &Mesh, node: &str) -> bool {
     let Some((namespace, name)) = node.split_once('/') else {
         return false;
     };
     let name = Name::new(namespace, name);
-    !mesh.takes_host(&name) && !mesh.instances().contains_key(&name)
+    !mesh.accepts_host(&name) && !mesh.instances().contains_key(&name)
 }
 
 /// Whether there is a stream if all is well. A gRPC program that serves nothing asks only while it calls somebody; a pod that is on its way in or out, or
 /// whose node is gone, has a sidecar only perhaps.
-fn has_stream(instance: &Instance) -> bool {
-    let is_there = match (&instance.source, instance.other_ports()) {
+fn expects_stream(instance: &Instance) -> bool {
+    let is_up = match (&instance.source, instance.other_ports()) {
         (Some(_), health) => health == Health::Healthy,
         (None, _) => true,
     };
     match instance.mesh() {
         MeshMode::None => false,
-        MeshMode::Grpc => is_there && !instance.ports.is_empty(),
-        MeshMode::Native | MeshMode::Envoy => is_there,
+        MeshMode::Grpc => is_up && !instance.ports.is_empty(),
+        MeshMode::Native | MeshMode::Envoy => is_up,
     }
 }
 
 /// What the program calls itself that has the stream.
-fn program(instance: &Instance) -> &'static str {
+fn expected_agent(instance: &Instance) -> &'static str {
     match instance.mesh() {
         MeshMode::Envoy => ENVOY_AGENT,
         MeshMode::Grpc => GRPC_AGENTS,
@@ -164,7 +170,7 @@ fn program(instance: &Instance) -> &'static str {
 }
 
 /// The same of what a stream's client says: gRPC's libraries have their language in it.
-fn family(agent: &str) -> &str {
+fn agent_family(agent: &str) -> &str {
     match agent.starts_with(GRPC_AGENTS) {
         true => GRPC_AGENTS,
         false => agent,
@@ -177,8 +183,8 @@ mod tests {
 
     use super::*;
     use crate::model::command::{Issue, IssueCertificate, SetTrust};
-    use crate::model::tests::{Log, instance};
-    use crate::model::{Command, IssuanceRecord, Observe, Root, Source};
+    use crate::model::tests::{TestLog, instance};
+    use crate::model::{Command, IssuanceRecord, K8sSource, Observe, Root};
     use prost::Message;
 
     fn stream(node: &str, clean_through: u64, nack: &str) -> Proxy {
@@ -195,30 +201,37 @@ mod tests {
     }
 
     /// The names of those behind index 9, the refusing ones first.
-    fn behind(streams: Vec<Proxy>) -> (u32, Vec<String>) {
-        let mut log = Log::new();
+    fn lagging_nodes(streams: Vec<Proxy>) -> (u32, Vec<String>) {
+        let mut log = TestLog::new();
         log.run(Command::Register(instance("web-1", 1)))
-            .accepted()
+            .into_result()
             .unwrap();
-        let answer = judge(log.state.mesh(), streams, 9, &|_| true);
-        assert_eq!((answer.unseen, answer.unseen_refusals), (0, 0));
-        let names = answer.laggards.into_iter().map(|one| one.node).collect();
-        (answer.clients, names)
+        let response = evaluate(log.state.mesh(), streams, 9, &|_| true);
+        assert_eq!((response.unseen, response.unseen_refusals), (0, 0));
+        let names = response
+            .laggards
+            .into_iter()
+            .map(|client| client.node)
+            .collect();
+        (response.clients, names)
     }
 
     #[test]
-    fn who_has_not_acknowledged_it_or_has_no_stream_is_behind() {
-        assert_eq!(behind(vec![stream("default/web-1", 9, "")]), (1, vec![]));
-        let absent = vec!["default/web-1".to_owned()];
-        assert_eq!(behind(vec![]), (1, absent.clone()));
-        assert_eq!(behind(vec![stream("x/y", 12, "")]), (2, absent));
+    fn client_without_an_ack_or_a_stream_is_lagging() {
+        assert_eq!(
+            lagging_nodes(vec![stream("default/web-1", 9, "")]),
+            (1, vec![])
+        );
+        let missing = vec!["default/web-1".to_owned()];
+        assert_eq!(lagging_nodes(vec![]), (1, missing.clone()));
+        assert_eq!(lagging_nodes(vec![stream("x/y", 12, "")]), (2, missing));
         let several = vec![
             stream("default/web-1", 8, ""),
             stream("x/y", 9, ""),
             stream("x/z", 3, "no such thing"),
         ];
         let expected = vec!["x/z".to_owned(), "default/web-1".to_owned()];
-        assert_eq!(behind(several), (3, expected));
+        assert_eq!(lagging_nodes(several), (3, expected));
     }
 
     #[test]
@@ -229,9 +242,16 @@ mod tests {
                 ..stream("x/y", envoy, "")
             };
             let streams = vec![stream("x/y", agent, ""), envoy];
-            let answer = told(streams, Vec::new(), 9, &|_| true);
-            let kinds: Vec<&str> = answer.laggards.iter().map(|one| &*one.kind).collect();
-            assert_eq!((answer.clients, answer.behind as usize), (1, lagging.len()));
+            let response = summarize(streams, Vec::new(), 9, &|_| true);
+            let kinds: Vec<&str> = response
+                .laggards
+                .iter()
+                .map(|client| &*client.kind)
+                .collect();
+            assert_eq!(
+                (response.clients, response.behind as usize),
+                (1, lagging.len())
+            );
             assert_eq!(kinds, lagging);
         };
         check(9, 9, &[]);
@@ -240,27 +260,31 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_a_namespace_that_the_caller_may_not_see_is_counted_and_not_named() {
-        let log = Log::new();
+    fn clients_in_hidden_namespaces_are_counted_but_not_listed() {
+        let log = TestLog::new();
         let mut streams = vec![stream("shop/web-1", 8, "")];
-        streams.extend((0..NAMED).map(|at| stream(&format!("bank/db-{at}"), 3, "")));
-        let judge = |streams: &[Proxy]| {
-            let sees = |node: &str| node.starts_with("shop/");
-            let answer = judge(log.state.mesh(), streams.to_vec(), 9, &sees);
-            let names: Vec<String> = answer.laggards.iter().map(|one| one.node.clone()).collect();
-            let counts = (answer.behind, answer.unseen, answer.unseen_refusals);
-            (names, counts, is_refused(&answer, 9))
+        streams.extend((0..MAX_LISTED).map(|index| stream(&format!("bank/db-{index}"), 3, "")));
+        let check = |streams: &[Proxy]| {
+            let visible = |node: &str| node.starts_with("shop/");
+            let response = evaluate(log.state.mesh(), streams.to_vec(), 9, &visible);
+            let names: Vec<String> = response
+                .laggards
+                .iter()
+                .map(|client| client.node.clone())
+                .collect();
+            let counts = (response.behind, response.unseen, response.unseen_refusals);
+            (names, counts, is_rejected(&response, 9))
         };
-        let own = vec!["shop/web-1".to_owned()];
-        assert_eq!(judge(&streams), (own.clone(), (101, 100, 0), false));
+        let shop = vec!["shop/web-1".to_owned()];
+        assert_eq!(check(&streams), (shop.clone(), (101, 100, 0), false));
         // Nobody waits for one that has refused it, and its words are not told.
         streams.push(stream("bank/db-x", 3, "no such thing"));
-        assert_eq!(judge(&streams), (own, (102, 101, 1), true));
+        assert_eq!(check(&streams), (shop, (102, 101, 1), true));
     }
 
     #[test]
-    fn who_may_come_back_with_a_good_certificate_has_to_know_the_newest_root() {
-        let mut log = Log::new();
+    fn offline_certificate_holders_must_learn_the_newest_root() {
+        let mut log = TestLog::new();
         let since = 1_800_000_000;
         let root = Root {
             certificate: vec![1].into(),
@@ -271,15 +295,15 @@ mod tests {
             roots: vec![root.clone()],
             ..SetTrust::default()
         };
-        log.run(Command::SetTrust(trust)).accepted().unwrap();
+        log.run(Command::SetTrust(trust)).into_result().unwrap();
         let observe = Observe {
             term: 1,
             namespaces: vec!["pods".to_owned()],
             ..Observe::default()
         };
-        log.run(Command::Observe(observe)).accepted().unwrap();
+        log.run(Command::Observe(observe)).into_result().unwrap();
         log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: host, namespace: pods}\nspec: {serviceAccount: web}\n")
-            .accepted()
+            .into_result()
             .unwrap();
         let controller = controller_identity("test.mesh");
         let web = "spiffe://test.mesh/ns/default/sa/web".to_owned();
@@ -307,54 +331,54 @@ mod tests {
         });
         let certificates = certificates.to_vec();
         log.run(Command::Issue(Issue { certificates }))
-            .accepted()
+            .into_result()
             .unwrap();
         let behind = |now: i64| {
             let index = log.state.mesh().roots_changed_at();
             let streams = vec![stream("default/connected", index, "")];
-            let answer = judge_trust(&log.state, streams, &|_| true, now);
-            let names = answer.laggards.into_iter().map(|one| one.node);
-            (answer.clients, names.collect::<Vec<_>>())
+            let response = evaluate_trust(&log.state, streams, &|_| true, now);
+            let names = response.laggards.into_iter().map(|client| client.node);
+            (response.clients, names.collect::<Vec<_>>())
         };
-        let away = ["default/asleep", "pods/host"].map(str::to_owned);
-        assert_eq!(behind(since), (3, away.to_vec()));
+        let offline = ["default/asleep", "pods/host"].map(str::to_owned);
+        assert_eq!(behind(since), (3, offline.to_vec()));
         assert_eq!(behind(since + 61), (1, vec![]));
     }
 
     #[test]
-    fn an_agents_stream_does_not_stand_for_the_program_beside_it() {
-        let mut log = Log::new();
+    fn agent_stream_does_not_count_for_its_envoy_or_grpc_app() {
+        let mut log = TestLog::new();
         for (name, mesh) in [("envoy-1", MeshMode::Envoy), ("grpc-1", MeshMode::Grpc)] {
             let instance = Instance {
                 mesh: mesh as i32,
                 ..instance(name, 1)
             };
-            log.run(Command::Register(instance)).accepted().unwrap();
+            log.run(Command::Register(instance)).into_result().unwrap();
         }
         let nodes = ["default/envoy-1", "default/grpc-1"];
         let mut streams = nodes.map(|node| stream(node, 9, "")).to_vec();
-        let absent = |streams: &[Proxy]| {
-            let absent = absent(log.state.mesh(), streams).into_iter();
-            absent.map(|one| one.node).collect::<Vec<_>>()
+        let missing = |streams: &[Proxy]| {
+            let missing = disconnected(log.state.mesh(), streams).into_iter();
+            missing.map(|client| client.node).collect::<Vec<_>>()
         };
-        assert_eq!(absent(&streams), nodes);
+        assert_eq!(missing(&streams), nodes);
         for (node, kind) in nodes.into_iter().zip(["envoy", "gRPC C-core Python"]) {
             streams.push(Proxy {
                 kind: kind.to_owned(),
                 ..stream(node, 9, "")
             });
         }
-        assert_eq!(absent(&streams), [""; 0]);
+        assert_eq!(missing(&streams), [""; 0]);
     }
 
     #[test]
     fn a_pod_that_is_not_ready_is_not_waited_for() {
         let pod = |health: Health| Instance {
-            source: Some(Source::default()),
+            source: Some(K8sSource::default()),
             other_ports: Some(health as i32),
             ..instance("web-1", 0)
         };
-        assert!(has_stream(&pod(Health::Healthy)));
-        assert!(!has_stream(&pod(Health::Unhealthy)));
+        assert!(expects_stream(&pod(Health::Healthy)));
+        assert!(!expects_stream(&pod(Health::Unhealthy)));
     }
 }

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::admission::{FileError, Problem};
+use crate::admission::{InjectFileError, SettingError};
 use crate::config::ConfigError;
-use crate::identity::FirstTrustError;
+use crate::identity::TrustBootstrapError;
 use crate::peer_ca::{InitError, SecretsError};
-use crate::supervise::VitalTaskEnded;
+use crate::supervise::CriticalTaskExit;
 use xds_api::join_token::JoinTokenError;
 
 /// What `--help` says about exit codes.
@@ -22,7 +22,7 @@ pub const EXIT_CODES: &str = "Exit codes:
 
 /// Why the process ends.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum AppError {
     /// The configuration is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -37,7 +37,7 @@ pub enum Failure {
     Secrets(#[from] SecretsError),
     /// The secrets could not be fetched with the join token.
     #[error("cannot fetch the secrets with the join token")]
-    FirstTrust(#[from] FirstTrustError),
+    FetchSecrets(#[from] TrustBootstrapError),
     /// The join token is none.
     #[error("cannot use the join token in {path}")]
     Token {
@@ -48,29 +48,29 @@ pub enum Failure {
     },
     /// Kubernetes cannot be called.
     #[error("cannot watch Kubernetes")]
-    Kubernetes(#[from] crate::k8s::ClientError),
+    Kubernetes(#[from] crate::k8s::K8sClientError),
     /// Kubernetes keeps no secrets.
     #[error("cannot set up the secrets in Kubernetes")]
-    Keeping(#[from] crate::k8s::KeepingError),
+    KubernetesSecrets(#[from] crate::k8s::EnsureSecretsError),
     /// `init` refused.
     #[error(transparent)]
     Init(#[from] InitError),
     /// What pods are to get cannot be had.
-    #[error("the `injection` section of the configuration is invalid:\n{}", texts(.0))]
-    Injection(Vec<Problem>),
+    #[error("the `injection` section of the configuration is invalid:\n{}", indented_lines(.0))]
+    Injection(Vec<SettingError>),
     /// Workloads cannot be injected, or their text cannot be read.
     #[error(transparent)]
-    File(#[from] FileError),
+    File(#[from] InjectFileError),
     /// Configuration and secrets name different meshes.
     #[error(
         "the configuration's trustDomain is {configured}, but the secrets in {secrets} were \
-         created for {made}; correct trustDomain, or use the matching secrets"
+         created for {actual}; correct trustDomain, or use the matching secrets"
     )]
     TrustDomain {
         /// In the configuration.
         configured: String,
         /// In the secrets.
-        made: String,
+        actual: String,
         /// Where those are.
         secrets: PathBuf,
     },
@@ -114,7 +114,7 @@ pub enum Failure {
     },
     /// A vital task ended.
     #[error(transparent)]
-    Vital(#[from] VitalTaskEnded),
+    Vital(#[from] CriticalTaskExit),
     /// Signals cannot be received.
     #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
@@ -126,12 +126,15 @@ pub enum Failure {
     Output(#[source] io::Error),
 }
 
-fn texts(problems: &[Problem]) -> String {
-    let lines: Vec<String> = problems.iter().map(|one| format!("  {one}")).collect();
+fn indented_lines(problems: &[SettingError]) -> String {
+    let lines: Vec<String> = problems
+        .iter()
+        .map(|problem| format!("  {problem}"))
+        .collect();
     lines.join("\n")
 }
 
-impl Failure {
+impl AppError {
     /// The exit code, as `EXIT_CODES` says.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
@@ -142,10 +145,10 @@ impl Failure {
             | Self::Injection(_)
             | Self::File(_) => 2,
             Self::Secrets(_)
-            | Self::FirstTrust(_)
+            | Self::FetchSecrets(_)
             | Self::Token { .. }
             | Self::Kubernetes(_)
-            | Self::Keeping(_)
+            | Self::KubernetesSecrets(_)
             | Self::Init(_)
             | Self::Port { .. }
             | Self::Refused { .. }

@@ -6,16 +6,16 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::identity::{Authority, Standing};
+use crate::identity::{Authority, CaState};
 use crate::model::{Kind, Mesh, RootPhase};
 use crate::pki;
 use crate::raft::Raft;
-use crate::xds::Xds;
+use crate::xds::XdsServer;
 
 #[derive(Debug)]
-pub(super) struct Gauges(pub(super) Raft);
+pub(super) struct StateGauges(pub(super) Raft);
 
-impl Collector for Gauges {
+impl Collector for StateGauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
         let status = self.0.status();
         let state = self.0.state().borrow().clone();
@@ -37,12 +37,12 @@ impl Collector for Gauges {
             (
                 "raft_silence_seconds",
                 "Seconds since the last contact with the leader or, on the leader, with a quorum",
-                self.0.silence().as_secs(),
+                self.0.staleness().as_secs(),
             ),
             (
                 "raft_differs",
                 "1 if this controller's state has diverged from the leader's, otherwise 0",
-                u64::from(self.0.differs()),
+                u64::from(self.0.has_diverged()),
             ),
             (
                 "raft_last_log",
@@ -139,16 +139,16 @@ impl Collector for Gauges {
 
 /// What may need somebody: clients that do not get on, and keys and certificates that end.
 #[derive(Debug)]
-pub(super) struct Troubles {
+pub(super) struct AlertGauges {
     pub(super) authority: Authority,
-    pub(super) xds: Xds,
+    pub(super) xds: XdsServer,
 }
 
-impl Collector for Troubles {
+impl Collector for AlertGauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
-        let state = self.authority.agreement().state().borrow().clone();
-        let is_sealed = matches!(*self.authority.standing().borrow(), Standing::Sealed(_));
-        let streams = self.xds.troubled();
+        let state = self.authority.consensus().state().borrow().clone();
+        let is_sealed = matches!(*self.authority.state().borrow(), CaState::Sealed(_));
+        let streams = self.xds.unhealthy();
         let gauges = [
             (
                 "authority_sealed",
@@ -158,45 +158,45 @@ impl Collector for Troubles {
             (
                 "xds_behind_streams",
                 "xDS streams on this controller whose client has not acknowledged an update for more than 30 s",
-                streams.behind,
+                streams.lagging,
             ),
             (
                 "xds_refusing_streams",
                 "xDS streams on this controller whose client rejects (NACKs) its configuration",
-                streams.refusing,
+                streams.rejecting,
             ),
             (
                 "xds_older_streams",
                 "xDS streams on this controller whose client supports a lower feature level than the mesh's",
-                streams.older,
+                streams.outdated,
             ),
         ];
         encode(&mut encoder, &gauges)?;
-        let ends = [
+        let expiries = [
             (
                 "root_end_seconds",
                 "Expiry of the active root CA certificate, in Unix seconds",
-                root_end(state.mesh()),
+                root_expiry(state.mesh()),
             ),
             (
                 "issuer_end_seconds",
                 "Expiry of this controller's issuing certificate, in Unix seconds",
-                self.authority.issues_until(),
+                self.authority.issuer_expiry(),
             ),
         ];
-        let known = ends.into_iter().filter_map(|(name, help, end)| {
-            let end = u64::try_from(end?).ok()?;
-            Some((name, help, end))
+        let known = expiries.into_iter().filter_map(|(name, help, expiry)| {
+            let expiry = u64::try_from(expiry?).ok()?;
+            Some((name, help, expiry))
         });
         encode(&mut encoder, &known.collect::<Vec<_>>())
     }
 }
 
-fn root_end(mesh: &Mesh) -> Option<i64> {
+fn root_expiry(mesh: &Mesh) -> Option<i64> {
     let mut roots = mesh.roots().iter();
     let active = roots.find(|root| root.phase() == RootPhase::Active)?;
-    let facts = pki::parse(&active.certificate).ok()?;
-    Some(facts.term.not_after)
+    let info = pki::parse(&active.certificate).ok()?;
+    Some(info.validity.not_after)
 }
 
 /// Name, help and value of each.

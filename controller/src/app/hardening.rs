@@ -10,11 +10,11 @@ use tracing::warn;
 pub(super) fn apply() {
     // The log holds hashes of tokens and ciphertexts of keys: for the controller's user only.
     umask(Mode::RWXG | Mode::RWXO);
-    let none = Rlimit {
+    let zero = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
-    if let Err(failure) = setrlimit(Resource::Core, none) {
+    if let Err(failure) = setrlimit(Resource::Core, zero) {
         warn!(%failure, "cannot disable core dumps; a core dump would contain private keys");
     }
     if let Err(failure) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {

@@ -2,34 +2,34 @@
 
 use std::io::Write;
 
-use super::Failure;
-use super::arguments::WithConfig;
-use crate::admission::{FileError, Injector, Report, inject_file, uninject_file};
-use crate::config::Injection;
+use super::AppError;
+use super::arguments::ConfigArgs;
+use crate::admission::{InjectFileError, InjectionReport, Injector, inject_file, uninject_file};
+use crate::config::InjectionConfig;
 
-pub(super) fn inject(arguments: &WithConfig) -> Result<(), Failure> {
-    let (trust_domain, injection) = Injection::load(&arguments.config)?;
-    let injector = Injector::new(&injection, &trust_domain).map_err(Failure::Injection)?;
+pub(super) fn inject(arguments: &ConfigArgs) -> Result<(), AppError> {
+    let (trust_domain, injection) = InjectionConfig::load(&arguments.config)?;
+    let injector = Injector::new(&injection, &trust_domain).map_err(AppError::Injection)?;
     filter(|text| inject_file(text, &injector))
 }
 
-pub(super) fn uninject() -> Result<(), Failure> {
+pub(super) fn uninject() -> Result<(), AppError> {
     filter(uninject_file)
 }
 
 fn filter(
-    with: impl FnOnce(&str) -> Result<(String, Vec<Report>), FileError>,
-) -> Result<(), Failure> {
-    let text = xds_api::yaml::read(std::io::stdin()).map_err(|source| Failure::Read {
+    transform: impl FnOnce(&str) -> Result<(String, Vec<InjectionReport>), InjectFileError>,
+) -> Result<(), AppError> {
+    let text = xds_api::yaml::read(std::io::stdin()).map_err(|source| AppError::Read {
         path: "-".into(),
         remedy: "pass workload manifests as YAML or JSON on standard input",
         source,
     })?;
-    let (text, reports) = with(&text)?;
+    let (text, reports) = transform(&text)?;
     for report in reports {
         eprintln!("{report}");
     }
     std::io::stdout()
         .write_all(text.as_bytes())
-        .map_err(Failure::Output)
+        .map_err(AppError::Output)
 }

@@ -7,14 +7,14 @@ use std::path::Path;
 use bytes::Buf;
 use serde::Serialize;
 
-use super::Failure;
+use super::AppError;
 use super::arguments::Output;
 use crate::model::{Kind, State};
 use crate::store::snapshot::SnapshotFile;
 
 /// What a snapshot holds.
 #[derive(Debug, Serialize)]
-struct Contents {
+struct SnapshotSummary {
     file: String,
     bytes: u64,
     sha256: String,
@@ -33,46 +33,46 @@ struct Contents {
     sealed_secrets: Vec<String>,
 }
 
-pub(super) fn inspect(file: &Path, output: Output) -> Result<String, Failure> {
-    let refused = |source: Box<dyn std::error::Error + Send + Sync>| Failure::Refused {
+pub(super) fn inspect(file: &Path, output: Output) -> Result<String, AppError> {
+    let read_error = |source: Box<dyn std::error::Error + Send + Sync>| AppError::Refused {
         action: "read the snapshot",
         source,
     };
     let snapshot =
-        SnapshotFile::open(file).map_err(|failure| refused(failure.for_backup().into()))?;
+        SnapshotFile::open(file).map_err(|error| read_error(error.for_backup().into()))?;
     let chunks = snapshot
         .chunks()
-        .map_err(|failure| refused(failure.for_backup().into()))?;
+        .map_err(|error| read_error(error.for_backup().into()))?;
     let body: Vec<u8> = chunks
         .iter()
         .flat_map(|chunk| chunk.iter().copied())
         .collect();
     let state =
-        State::decode(body.as_slice().reader()).map_err(|failure| refused(failure.into()))?;
-    let contents = contents(file, &snapshot, &state);
+        State::decode(body.as_slice().reader()).map_err(|error| read_error(error.into()))?;
+    let summary = summarize(file, &snapshot, &state);
     Ok(match output {
         Output::Json => {
-            let text = serde_json::to_string_pretty(&contents)
+            let text = serde_json::to_string_pretty(&summary)
                 .expect("texts and numbers always have a JSON form");
             format!("{text}\n")
         }
-        Output::Table => table(&contents),
+        Output::Table => table(&summary),
     })
 }
 
-fn contents(file: &Path, snapshot: &SnapshotFile, state: &State) -> Contents {
+fn summarize(file: &Path, snapshot: &SnapshotFile, state: &State) -> SnapshotSummary {
     let mesh = state.mesh();
-    Contents {
+    SnapshotSummary {
         file: file.display().to_string(),
-        bytes: snapshot.inspection().bytes,
-        sha256: hex::encode(snapshot.inspection().sha256),
+        bytes: snapshot.info().bytes,
+        sha256: hex::encode(snapshot.info().sha256),
         cluster: snapshot.header().cluster.clone(),
         trust_domain: mesh.trust_domain().to_owned(),
         level: snapshot.header().level,
         incarnation: mesh.incarnation(),
         log_index: state.log_index(),
         mesh_index: mesh.index(),
-        mesh_hash: hex::encode(state.hash()),
+        mesh_hash: hex::encode(state.mesh_hash()),
         objects: Kind::ALL
             .iter()
             .map(|kind| (kind.name().to_owned(), mesh.count(*kind) as u64))
@@ -89,33 +89,33 @@ fn contents(file: &Path, snapshot: &SnapshotFile, state: &State) -> Contents {
     }
 }
 
-fn table(contents: &Contents) -> String {
+fn table(summary: &SnapshotSummary) -> String {
     let mut text = String::new();
-    let objects: Vec<String> = contents
+    let objects: Vec<String> = summary
         .objects
         .iter()
         .map(|(kind, count)| format!("{kind} {count}"))
         .collect();
     let rows = [
-        ("file", contents.file.clone()),
-        ("bytes", contents.bytes.to_string()),
-        ("sha256", contents.sha256.clone()),
-        ("cluster", contents.cluster.clone()),
-        ("trust domain", contents.trust_domain.clone()),
-        ("level", contents.level.to_string()),
-        ("incarnation", contents.incarnation.to_string()),
-        ("log index", contents.log_index.to_string()),
-        ("mesh index", contents.mesh_index.to_string()),
-        ("mesh hash", contents.mesh_hash.clone()),
+        ("file", summary.file.clone()),
+        ("bytes", summary.bytes.to_string()),
+        ("sha256", summary.sha256.clone()),
+        ("cluster", summary.cluster.clone()),
+        ("trust domain", summary.trust_domain.clone()),
+        ("level", summary.level.to_string()),
+        ("incarnation", summary.incarnation.to_string()),
+        ("log index", summary.log_index.to_string()),
+        ("mesh index", summary.mesh_index.to_string()),
+        ("mesh hash", summary.mesh_hash.clone()),
         ("objects", objects.join(", ")),
-        ("instances", contents.instances.to_string()),
-        ("members", contents.members.join(", ")),
-        ("tokens", contents.tokens.to_string()),
+        ("instances", summary.instances.to_string()),
+        ("members", summary.members.join(", ")),
+        ("tokens", summary.tokens.to_string()),
         (
             "certificates issued",
-            contents.certificates_issued.to_string(),
+            summary.certificates_issued.to_string(),
         ),
-        ("sealed secrets", contents.sealed_secrets.join(", ")),
+        ("sealed secrets", summary.sealed_secrets.join(", ")),
     ];
     for (name, value) in rows {
         writeln!(text, "{name:<20} {value}").expect("writing to a String never fails");

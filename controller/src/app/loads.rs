@@ -8,25 +8,25 @@ use tracing::warn;
 use xds_api::maille::v1::{Load, LoadsRequest, LoadsResponse, Proxy, Reporter};
 
 /// Lines in one answer: the CLI takes no more than a few megabytes.
-const LINES: usize = 20_000;
+const MAX_ROWS: usize = 20_000;
 
 /// By service, port, pod and client.
-type Key = (String, u32, String, String);
+type LoadKey = (String, u32, String, String);
 
 /// Several controllers' answers.
 #[derive(Debug)]
-pub(super) struct Merged {
-    loads: BTreeMap<Key, Load>,
+pub(super) struct MergedLoads {
+    loads: BTreeMap<LoadKey, Load>,
     reporters: BTreeMap<String, Reporter>,
-    rest: LoadsResponse,
+    response: LoadsResponse,
 }
 
-impl Merged {
+impl MergedLoads {
     pub(super) fn new(first: LoadsResponse) -> Self {
         let mut merged = Self {
             loads: BTreeMap::new(),
             reporters: BTreeMap::new(),
-            rest: LoadsResponse {
+            response: LoadsResponse {
                 window_seconds: first.window_seconds,
                 ..LoadsResponse::default()
             },
@@ -37,31 +37,33 @@ impl Merged {
 
     /// A client that has moved was measured by one controller after the other.
     pub(super) fn add(&mut self, other: LoadsResponse) {
-        let window = u64::from(self.rest.window_seconds) * 1_000;
+        let window = u64::from(self.response.window_seconds) * 1_000;
         for load in other.loads {
-            let together = |one: u64, other: u64| (one + other).min(window);
-            put(&mut self.loads, load, together);
+            let combine = |a: u64, other: u64| (a + other).min(window);
+            accumulate(&mut self.loads, load, combine);
         }
         for reporter in other.reporters {
-            self.report(reporter);
+            self.add_reporter(reporter);
         }
-        self.rest.full_controllers.extend(other.full_controllers);
+        self.response
+            .full_controllers
+            .extend(other.full_controllers);
     }
 
-    pub(super) fn silent(&mut self, controller: String, why: &Status) {
+    pub(super) fn add_unreachable(&mut self, controller: String, why: &Status) {
         warn!(controller, %why, "cannot get load reports from another controller");
-        self.rest.silent_controllers.push(controller);
+        self.response.silent_controllers.push(controller);
     }
 
     /// Clients that are connected and report nothing are named, too.
-    pub(super) fn connected(&mut self, request: &LoadsRequest, streams: Vec<Proxy>) {
+    pub(super) fn add_connected(&mut self, request: &LoadsRequest, streams: Vec<Proxy>) {
         for stream in streams {
             let (namespace, name) = stream.node.split_once('/').unwrap_or_default();
-            let wanted = (request.client_namespace.is_empty()
+            let matches = (request.client_namespace.is_empty()
                 || request.client_namespace == namespace)
                 && (request.client.is_empty() || request.client == name);
-            if wanted {
-                self.report(Reporter {
+            if matches {
+                self.add_reporter(Reporter {
                     client: stream.node,
                     kind: stream.kind,
                     ..Reporter::default()
@@ -74,43 +76,48 @@ impl Merged {
     ///
     /// # Errors
     /// It is too much.
-    pub(super) fn seen_by(mut self, sees: impl Fn(&str) -> bool) -> Result<LoadsResponse, Status> {
+    pub(super) fn finish(
+        mut self,
+        visible: impl Fn(&str) -> bool,
+    ) -> Result<LoadsResponse, Status> {
         let mut loads = BTreeMap::new();
         for mut load in std::mem::take(&mut self.loads).into_values() {
-            if !sees(namespace(&load.client)) {
-                if !sees(namespace(&load.service)) {
+            if !visible(namespace(&load.client)) {
+                if !visible(namespace(&load.service)) {
                     continue;
                 }
                 (load.client, load.kind) = Default::default();
             }
-            put(&mut loads, load, u64::max);
+            accumulate(&mut loads, load, u64::max);
         }
-        if loads.len() > LINES {
+        if loads.len() > MAX_ROWS {
             return Err(Status::resource_exhausted(format!(
-                "the result has {} rows, but the limit is {LINES}; filter by namespace, service or client",
+                "the result has {} rows, but the limit is {MAX_ROWS}; filter by namespace, service or client",
                 loads.len()
             )));
         }
-        self.rest.loads = loads.into_values().collect();
+        self.response.loads = loads.into_values().collect();
         let reporters = self.reporters.into_values();
-        self.rest.reporters = reporters
-            .filter(|one| sees(namespace(&one.client)))
+        self.response.reporters = reporters
+            .filter(|entry| visible(namespace(&entry.client)))
             .collect();
-        self.rest.silent_controllers.sort();
-        self.rest.full_controllers.sort();
-        Ok(self.rest)
+        self.response.silent_controllers.sort();
+        self.response.full_controllers.sort();
+        Ok(self.response)
     }
 
-    fn report(&mut self, reporter: Reporter) {
+    fn add_reporter(&mut self, reporter: Reporter) {
         match self.reporters.entry(reporter.client.clone()) {
-            Entry::Vacant(free) => {
-                free.insert(reporter);
+            Entry::Vacant(vacant) => {
+                vacant.insert(reporter);
             }
-            Entry::Occupied(mut taken) => {
-                let known = taken.get_mut();
-                match (known.reports, reporter.reports) {
-                    (false, true) => *known = reporter,
-                    (true, true) => known.age_millis = known.age_millis.min(reporter.age_millis),
+            Entry::Occupied(mut occupied) => {
+                let existing = occupied.get_mut();
+                match (existing.reports, reporter.reports) {
+                    (false, true) => *existing = reporter,
+                    (true, true) => {
+                        existing.age_millis = existing.age_millis.min(reporter.age_millis)
+                    }
                     (_, false) => {}
                 }
             }
@@ -119,16 +126,16 @@ impl Merged {
 }
 
 /// Adds a line to the one of the same key, if any. `measured` says how long both together were measured.
-fn put(loads: &mut BTreeMap<Key, Load>, load: Load, measured: impl Fn(u64, u64) -> u64) {
+fn accumulate(loads: &mut BTreeMap<LoadKey, Load>, load: Load, measured: impl Fn(u64, u64) -> u64) {
     let (service, pod, client) = (&load.service, &load.pod, &load.client);
     let key = (service.clone(), load.port, pod.clone(), client.clone());
     match loads.entry(key) {
-        Entry::Vacant(free) => {
-            free.insert(load);
+        Entry::Vacant(vacant) => {
+            vacant.insert(load);
         }
-        Entry::Occupied(mut taken) => {
-            let sum = taken.get_mut();
-            let add = |one: &mut u64, other: u64| *one = one.saturating_add(other);
+        Entry::Occupied(mut occupied) => {
+            let sum = occupied.get_mut();
+            let add = |total: &mut u64, other: u64| *total = total.saturating_add(other);
             add(&mut sum.issued, load.issued);
             add(&mut sum.succeeded, load.succeeded);
             add(&mut sum.failed, load.failed);
@@ -166,7 +173,7 @@ mod tests {
         }
     }
 
-    fn answer(loads: &[Load]) -> LoadsResponse {
+    fn make_response(loads: &[Load]) -> LoadsResponse {
         let reporters = loads.iter().map(|load| Reporter {
             client: load.client.clone(),
             reports: true,
@@ -182,34 +189,40 @@ mod tests {
     }
 
     /// Client, requests and milliseconds of each line.
-    fn lines(answer: &LoadsResponse) -> Vec<(&str, u64, u64)> {
-        let line = |load: &'_ Load| (load.issued, load.measured_millis);
-        let lines = answer.loads.iter();
-        lines
-            .map(|load| (load.client.as_str(), line(load).0, line(load).1))
+    fn rows(response: &LoadsResponse) -> Vec<(&str, u64, u64)> {
+        let row = |load: &'_ Load| (load.issued, load.measured_millis);
+        let iter = response.loads.iter();
+        iter.map(|load| (load.client.as_str(), row(load).0, row(load).1))
             .collect()
     }
 
     #[test]
-    fn a_client_that_has_moved_is_counted_at_both_controllers_and_measured_in_turn() {
-        let mut merged = Merged::new(answer(&[load("shop/a", "shop/web", 7, 20_000)]));
+    fn moved_client_is_summed_across_controllers() {
+        let mut merged = MergedLoads::new(make_response(&[load("shop/a", "shop/web", 7, 20_000)]));
         let second = [
             load("shop/a", "shop/web", 4, 50_000),
             load("shop/b", "shop/web", 1, 5_000),
         ];
-        merged.add(answer(&second));
-        merged.silent("c3".to_owned(), &Status::unavailable("gone"));
-        let all = merged.seen_by(|_| true).unwrap();
-        assert_eq!(lines(&all), [("shop/a", 11, 60_000), ("shop/b", 1, 5_000)]);
-        assert_eq!(all.silent_controllers, ["c3"]);
-        let ages: Vec<u64> = all.reporters.iter().map(|one| one.age_millis).collect();
+        merged.add(make_response(&second));
+        merged.add_unreachable("c3".to_owned(), &Status::unavailable("gone"));
+        let result = merged.finish(|_| true).unwrap();
+        assert_eq!(
+            rows(&result),
+            [("shop/a", 11, 60_000), ("shop/b", 1, 5_000)]
+        );
+        assert_eq!(result.silent_controllers, ["c3"]);
+        let ages: Vec<u64> = result
+            .reporters
+            .iter()
+            .map(|entry| entry.age_millis)
+            .collect();
         assert_eq!(ages, [4, 1]);
     }
 
     #[test]
-    fn whoever_sees_a_service_sees_the_calls_of_others_without_their_names() {
+    fn traffic_from_hidden_clients_to_a_visible_service_is_anonymized() {
         let merged = || {
-            Merged::new(answer(&[
+            MergedLoads::new(make_response(&[
                 load("ops/x", "shop/web", 3, 20_000),
                 load("pay/y", "shop/web", 4, 50_000),
                 load("shop/a", "shop/web", 5, 10_000),
@@ -217,22 +230,26 @@ mod tests {
                 load("ops/x", "pay/db", 7, 10_000),
             ]))
         };
-        let seen = merged().seen_by(|namespace| namespace == "shop").unwrap();
+        let result = merged().finish(|namespace| namespace == "shop").unwrap();
         let expected = [
             ("shop/a", 6, 10_000),
             ("", 7, 50_000),
             ("shop/a", 5, 10_000),
         ];
-        assert_eq!(lines(&seen), expected);
-        assert!(seen.loads[1].kind.is_empty());
-        let names: Vec<&str> = seen.reporters.iter().map(|one| &*one.client).collect();
+        assert_eq!(rows(&result), expected);
+        assert!(result.loads[1].kind.is_empty());
+        let names: Vec<&str> = result
+            .reporters
+            .iter()
+            .map(|entry| &*entry.client)
+            .collect();
         assert_eq!(names, ["shop/a"]);
-        let none = merged().seen_by(|_| false).unwrap();
+        let none = merged().finish(|_| false).unwrap();
         assert!(none.loads.is_empty() && none.reporters.is_empty());
     }
 
     #[test]
-    fn who_is_connected_and_reports_nothing_is_named() {
+    fn connected_client_without_reports_is_listed() {
         let stream = |node: &str| Proxy {
             node: node.to_owned(),
             kind: "gRPC".to_owned(),
@@ -242,24 +259,26 @@ mod tests {
             client_namespace: "shop".to_owned(),
             ..LoadsRequest::default()
         };
-        let mut merged = Merged::new(answer(&[load("shop/a", "shop/web", 7, 20_000)]));
+        let mut merged = MergedLoads::new(make_response(&[load("shop/a", "shop/web", 7, 20_000)]));
         let streams = ["shop/a", "shop/b", "pay/c"].map(stream);
-        merged.connected(&request, streams.to_vec());
-        let all = merged.seen_by(|_| true).unwrap();
-        let told: Vec<_> = all
+        merged.add_connected(&request, streams.to_vec());
+        let result = merged.finish(|_| true).unwrap();
+        let actual: Vec<_> = result
             .reporters
             .iter()
-            .map(|one| (&*one.client, one.reports))
+            .map(|entry| (&*entry.client, entry.reports))
             .collect();
-        assert_eq!(told, [("shop/a", true), ("shop/b", false)]);
+        assert_eq!(actual, [("shop/a", true), ("shop/b", false)]);
     }
 
     #[test]
-    fn too_many_lines_are_refused() {
-        let many: Vec<Load> = (0..=LINES)
+    fn too_many_rows_are_rejected() {
+        let many: Vec<Load> = (0..=MAX_ROWS)
             .map(|number| load(&format!("shop/{number}"), "shop/web", 1, 1))
             .collect();
-        let status = Merged::new(answer(&many)).seen_by(|_| true).unwrap_err();
+        let status = MergedLoads::new(make_response(&many))
+            .finish(|_| true)
+            .unwrap_err();
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
     }
 }

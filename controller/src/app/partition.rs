@@ -10,40 +10,41 @@ use crate::raft::Raft;
 use crate::supervise::Stage;
 
 /// Between two looks.
-const ROUND: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An election is over in a second, and a restart of the others in some more.
-const SILENCE: Duration = Duration::from_secs(30);
+const SILENCE_THRESHOLD: Duration = Duration::from_secs(30);
 /// So many looks in a row must find silence: a process that stood still hears of its leader at once.
-const LOOKS: u32 = 3;
+const REQUIRED_POLLS: u32 = 3;
 
 /// Looks until the stage stops.
 pub(super) fn watch(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
-    let (told, cut_off) = watch::channel(false);
-    stage.vital(
+    let (sender, partitioned) = watch::channel(false);
+    stage.spawn_critical(
         "partition detection",
-        look(raft.clone(), told, stage.stopping()),
+        poll(raft.clone(), sender, stage.stopping()),
     );
-    cut_off
+    partitioned
 }
 
-async fn look(raft: Raft, told: watch::Sender<bool>, stopping: CancellationToken) {
-    let mut rounds = interval(ROUND);
-    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut silent = 0;
+async fn poll(raft: Raft, sender: watch::Sender<bool>, stopping: CancellationToken) {
+    let mut ticks = interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut streak = 0;
     loop {
         tokio::select! {
             () = stopping.cancelled() => return,
-            _ = rounds.tick() => {}
+            _ = ticks.tick() => {}
         }
-        silent = count(silent, raft.silence());
-        let is_cut_off = silent >= LOOKS;
-        told.send_if_modified(|before| std::mem::replace(before, is_cut_off) != is_cut_off);
+        streak = next_streak(streak, raft.staleness());
+        let is_partitioned = streak >= REQUIRED_POLLS;
+        sender
+            .send_if_modified(|before| std::mem::replace(before, is_partitioned) != is_partitioned);
     }
 }
 
 /// How many looks in a row have found silence, with this one.
-fn count(before: u32, silence: Duration) -> u32 {
-    match silence >= SILENCE {
+fn next_streak(before: u32, silence: Duration) -> u32 {
+    match silence >= SILENCE_THRESHOLD {
         true => before + 1,
         false => 0,
     }
@@ -54,12 +55,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_silence_that_goes_on_counts() {
-        let long = SILENCE * 2;
-        let after = |looks: &[Duration]| looks.iter().fold(0, |before, one| count(before, *one));
-        assert!(after(&[long, long, long]) >= LOOKS);
-        assert!(after(&[long, long]) < LOOKS);
+    fn only_sustained_silence_counts_as_a_partition() {
+        let long = SILENCE_THRESHOLD * 2;
+        let after = |polls: &[Duration]| {
+            polls
+                .iter()
+                .fold(0, |before, silence| next_streak(before, *silence))
+        };
+        assert!(after(&[long, long, long]) >= REQUIRED_POLLS);
+        assert!(after(&[long, long]) < REQUIRED_POLLS);
         // As after a pause of the whole machine.
-        assert!(after(&[long, long, Duration::ZERO, long]) < LOOKS);
+        assert!(after(&[long, long, Duration::ZERO, long]) < REQUIRED_POLLS);
     }
 }

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::net::TcpListener;
 
-use super::Failure;
+use super::AppError;
 use crate::config::Config;
 
 /// Connections that the kernel holds while a burst is being accepted.
@@ -22,32 +22,32 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub(super) fn take(config: &Config) -> Result<Self, Failure> {
+    pub(super) fn bind_all(config: &Config) -> Result<Self, AppError> {
         let listen = &config.listen;
         let webhook = config.webhook.as_ref();
         Ok(Self {
-            xds: take("listen.xds", listen.xds)?,
-            peers: taken("listen.peers", listen.peers)?,
-            admin: take("listen.admin", listen.admin)?,
-            health: take("listen.health", listen.health)?,
+            xds: listen_async("listen.xds", listen.xds)?,
+            peers: listen_std("listen.peers", listen.peers)?,
+            admin: listen_async("listen.admin", listen.admin)?,
+            health: listen_async("listen.health", listen.health)?,
             webhook: webhook
-                .map(|webhook| take("webhook.listen", webhook.listen))
+                .map(|webhook| listen_async("webhook.listen", webhook.listen))
                 .transpose()?,
         })
     }
 }
 
-fn take(name: &'static str, address: SocketAddr) -> Result<TcpListener, Failure> {
-    let socket = taken(name, address)?;
-    TcpListener::from_std(socket).map_err(|source| refused(name, address, source))
+fn listen_async(name: &'static str, address: SocketAddr) -> Result<TcpListener, AppError> {
+    let socket = listen_std(name, address)?;
+    TcpListener::from_std(socket).map_err(|source| port_error(name, address, source))
 }
 
 /// The peer port's runtime is Raft's own, so it is handed over as it is.
-fn taken(name: &'static str, address: SocketAddr) -> Result<std::net::TcpListener, Failure> {
-    bind(address).map_err(|source| refused(name, address, source))
+fn listen_std(name: &'static str, address: SocketAddr) -> Result<std::net::TcpListener, AppError> {
+    bind(address).map_err(|source| port_error(name, address, source))
 }
 
-fn refused(name: &'static str, address: SocketAddr, source: io::Error) -> Failure {
+fn port_error(name: &'static str, address: SocketAddr, source: io::Error) -> AppError {
     let remedy = match source.kind() {
         io::ErrorKind::AddrInUse => {
             "another process is using the port: stop it (find it with `ss -tlnp`), or configure another port"
@@ -60,7 +60,7 @@ fn refused(name: &'static str, address: SocketAddr, source: io::Error) -> Failur
         }
         _ => "check the address in the configuration",
     };
-    Failure::Port {
+    AppError::Port {
         name,
         address,
         remedy,
@@ -75,13 +75,13 @@ fn bind(mut address: SocketAddr) -> io::Result<std::net::TcpListener> {
     };
     let socket = match open(address) {
         // A kernel without IPv6: every address that there is.
-        Err(error) if is_everywhere(address) && is_unknown_family(&error) => {
+        Err(error) if is_v6_wildcard(address) && is_unknown_family(&error) => {
             address.set_ip(Ipv4Addr::UNSPECIFIED.into());
             open(address)?
         }
         socket => socket?,
     };
-    if is_everywhere(address) {
+    if is_v6_wildcard(address) {
         // `[::]` means every address, v4 too.
         socket.set_only_v6(false)?;
     }
@@ -94,7 +94,7 @@ fn bind(mut address: SocketAddr) -> io::Result<std::net::TcpListener> {
 }
 
 /// Whether it is `[::]`.
-fn is_everywhere(address: SocketAddr) -> bool {
+fn is_v6_wildcard(address: SocketAddr) -> bool {
     address.is_ipv6() && address.ip().is_unspecified()
 }
 
@@ -109,13 +109,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_in_use_is_named_with_its_field_and_the_remedy() {
-        let held = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let refused = take("listen.xds", held.local_addr().unwrap())
+        let occupant = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let error = listen_async("listen.xds", occupant.local_addr().unwrap())
             .unwrap_err()
             .to_string();
         assert!(
-            refused.contains("listen.xds") && refused.contains("ss -tlnp"),
-            "{refused}"
+            error.contains("listen.xds") && error.contains("ss -tlnp"),
+            "{error}"
         );
     }
 }

@@ -7,23 +7,23 @@ use tracing::warn;
 use xds_api::maille::v1::{Preview, PreviewedResource};
 
 /// Messages in one answer, as in each controller's own: the CLI takes no more than a few megabytes.
-const BYTES: usize = 2 << 20;
+const MAX_BODY_BYTES: usize = 2 << 20;
 
-type Key = (String, String, String, String, String);
+type ResourceKey = (String, String, String, String, String);
 
 /// Several controllers' answers.
 #[derive(Debug)]
-pub(super) struct Merged {
+pub(super) struct MergedPreview {
     preview: Preview,
-    known: BTreeMap<Key, u32>,
+    indices: BTreeMap<ResourceKey, u32>,
     bytes: usize,
 }
 
-impl Merged {
+impl MergedPreview {
     pub(super) fn new(first: Preview) -> Self {
         let mut merged = Self {
             preview: Preview::default(),
-            known: BTreeMap::new(),
+            indices: BTreeMap::new(),
             bytes: 0,
         };
         merged.add(first);
@@ -32,29 +32,27 @@ impl Merged {
 
     pub(super) fn add(&mut self, other: Preview) {
         let resources = other.resources.into_iter();
-        let places: Vec<u32> = resources.map(|resource| self.place(resource)).collect();
+        let new_indices: Vec<u32> = resources.map(|resource| self.intern(resource)).collect();
         for mut client in other.clients {
-            let here = |place: &u32| places.get(*place as usize).copied();
-            client.resources = client.resources.iter().filter_map(here).collect();
+            let remap = |index: &u32| new_indices.get(*index as usize).copied();
+            client.resources = client.resources.iter().filter_map(remap).collect();
             client.resources.sort_unstable();
             self.preview.clients.push(client);
         }
         self.preview.silent_streams += other.silent_streams;
     }
 
-    pub(super) fn silent(&mut self, controller: String, why: &Status) {
+    pub(super) fn add_unreachable(&mut self, controller: String, why: &Status) {
         warn!(controller, %why, "cannot get a preview of the change from another controller");
         self.preview.silent_controllers.push(controller);
     }
 
     pub(super) fn finish(mut self) -> Preview {
-        self.preview
-            .clients
-            .sort_by(|one, other| one.node.cmp(&other.node));
+        self.preview.clients.sort_by(|a, b| a.node.cmp(&b.node));
         self.preview
     }
 
-    fn place(&mut self, mut resource: PreviewedResource) -> u32 {
+    fn intern(&mut self, mut resource: PreviewedResource) -> u32 {
         let key = (
             resource.dialect.clone(),
             resource.type_url.clone(),
@@ -62,18 +60,18 @@ impl Merged {
             resource.before_version.clone(),
             resource.after_version.clone(),
         );
-        if let Some(place) = self.known.get(&key) {
-            return *place;
+        if let Some(index) = self.indices.get(&key) {
+            return *index;
         }
         self.bytes += resource.before.len() + resource.after.len();
-        if self.bytes > BYTES {
+        if self.bytes > MAX_BODY_BYTES {
             resource.left_out = true;
             (resource.before, resource.after) = Default::default();
         }
-        let place = u32::try_from(self.preview.resources.len()).unwrap_or(u32::MAX);
+        let index = u32::try_from(self.preview.resources.len()).unwrap_or(u32::MAX);
         self.preview.resources.push(resource);
-        self.known.insert(key, place);
-        place
+        self.indices.insert(key, index);
+        index
     }
 }
 
@@ -99,22 +97,22 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_stands_once_however_many_controllers_name_it() {
-        let mut merged = Merged::new(preview("b", &["x", "y"]));
+    fn resources_are_deduplicated_across_controllers() {
+        let mut merged = MergedPreview::new(preview("b", &["x", "y"]));
         merged.add(preview("a", &["z", "y", "x"]));
-        merged.silent("c3".to_owned(), &Status::unavailable("gone"));
-        let all = merged.finish();
-        let of = |place: usize| {
-            let client = &all.clients[place];
-            let name = |one: &u32| all.resources[*one as usize].name.as_str();
+        merged.add_unreachable("c3".to_owned(), &Status::unavailable("gone"));
+        let result = merged.finish();
+        let resources_of = |index: usize| {
+            let client = &result.clients[index];
+            let name = |slot: &u32| result.resources[*slot as usize].name.as_str();
             (
                 client.node.as_str(),
                 client.resources.iter().map(name).collect::<Vec<_>>(),
             )
         };
-        assert_eq!(of(0), ("a", vec!["x", "y", "z"]));
-        assert_eq!(of(1), ("b", vec!["x", "y"]));
-        assert_eq!(all.resources.len(), 3);
-        assert_eq!(all.silent_controllers, ["c3"]);
+        assert_eq!(resources_of(0), ("a", vec!["x", "y", "z"]));
+        assert_eq!(resources_of(1), ("b", vec!["x", "y"]));
+        assert_eq!(result.resources.len(), 3);
+        assert_eq!(result.silent_controllers, ["c3"]);
     }
 }

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::Readiness;
-use crate::identity::{Authority, Standing};
+use crate::identity::{Authority, CaState};
 use crate::model::State;
 use crate::raft::Raft;
 use crate::supervise::Stage;
@@ -17,14 +17,14 @@ pub(super) fn watch(
     raft: &Raft,
     authority: &Authority,
     name: &str,
-    cut_off: watch::Receiver<bool>,
+    partitioned: watch::Receiver<bool>,
 ) {
     let stopping = stage.stopping();
     let formation = |waiting: &String| match waiting.as_str() {
         "" => None,
         waiting => Some(format!("not a cluster member yet; waiting for {waiting}")),
     };
-    stage.vital(
+    stage.spawn_critical(
         "ready: member",
         follow(
             ready.clone(),
@@ -33,21 +33,26 @@ pub(super) fn watch(
             stopping.clone(),
         ),
     );
-    let learning = |learns: &bool| {
-        learns.then(|| "not a voter yet; the Raft log is still catching up".to_owned())
+    let learning = |is_learner: &bool| {
+        is_learner.then(|| "not a voter yet; the Raft log is still catching up".to_owned())
     };
-    stage.vital(
+    stage.spawn_critical(
         "ready: vote",
-        follow(ready.clone(), raft.learns(), learning, stopping.clone()),
+        follow(
+            ready.clone(),
+            raft.catching_up(),
+            learning,
+            stopping.clone(),
+        ),
     );
     let name = name.to_owned();
-    let described = move |state: &Arc<State>| {
+    let recorded = move |state: &Arc<State>| {
         let known = state.members().values().any(|member| member.name == name);
         (!known).then(|| "the member record of this controller is not committed yet".to_owned())
     };
-    stage.vital(
+    stage.spawn_critical(
         "ready: described",
-        follow(ready.clone(), raft.state(), described, stopping.clone()),
+        follow(ready.clone(), raft.state(), recorded, stopping.clone()),
     );
     let leader = |leadership: &crate::raft::Leadership| {
         leadership
@@ -55,28 +60,28 @@ pub(super) fn watch(
             .is_none()
             .then(|| "there is no leader".to_owned())
     };
-    stage.vital(
+    stage.spawn_critical(
         "ready: leader",
         follow(ready.clone(), raft.leadership(), leader, stopping.clone()),
     );
-    let silence = |cut_off: &bool| {
-        cut_off.then(|| {
+    let partition = |partitioned: &bool| {
+        partitioned.then(|| {
             "partitioned from the cluster: there is no quorum, or no other controller can reach this one"
                 .to_owned()
         })
     };
-    stage.vital(
+    stage.spawn_critical(
         "ready: heard",
-        follow(ready.clone(), cut_off, silence, stopping.clone()),
+        follow(ready.clone(), partitioned, partition, stopping.clone()),
     );
-    let standing = |standing: &Standing| match standing {
-        Standing::Issuing => None,
-        Standing::Waiting => Some("no issuing certificate yet".to_owned()),
-        Standing::Sealed(why) => Some(format!("the CA key is sealed: {why}")),
+    let ca_state = |ca_state: &CaState| match ca_state {
+        CaState::Issuing => None,
+        CaState::Waiting => Some("no issuing certificate yet".to_owned()),
+        CaState::Sealed(reason) => Some(format!("the CA key is sealed: {reason}")),
     };
-    stage.vital(
+    stage.spawn_critical(
         "ready: authority",
-        follow(ready.clone(), authority.standing(), standing, stopping),
+        follow(ready.clone(), authority.state(), ca_state, stopping),
     );
 }
 
@@ -84,15 +89,15 @@ pub(super) fn watch(
 async fn follow<T: Clone>(
     ready: Readiness,
     mut values: watch::Receiver<T>,
-    missing: impl Fn(&T) -> Option<String>,
+    blocker: impl Fn(&T) -> Option<String>,
     stopping: CancellationToken,
 ) {
-    let mut held = None;
+    let mut guard = None;
     loop {
         let value = values.borrow_and_update().clone();
         // The new one first: in between it would look ready.
-        let reason = missing(&value).map(|reason| ready.wait_for(reason));
-        drop(std::mem::replace(&mut held, reason));
+        let reason = blocker(&value).map(|reason| ready.wait_for(reason));
+        drop(std::mem::replace(&mut guard, reason));
         tokio::select! {
             () = stopping.cancelled() => return,
             changed = values.changed() => if changed.is_err() { return },

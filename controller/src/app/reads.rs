@@ -3,18 +3,18 @@
 use futures_util::future::BoxFuture;
 use xds_api::maille::v1 as api;
 
-use crate::admin::{ReadView, Reads};
-use crate::consensus::AgreementError;
+use crate::admin::{ReadView, StateReader};
+use crate::consensus::ConsensusError;
 use crate::raft::{Consistency, Raft};
 
 #[derive(Debug)]
-pub(super) struct RaftReads(pub(super) Raft);
+pub(super) struct RaftReader(pub(super) Raft);
 
-impl Reads for RaftReads {
+impl StateReader for RaftReader {
     fn read(
         &self,
         consistency: api::Consistency,
-    ) -> BoxFuture<'static, Result<ReadView, AgreementError>> {
+    ) -> BoxFuture<'static, Result<ReadView, ConsensusError>> {
         let raft = self.0.clone();
         let consistency = match consistency {
             api::Consistency::Default => Consistency::Default,

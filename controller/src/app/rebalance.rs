@@ -7,33 +7,40 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
-use crate::consensus::Peers;
+use crate::consensus::PeerQueries;
 use crate::raft::Raft;
 use crate::supervise::Stage;
-use crate::xds::Xds;
+use crate::xds::XdsServer;
 
 /// Between two looks.
-const ROUND: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// More than this above the mean is too much, in percent: less is chance.
-const TOLERANCE: u64 = 20;
+const TOLERANCE_PERCENT: u64 = 20;
 /// Of its streams a controller sends away at most one in so many a round, and three: each costs the others a handshake.
-const PACE: u64 = 50;
+const SHED_DIVISOR: u64 = 50;
 
 /// Compares and sends away until the stage stops. What is at most `few` streams above the mean stays, too: below that a move costs more than it gains.
-pub(super) fn watch(stage: &Stage, xds: Xds, raft: Raft, few: u32, cut_off: watch::Receiver<bool>) {
-    let few = u64::from(few);
+pub(super) fn start(
+    stage: &Stage,
+    xds: XdsServer,
+    raft: Raft,
+    slack: u32,
+    partitioned: watch::Receiver<bool>,
+) {
+    let slack = u64::from(slack);
     let stopping = stage.stopping();
-    stage.vital("xds spread", async move {
-        let mut rounds = interval(ROUND);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    stage.spawn_critical("xds spread", async move {
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = stopping.cancelled() => return,
-                _ = rounds.tick() => {}
+                _ = ticks.tick() => {}
             }
             let own = xds.streams() as u64;
-            if *cut_off.borrow() {
-                let leaving = xds.send_to_others(usize::try_from(pace(own)).unwrap_or(usize::MAX));
+            if *partitioned.borrow() {
+                let leaving =
+                    xds.shed_partitioned(usize::try_from(shed_limit(own)).unwrap_or(usize::MAX));
                 if leaving > 0 {
                     info!(
                         own,
@@ -43,12 +50,12 @@ pub(super) fn watch(stage: &Stage, xds: Xds, raft: Raft, few: u32, cut_off: watc
                 }
                 continue;
             }
-            xds.end_isolation();
-            if own <= few {
+            xds.end_partition();
+            if own <= slack {
                 continue;
             }
-            let others = Peers::streams(&raft).await;
-            let leaving = surplus(own, &others, few);
+            let others = PeerQueries::streams(&raft).await;
+            let leaving = surplus(own, &others, slack);
             if leaving > 0 {
                 info!(
                     own,
@@ -56,46 +63,46 @@ pub(super) fn watch(stage: &Stage, xds: Xds, raft: Raft, few: u32, cut_off: watc
                     leaving,
                     "rebalancing xDS clients to other controllers"
                 );
-                xds.send_away(usize::try_from(leaving).unwrap_or(usize::MAX));
+                xds.shed(usize::try_from(leaving).unwrap_or(usize::MAX));
             }
         }
     });
 }
 
 /// How many of its own streams a controller sends away now, beside others that have so many.
-fn surplus(own: u64, others: &[u64], few: u64) -> u64 {
+fn surplus(local: u64, others: &[u64], slack: u64) -> u64 {
     let controllers = others.len() as u64 + 1;
-    let mean = (own + others.iter().sum::<u64>()) / controllers;
-    let allowed = (mean + mean * TOLERANCE / 100).max(mean + few);
-    own.saturating_sub(allowed).min(pace(own))
+    let mean = (local + others.iter().sum::<u64>()) / controllers;
+    let allowed = (mean + mean * TOLERANCE_PERCENT / 100).max(mean + slack);
+    local.saturating_sub(allowed).min(shed_limit(local))
 }
 
 /// How many of its streams a controller may send away at once.
-fn pace(own: u64) -> u64 {
-    (own / PACE).max(3)
+fn shed_limit(local: u64) -> u64 {
+    (local / SHED_DIVISOR).max(3)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FEW: u64 = 10;
+    const SLACK: u64 = 10;
 
     #[track_caller]
-    fn check(own: u64, others: &[u64], expected: u64) {
-        let leaving = surplus(own, others, FEW);
-        assert_eq!(leaving, expected, "{own} beside {others:?}");
+    fn check(local: u64, others: &[u64], expected: u64) {
+        let leaving = surplus(local, others, SLACK);
+        assert_eq!(leaving, expected, "{local} beside {others:?}");
     }
 
     #[test]
-    fn how_many_are_few_can_be_said() {
+    fn slack_is_configurable() {
         assert_eq!(surplus(12, &[0, 0], 2), 3);
         assert_eq!(surplus(6, &[3, 3], 2), 0);
         assert_eq!(surplus(7, &[3, 3], 2), 1);
     }
 
     #[test]
-    fn only_what_is_clearly_too_much_is_sent_away_and_a_few_at_a_time() {
+    fn only_a_clear_surplus_is_shed_and_only_gradually() {
         check(10_000, &[], 0);
         check(10_000, &[0, 0], 200);
         check(3_900, &[3_000, 3_000], 0);
@@ -107,20 +114,20 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_to_an_end() {
+    fn rebalancing_converges() {
         let mut streams = [9_000, 500, 0];
         for _ in 0..10_000 {
-            let all = streams;
-            for own in 0..3 {
-                let others = [all[(own + 1) % 3], all[(own + 2) % 3]];
-                let leaving = surplus(all[own], &others, FEW);
-                streams[own] -= leaving;
+            let before = streams;
+            for index in 0..3 {
+                let others = [before[(index + 1) % 3], before[(index + 2) % 3]];
+                let leaving = surplus(before[index], &others, SLACK);
+                streams[index] -= leaving;
                 // Clients choose among the others.
-                streams[(own + 1) % 3] += leaving / 2;
-                streams[(own + 2) % 3] += leaving - leaving / 2;
+                streams[(index + 1) % 3] += leaving / 2;
+                streams[(index + 2) % 3] += leaving - leaving / 2;
             }
-            if streams == all {
-                assert!(streams.iter().all(|one| *one <= 3_800), "{streams:?}");
+            if streams == before {
+                assert!(streams.iter().all(|count| *count <= 3_800), "{streams:?}");
                 return;
             }
         }

@@ -9,37 +9,38 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::controller::check_trust_domain;
-use super::{Engine, Failure, consensus, hardening};
+use super::{AppError, RaftOptions, consensus, hardening};
 use crate::config::Config;
 use crate::model::{Kind, State};
-use crate::peer_ca::{PeerTls, Secrets};
-use crate::raft::Survivor;
+use crate::peer_ca::{ClusterSecrets, PeerTls};
+use crate::raft::RecoverySource;
 use crate::store::log;
 
 /// Says what would become of the disk; does it where `yes`. Answers what is to be told.
-pub(super) fn recover(config: &Config, yes: bool) -> Result<String, Failure> {
+pub(super) fn recover(config: &Config, yes: bool) -> Result<String, AppError> {
     hardening::apply();
     check_owner(&config.data_dir)?;
-    let secrets = Secrets::load(&config.secrets)?;
+    let secrets = ClusterSecrets::load(&config.secrets)?;
     check_trust_domain(config, &secrets)?;
     let directory = consensus::open_directory(&config.data_dir, &secrets)?;
     let id = directory.id().to_string();
     let tls = PeerTls::new(&secrets, &config.secrets, &config.name, &id)?;
-    let settings = consensus::settings(config, Engine::default(), &secrets, &directory)?;
-    let survivor = Survivor::read(settings, Arc::new(directory)).map_err(consensus::failure)?;
+    let settings = consensus::settings(config, RaftOptions::default(), &secrets, &directory)?;
+    let survivor =
+        RecoverySource::open(settings, Arc::new(directory)).map_err(consensus::start_error)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(Failure::Runtime)?;
+        .map_err(AppError::Runtime)?;
     runtime
-        .block_on(survivor.check_alone(&tls))
-        .map_err(consensus::failure)?;
-    let mut text = plan(config, survivor.state(), &survivor.others());
+        .block_on(survivor.ensure_no_live_peers(&tls))
+        .map_err(consensus::start_error)?;
+    let mut text = plan(config, survivor.state(), &survivor.other_members());
     if !yes {
         text.push_str("Nothing was changed. Run the command again with `--yes` to recover.\n");
         return Ok(text);
     }
-    let recovered = survivor.recover().map_err(consensus::failure)?;
+    let recovered = survivor.recover().map_err(consensus::start_error)?;
     writeln!(
         text,
         "Recovered: mesh index {}, incarnation {}. Start this controller, then join the other \
@@ -51,25 +52,27 @@ pub(super) fn recover(config: &Config, yes: bool) -> Result<String, Failure> {
 }
 
 /// What another user writes, the controller could not read.
-fn check_owner(data_dir: &Path) -> Result<(), Failure> {
-    let refused = |why: String| Failure::Refused {
+fn check_owner(data_dir: &Path) -> Result<(), AppError> {
+    let directory_error = |reason: String| AppError::Refused {
         action: "use the data directory",
-        source: why.into(),
+        source: reason.into(),
     };
     let path = data_dir.display();
-    let owner = match std::fs::metadata(log::path_in(data_dir)) {
+    let owner = match std::fs::metadata(log::log_dir(data_dir)) {
         Ok(log) => log.uid(),
-        Err(failure) if failure.kind() == io::ErrorKind::NotFound => {
-            return Err(refused(format!("{path} contains no controller data")));
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(directory_error(format!(
+                "{path} contains no controller data"
+            )));
         }
-        Err(failure) => return Err(refused(format!("cannot read {path}: {failure}"))),
+        Err(error) => return Err(directory_error(format!("cannot read {path}: {error}"))),
     };
-    let own = rustix::process::geteuid().as_raw();
-    if owner == own {
+    let euid = rustix::process::geteuid().as_raw();
+    if owner == euid {
         return Ok(());
     }
-    Err(refused(format!(
-        "{path} is owned by user {owner}, but this command runs as user {own}; run it as the \
+    Err(directory_error(format!(
+        "{path} is owned by user {owner}, but this command runs as user {euid}; run it as the \
          controller's user (with the Debian packages: `runuser -u maille -- maille-controller \
          recover …`)"
     )))

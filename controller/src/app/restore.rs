@@ -6,27 +6,27 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::controller::check_trust_domain;
-use super::{Failure, consensus, hardening};
+use super::{AppError, consensus, hardening};
 use crate::config::Config;
 use crate::identity::{self, Keyring};
 use crate::model::State;
-use crate::peer_ca::Secrets;
+use crate::peer_ca::ClusterSecrets;
 
 /// What stands for standard input.
-const PIPED: &str = "-";
+const STDIN_PATH: &str = "-";
 
-pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), Failure> {
+pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), AppError> {
     hardening::apply();
     check_user(&config.secrets, rustix::process::geteuid().as_raw())?;
-    if snapshot != Path::new(PIPED) {
+    if snapshot != Path::new(STDIN_PATH) {
         return restore_from(config, snapshot);
     }
     // Beside the data directory, for that must be empty; a pipe cannot be read twice.
     let file = config.data_dir.with_extension("snapshot");
-    let mut copy = new_file(&file)?;
+    let mut copy = create_temp_file(&file)?;
     let restored = match io::copy(&mut io::stdin().lock(), &mut copy) {
         Ok(_) => restore_from(config, &file),
-        Err(source) => Err(Failure::Read {
+        Err(source) => Err(AppError::Read {
             path: file.clone(),
             remedy: "the snapshot from standard input could not be copied to this temporary file",
             source,
@@ -38,54 +38,54 @@ pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), Failure> {
 }
 
 /// What root writes, the controller could not read. Whose that is the secrets tell, which are for its user alone.
-fn check_user(secrets: &Path, own: u32) -> Result<(), Failure> {
+fn check_user(secrets: &Path, euid: u32) -> Result<(), AppError> {
     // Where there are none, reading them says so.
-    let owner = fs::metadata(secrets).map_or(own, |found| found.uid());
-    if own != 0 || owner == 0 {
+    let owner = fs::metadata(secrets).map_or(euid, |metadata| metadata.uid());
+    if euid != 0 || owner == 0 {
         return Ok(());
     }
     let path = secrets.display();
-    let why = format!(
+    let reason = format!(
         "{path} is owned by user {owner}, but this command runs as root; run it as the \
          controller's user (with the Debian packages: `runuser -u maille -- maille-controller \
          restore …`). If the controller runs as root, make root the owner of the secrets"
     );
-    Err(Failure::Refused {
+    Err(AppError::Refused {
         action: "restore the snapshot",
-        source: why.into(),
+        source: reason.into(),
     })
 }
 
 /// What is there already is never written over: it may be the very snapshot that comes in.
-fn new_file(path: &Path) -> Result<File, Failure> {
-    File::create_new(path).map_err(|failure| {
+fn create_temp_file(path: &Path) -> Result<File, AppError> {
+    File::create_new(path).map_err(|error| {
         let path = path.display();
-        let why = format!(
-            "cannot create the temporary file {path} for the snapshot from standard input: {failure}; move any existing file away, or pass it with --snapshot"
+        let reason = format!(
+            "cannot create the temporary file {path} for the snapshot from standard input: {error}; move any existing file away, or pass it with --snapshot"
         );
-        Failure::Refused {
+        AppError::Refused {
             action: "restore the snapshot",
-            source: why.into(),
+            source: reason.into(),
         }
     })
 }
 
-fn restore_from(config: &Config, snapshot: &Path) -> Result<(), Failure> {
-    let secrets = Secrets::load(&config.secrets)?;
+fn restore_from(config: &Config, snapshot: &Path) -> Result<(), AppError> {
+    let secrets = ClusterSecrets::load(&config.secrets)?;
     check_trust_domain(config, &secrets)?;
     let (cluster, address) = (secrets.cluster_id().to_owned(), &config.advertise.peers);
     let keyring = Keyring::new(secrets.into_kek());
     let check = |state: &State| {
-        identity::check_key(state, &keyring).map_err(|failure| {
+        identity::check_kek(state, &keyring).map_err(|error| {
             format!(
-                "the restored cluster could not issue certificates: {failure}. Create the new \
+                "the restored cluster could not issue certificates: {error}. Create the new \
                  cluster's secrets with `maille-controller init --keep-kek-of OLD_SECRETS` (see \
                  docs/guides/backup-and-restore.md)"
             )
         })
     };
     let restored = crate::raft::restore(&config.data_dir, snapshot, &cluster, address, check)
-        .map_err(consensus::failure)?;
+        .map_err(consensus::start_error)?;
     eprintln!(
         "restored {} of cluster {} into {} as cluster {cluster}: mesh index {}, incarnation {}",
         snapshot.display(),
@@ -109,26 +109,29 @@ mod tests {
     use std::os::unix::fs::chown;
 
     #[test]
-    fn root_restores_nothing_that_another_user_is_to_read() {
+    fn root_cannot_restore_for_another_user() {
         const CONTROLLER: u32 = 61_004;
         let secrets = tempfile::tempdir().unwrap();
         // Who is not root cannot give it away, and is another user already.
         chown(secrets.path(), Some(CONTROLLER), None).ok();
-        let refused = check_user(secrets.path(), 0).unwrap_err();
-        let why = refused.source().unwrap().to_string();
-        assert!(why.contains("runuser -u maille"), "{why}");
+        let error = check_user(secrets.path(), 0).unwrap_err();
+        let reason = error.source().unwrap().to_string();
+        assert!(reason.contains("runuser -u maille"), "{reason}");
         check_user(secrets.path(), CONTROLLER).unwrap();
         check_user(&secrets.path().join("none"), 0).unwrap();
     }
 
     #[test]
-    fn a_snapshot_that_is_there_is_not_written_over() {
+    fn existing_snapshot_file_is_not_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("data.snapshot");
         fs::write(&path, "the only one").unwrap();
-        let refused = new_file(&path).unwrap_err();
-        let why = refused.source().unwrap().to_string();
-        assert!(why.contains("data.snapshot for the snapshot"), "{why}");
+        let error = create_temp_file(&path).unwrap_err();
+        let reason = error.source().unwrap().to_string();
+        assert!(
+            reason.contains("data.snapshot for the snapshot"),
+            "{reason}"
+        );
         assert_eq!(fs::read_to_string(&path).unwrap(), "the only one");
     }
 }

@@ -3,13 +3,16 @@
 use tracing::info;
 use xds_api::join_token::JoinToken;
 
-use super::{Failure, consensus};
+use super::{AppError, consensus};
 use crate::config::Config;
 use crate::identity;
-use crate::peer_ca::{self, Secrets, SecretsError};
+use crate::peer_ca::{self, ClusterSecrets, SecretsError};
 
-pub(super) async fn secrets(config: &Config) -> Result<Secrets, Failure> {
-    let missing = match (Secrets::load(&config.secrets), &config.join_token_file) {
+pub(super) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
+    let missing = match (
+        ClusterSecrets::load(&config.secrets),
+        &config.join_token_file,
+    ) {
         (Err(SecretsError::Missing { path }), Some(token)) => (path, token),
         (loaded, _) => return Ok(loaded?),
     };
@@ -17,12 +20,12 @@ pub(super) async fn secrets(config: &Config) -> Result<Secrets, Failure> {
     let token: JoinToken =
         consensus::read_token(file)?
             .parse()
-            .map_err(|source| Failure::Token {
+            .map_err(|source| AppError::Token {
                 path: file.clone(),
                 source,
             })?;
     let fetched = identity::fetch_secrets(&token).await?;
-    peer_ca::write_copy(&directory, &fetched)?;
+    peer_ca::write_bundle(&directory, &fetched)?;
     info!(directory = %directory.display(), "fetched the cluster's secrets with the join token");
-    Ok(Secrets::load(&directory)?)
+    Ok(ClusterSecrets::load(&directory)?)
 }

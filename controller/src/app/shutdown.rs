@@ -5,46 +5,49 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::k8s::{Replicas, Staying};
+use crate::k8s::{ControllerStatefulSet, DesiredReplicas};
 use crate::raft::Raft;
 
 /// How long one that comes back waits for those that go for good: without its vote they may have no majority to leave by.
-const LEAVERS_LIMIT: Duration = Duration::from_secs(10);
+const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What it takes to stop well.
-pub(super) struct Departure {
+pub(super) struct GracefulShutdown {
     pub(super) raft: Raft,
     name: String,
     /// Who else there is, where Kubernetes counts the controllers.
-    replicas: Option<Replicas>,
+    replicas: Option<ControllerStatefulSet>,
 }
 
-impl Departure {
+impl GracefulShutdown {
     pub(super) fn new(raft: Raft, config: &Config, kubernetes: Option<kube::Client>) -> Self {
         let client = kubernetes.filter(|_| config.is_pod() && config.peers_are_members);
         Self {
             raft,
             name: config.name.clone(),
-            replicas: client.and_then(|client| Replicas::beside(client, &config.name)),
+            replicas: client
+                .and_then(|client| ControllerStatefulSet::for_controller(client, &config.name)),
         }
     }
 
     /// Returns once the others can do without this controller, or cannot be waited for any longer.
     pub(super) async fn prepare(&self) {
-        let staying = match &self.replicas {
-            Some(replicas) => replicas.staying().await,
+        let remaining = match &self.replicas {
+            Some(replicas) => replicas.desired_replicas().await,
             None => None,
         };
-        match staying {
-            Some(staying) if staying.includes(&self.name) => self.outlast(&staying).await,
-            Some(staying) => self.leave(&staying).await,
+        match remaining {
+            Some(remaining) if remaining.includes(&self.name) => {
+                self.await_scale_down(&remaining).await
+            }
+            Some(remaining) => self.leave(&remaining).await,
             None => {}
         }
-        self.hand_over().await;
+        self.transfer_leadership().await;
     }
 
-    async fn leave(&self, staying: &Staying) {
-        match self.raft.leave(|name| staying.includes(name)).await {
+    async fn leave(&self, remaining: &DesiredReplicas) {
+        match self.raft.leave(|name| remaining.includes(name)).await {
             Ok(()) => info!("left the cluster because Kubernetes is scaling the controllers down"),
             Err(failure) => warn!(
                 %failure,
@@ -54,13 +57,13 @@ impl Departure {
     }
 
     /// Waits until those that go for good have left.
-    async fn outlast(&self, staying: &Staying) {
+    async fn await_scale_down(&self, remaining: &DesiredReplicas) {
         let mut states = self.raft.state();
         let have_left = states.wait_for(|state| {
             let mut members = state.members().values();
-            members.all(|member| staying.includes(&member.name))
+            members.all(|member| remaining.includes(&member.name))
         });
-        if tokio::time::timeout(LEAVERS_LIMIT, have_left)
+        if tokio::time::timeout(SCALE_DOWN_TIMEOUT, have_left)
             .await
             .is_err()
         {
@@ -71,7 +74,7 @@ impl Departure {
     }
 
     /// Lets another controller lead, where this one does and there is another.
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         if !self.raft.leadership().borrow().is_leader {
             return;
         }

@@ -3,7 +3,7 @@
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
 
-use super::Failure;
+use super::AppError;
 use crate::supervise::Supervisor;
 
 /// The signals that tell the process to stop. They count from when this is made: what is sent to the first process of a container before is lost.
@@ -14,15 +14,15 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn listen() -> Result<Self, Failure> {
+    pub(super) fn listen() -> Result<Self, AppError> {
         Ok(Self {
-            terminate: signal(SignalKind::terminate()).map_err(Failure::Signals)?,
-            interrupt: signal(SignalKind::interrupt()).map_err(Failure::Signals)?,
+            terminate: signal(SignalKind::terminate()).map_err(AppError::Signals)?,
+            interrupt: signal(SignalKind::interrupt()).map_err(AppError::Signals)?,
         })
     }
 
     /// Returns once the process is told to stop.
-    pub(super) async fn told(&mut self) {
+    pub(super) async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => info!("received SIGTERM; shutting down"),
             _ = self.interrupt.recv() => info!("received SIGINT; shutting down"),
@@ -30,18 +30,18 @@ impl Signals {
     }
 
     /// `Ok` when the process was told to stop.
-    pub(super) async fn wait(&mut self, supervisor: &mut Supervisor) -> Result<(), Failure> {
+    pub(super) async fn wait(&mut self, supervisor: &mut Supervisor) -> Result<(), AppError> {
         tokio::select! {
-            () = self.told() => Ok(()),
-            ended = supervisor.vital_task_ended() => Err(Failure::Vital(ended)),
+            () = self.recv() => Ok(()),
+            task = supervisor.critical_task_exited() => Err(AppError::Vital(task)),
         }
     }
 }
 
 /// A second signal while stopping means now.
-pub(super) async fn again() {
+pub(super) async fn second_signal() {
     match Signals::listen() {
-        Ok(mut signals) => signals.told().await,
+        Ok(mut signals) => signals.recv().await,
         Err(_) => std::future::pending().await,
     }
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_signal_that_came_while_the_process_started_is_heard() {
+    async fn signal_during_startup_is_not_lost() {
         let mut signals = Signals::listen().unwrap();
         kill_process(getpid(), Signal::TERM).unwrap();
         signals.wait(&mut Supervisor::new()).await.unwrap();

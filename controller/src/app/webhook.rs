@@ -5,19 +5,19 @@ use std::net::IpAddr;
 use kube::Client;
 use tokio::net::TcpListener;
 
-use super::Failure;
-use super::components::Ground;
-use crate::admission::{Admission, AdmissionMetrics, Injector};
+use super::AppError;
+use super::components::AppContext;
+use crate::admission::{AdmissionMetrics, AdmissionServer, Injector};
 use crate::config::Config;
 use crate::identity::ServerTls;
-use crate::k8s::{self, Namespaces, ResourcePolicies};
+use crate::k8s::{self, NamespaceCache, ResourcePolicies};
 use crate::supervise::Stage;
 
 /// Where a pod finds its name servers.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// What injects pods; none where the API server does not ask this controller.
-pub(super) fn injector(config: &Config) -> Result<Option<Injector>, Failure> {
+pub(super) fn injector(config: &Config) -> Result<Option<Injector>, AppError> {
     let Some(mut injection) = config.injection.clone() else {
         return Ok(None);
     };
@@ -26,21 +26,21 @@ pub(super) fn injector(config: &Config) -> Result<Option<Injector>, Failure> {
         injection.resolvers = resolvers(&text);
     }
     let injector = Injector::new(&injection, &config.trust_domain);
-    injector.map(Some).map_err(Failure::Injection)
+    injector.map(Some).map_err(AppError::Injection)
 }
 
 /// The name servers that a `resolv.conf` names, but for those that are nobody else's.
 fn resolvers(text: &str) -> Vec<IpAddr> {
-    let named = text.lines().filter_map(|line| {
+    let addresses = text.lines().filter_map(|line| {
         let address = line.trim().strip_prefix("nameserver")?;
         address.trim().parse().ok()
     });
-    named
+    addresses
         .filter(|address: &IpAddr| !address.is_loopback())
         .collect()
 }
 
-impl Ground {
+impl AppContext {
     pub(super) fn webhook(
         &self,
         stage: &Stage,
@@ -49,22 +49,22 @@ impl Ground {
         injector: Injector,
         tls: &ServerTls,
     ) {
-        let namespaces = Namespaces::follow(stage, client.clone());
-        k8s::keep(
+        let namespaces = NamespaceCache::start(stage, client.clone());
+        k8s::start_reconcilers(
             stage,
             client,
-            &self.agreement,
+            &self.consensus,
             &namespaces,
             &self.config.secrets,
             self.config.injection.as_ref(),
         );
-        let admission = Admission::new(
+        let admission = AdmissionServer::new(
             stage,
             client.clone(),
             injector,
             namespaces,
-            ResourcePolicies::follow(stage, client),
-            self.agreement.state(),
+            ResourcePolicies::start(stage, client),
+            self.consensus.state(),
             AdmissionMetrics::new(&self.metrics),
         );
         admission.serve(stage, listener, tls.webhook_config());
@@ -76,9 +76,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_pods_are_told_the_name_servers_that_they_reach_too() {
+    fn loopback_name_servers_are_not_passed_to_other_pods() {
         let text = "search svc.cluster.local\nnameserver 127.0.0.1\nnameserver 10.96.0.10\n nameserver\tfd00::a\noptions ndots:5\n";
-        let found: Vec<String> = resolvers(text).iter().map(ToString::to_string).collect();
-        assert_eq!(found, ["10.96.0.10", "fd00::a"]);
+        let actual: Vec<String> = resolvers(text).iter().map(ToString::to_string).collect();
+        assert_eq!(actual, ["10.96.0.10", "fd00::a"]);
     }
 }

@@ -9,25 +9,30 @@ use crate::model::kinds::{
 use crate::model::{AnyObject, Kind};
 
 /// A filter of a route, of a rule's or a backend's.
-pub(super) fn filter(object: &AnyObject, wanted: Feature) -> Option<String> {
+pub(super) fn filter(object: &AnyObject, feature: Feature) -> Option<String> {
     let rules = match object {
         AnyObject::HttpRoute(route) => route.spec.rules(),
         AnyObject::GrpcRoute(route) => route.spec.rules(),
         _ => return None,
     };
-    let mut lists = rules.into_iter().enumerate().flat_map(|(number, rule)| {
-        let at = format!("spec.rules[{number}]");
-        let backends = rule.backend_refs.iter().enumerate();
-        let of_backends = backends
-            .map(|(index, one)| (format!("{at}.backendRefs[{index}]"), &one.filters[..]))
-            .collect::<Vec<_>>();
-        std::iter::once((at, rule.filters)).chain(of_backends)
-    });
-    lists.find_map(|(at, filters)| {
+    let mut lists = rules
+        .into_iter()
+        .enumerate()
+        .flat_map(|(rule_index, rule)| {
+            let path = format!("spec.rules[{rule_index}]");
+            let backends = rule.backend_refs.iter().enumerate();
+            let backend_filters = backends
+                .map(|(index, backend)| {
+                    (format!("{path}.backendRefs[{index}]"), &backend.filters[..])
+                })
+                .collect::<Vec<_>>();
+            std::iter::once((path, rule.filters)).chain(backend_filters)
+        });
+    lists.find_map(|(path, filters)| {
         let index = filters
             .iter()
-            .position(|filter| Feature::of(filter) == wanted)?;
-        Some(format!("{at}.filters[{index}]"))
+            .position(|filter| Feature::from_filter(filter) == feature)?;
+        Some(format!("{path}.filters[{index}]"))
     })
 }
 
@@ -35,13 +40,13 @@ pub(super) fn filter(object: &AnyObject, wanted: Feature) -> Option<String> {
 pub(super) fn policy(
     object: &AnyObject,
     field: &str,
-    is_said: impl Fn(&TrafficPolicySpec) -> bool,
+    is_set: impl Fn(&TrafficPolicySpec) -> bool,
 ) -> Option<String> {
     match object {
-        AnyObject::TrafficPolicy(policy) => is_said(&policy.spec).then(|| format!("spec.{field}")),
+        AnyObject::TrafficPolicy(policy) => is_set(&policy.spec).then(|| format!("spec.{field}")),
         AnyObject::MeshSettings(settings) => {
             let spec = as_policy(settings.spec.defaults.clone());
-            is_said(&spec).then(|| format!("spec.defaults.{field}"))
+            is_set(&spec).then(|| format!("spec.defaults.{field}"))
         }
         _ => None,
     }
@@ -59,20 +64,23 @@ fn as_policy(defaults: Defaults) -> TrafficPolicySpec {
     }
 }
 
-pub(super) fn retried(object: &AnyObject, is_meant: fn(&RetryOn) -> bool) -> Option<String> {
+pub(super) fn retry_condition(
+    object: &AnyObject,
+    predicate: fn(&RetryOn) -> bool,
+) -> Option<String> {
     policy(object, "retries.on", |spec| {
         let retries = spec.retries.iter();
-        retries.flat_map(|retries| &retries.on).any(is_meant)
+        retries.flat_map(|retries| &retries.on).any(predicate)
     })
 }
 
-pub(super) fn balanced(object: &AnyObject, is_meant: fn(&Balancer) -> bool) -> Option<String> {
+pub(super) fn balancer(object: &AnyObject, predicate: fn(&Balancer) -> bool) -> Option<String> {
     policy(object, "balancer.type", |spec| {
-        spec.balancer.as_ref().is_some_and(is_meant)
+        spec.balancer.as_ref().is_some_and(predicate)
     })
 }
 
-pub(super) fn attempt_limit(object: &AnyObject) -> Option<String> {
+pub(super) fn per_try_timeout(object: &AnyObject) -> Option<String> {
     let AnyObject::HttpRoute(route) = object else {
         return policy(object, "retries.perTryTimeout", |spec| {
             let retries = spec.retries.as_ref();
@@ -80,22 +88,23 @@ pub(super) fn attempt_limit(object: &AnyObject) -> Option<String> {
         });
     };
     let mut timeouts = route.spec.rules.iter().map(|rule| rule.timeouts);
-    let number = timeouts.position(|one| one.is_some_and(|one| one.backend_request.is_some()))?;
-    Some(format!("spec.rules[{number}].timeouts.backendRequest"))
+    let index = timeouts
+        .position(|timeouts| timeouts.is_some_and(|timeouts| timeouts.backend_request.is_some()))?;
+    Some(format!("spec.rules[{index}].timeouts.backendRequest"))
 }
 
-pub(super) fn kind(object: &AnyObject, wanted: Kind) -> Option<String> {
-    (object.kind() == wanted).then(|| "spec".to_owned())
+pub(super) fn kind(object: &AnyObject, kind: Kind) -> Option<String> {
+    (object.kind() == kind).then(|| "spec".to_owned())
 }
 
-pub(super) fn client_addresses(object: &AnyObject) -> Option<String> {
+pub(super) fn client_ip_hash(object: &AnyObject) -> Option<String> {
     let AnyObject::Service(service) = object else {
-        return balanced(object, |by| {
-            by.algorithm.hashes() && by.hash_header.is_none()
+        return balancer(object, |balancer| {
+            balancer.algorithm.uses_hash() && balancer.hash_header.is_none()
         });
     };
-    let is_said = service.spec.session_affinity != SessionAffinity::None;
-    is_said.then(|| "spec.sessionAffinity".to_owned())
+    let is_set = service.spec.session_affinity != SessionAffinity::None;
+    is_set.then(|| "spec.sessionAffinity".to_owned())
 }
 
 pub(super) fn denied_paths(object: &AnyObject) -> Option<String> {
@@ -103,44 +112,49 @@ pub(super) fn denied_paths(object: &AnyObject) -> Option<String> {
         return None;
     };
     let rules = policy.spec.rules.iter().enumerate();
-    let mut operations = rules.flat_map(|(rule, one)| {
-        let all = one.to.iter().enumerate();
-        all.map(move |(at, operation)| (format!("spec.rules[{rule}].to[{at}].paths"), operation))
+    let mut operations = rules.flat_map(|(rule_index, rule)| {
+        let operations = rule.to.iter().enumerate();
+        operations.map(move |(index, operation)| {
+            (
+                format!("spec.rules[{rule_index}].to[{index}].paths"),
+                operation,
+            )
+        })
     });
     let (path, _) = operations.find(|(_, operation)| !operation.paths.is_empty())?;
     (policy.spec.action == Action::Deny).then_some(path)
 }
 
-pub(super) fn rehearsal(object: &AnyObject) -> Option<String> {
+pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {
     match object {
         AnyObject::AuthorizationPolicy(policy) => {
             policy.spec.audit.then(|| "spec.audit".to_owned())
         }
         AnyObject::MeshSettings(settings) => {
-            let is_said = settings.spec.default_authorization == DefaultAuthorization::Audit;
-            is_said.then(|| "spec.defaultAuthorization".to_owned())
+            let is_set = settings.spec.default_authorization == DefaultAuthorization::Audit;
+            is_set.then(|| "spec.defaultAuthorization".to_owned())
         }
         _ => None,
     }
 }
 
 /// It is what holds where nothing is said: only exceptions are worth a word.
-pub(super) fn plain_text(object: &AnyObject) -> Option<String> {
+pub(super) fn plaintext(object: &AnyObject) -> Option<String> {
     let AnyObject::MeshSettings(settings) = object else {
         return None;
     };
     let mut overrides = settings.spec.mtls.overrides.iter();
-    let index = overrides.position(|one| one.mode == MtlsMode::Permissive)?;
+    let index = overrides.position(|entry| entry.mode == MtlsMode::Permissive)?;
     Some(format!("spec.mtls.overrides[{index}].mode"))
 }
 
 pub(super) fn access_log(object: &AnyObject) -> Option<String> {
-    let is_said = match object {
+    let is_set = match object {
         AnyObject::Workload(workload) => workload.spec.access_log.is_some(),
         AnyObject::MeshSettings(settings) => !is_default(&settings.spec.access_log),
         _ => false,
     };
-    is_said.then(|| "spec.accessLog".to_owned())
+    is_set.then(|| "spec.accessLog".to_owned())
 }
 
 pub(super) fn upstreams(object: &AnyObject) -> Option<String> {

@@ -29,7 +29,7 @@ impl Dialect {
     }
 
     /// The dialect of a client program, by what it calls itself.
-    pub(crate) fn of(agent: &str) -> Option<Self> {
+    pub(crate) fn from_agent(agent: &str) -> Option<Self> {
         match agent {
             NATIVE_AGENT => Some(Self::Native),
             ENVOY_AGENT => Some(Self::Envoy),

@@ -1,7 +1,7 @@
 //! What a translator can ask about, and what a row of the table says of it.
 
 use super::table::TABLE;
-use super::{Dialect, Kept};
+use super::{Dialect, SupportLevel};
 use crate::model::AnyObject;
 use crate::model::kinds::http_route::Filter;
 
@@ -9,14 +9,14 @@ use crate::model::kinds::http_route::Filter;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
     Ports,
-    Requests,
+    HttpMatches,
     LongExpressions,
     Weights,
     AttemptLimits,
     Redirects,
     Rewrites,
     HeaderChanges,
-    Calls,
+    GrpcRoutes,
     TcpRoutes,
     TlsRoutes,
     OpenConnections,
@@ -25,7 +25,7 @@ pub(crate) enum Feature {
     ConsumerRoutes,
     Authorization,
     DeniedPaths,
-    Rehearsals,
+    AuditMode,
     PlainText,
     AccessLogs,
     RevokedIdentities,
@@ -45,7 +45,7 @@ pub(crate) enum Feature {
     ClientAddresses,
     LeastRequest,
     PeakEwma,
-    Places,
+    Locality,
     Telemetry,
     LoadReports,
     Agent,
@@ -53,12 +53,12 @@ pub(crate) enum Feature {
 
 impl Feature {
     /// What clients of a dialect keep of it.
-    pub(crate) fn kept_by(self, dialect: Dialect) -> Kept {
-        TABLE[self as usize].kept_by(dialect)
+    pub(crate) fn support(self, dialect: Dialect) -> SupportLevel {
+        TABLE[self as usize].support(dialect)
     }
 
     /// What a filter is in the table.
-    pub(crate) const fn of(filter: &Filter) -> Self {
+    pub(crate) const fn from_filter(filter: &Filter) -> Self {
         match filter {
             Filter::RequestHeaderModifier { .. } | Filter::ResponseHeaderModifier { .. } => {
                 Self::HeaderChanges
@@ -73,42 +73,42 @@ impl Feature {
 
 /// A feature, and what becomes of it.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct FeatureRow {
     pub(crate) feature: Feature,
     /// The kinds and fields, as a person knows them.
-    pub(crate) what: &'static str,
-    by_envoy: Kept,
-    by_grpc: Kept,
+    pub(crate) label: &'static str,
+    envoy: SupportLevel,
+    grpc: SupportLevel,
     /// The field's path in an object that says it. Nothing where all keep it, or where it is the same whatever an object says.
-    pub(super) said: fn(&AnyObject) -> Option<String>,
+    pub(super) detect: fn(&AnyObject) -> Option<String>,
 }
 
-impl Row {
-    pub(super) const fn kept_by(&self, dialect: Dialect) -> Kept {
+impl FeatureRow {
+    pub(super) const fn support(&self, dialect: Dialect) -> SupportLevel {
         match dialect {
-            Dialect::Native => Kept::Wholly,
-            Dialect::Envoy => self.by_envoy,
-            Dialect::Grpc => self.by_grpc,
+            Dialect::Native => SupportLevel::Full,
+            Dialect::Envoy => self.envoy,
+            Dialect::Grpc => self.grpc,
         }
     }
 
-    pub(super) const fn said(self, said: fn(&AnyObject) -> Option<String>) -> Self {
-        Self { said, ..self }
+    pub(super) const fn with_detector(self, detect: fn(&AnyObject) -> Option<String>) -> Self {
+        Self { detect, ..self }
     }
 }
 
 /// One whose `said` says nothing.
 pub(super) const fn row(
     feature: Feature,
-    what: &'static str,
-    by_envoy: Kept,
-    by_grpc: Kept,
-) -> Row {
-    Row {
+    label: &'static str,
+    envoy: SupportLevel,
+    grpc: SupportLevel,
+) -> FeatureRow {
+    FeatureRow {
         feature,
-        what,
-        by_envoy,
-        by_grpc,
-        said: |_| None,
+        label,
+        envoy,
+        grpc,
+        detect: |_| None,
     }
 }

@@ -4,22 +4,23 @@
 use crate::model::{AnyObject, Mesh};
 
 /// Every identity in a policy that nobody in this mesh can have: path and text.
-pub(super) fn named(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return Vec::new();
     };
     let domain = mesh.trust_domain();
-    let ours = format!("spiffe://{domain}/");
+    let prefix = format!("spiffe://{domain}/");
     let mut found = Vec::new();
-    for (rule, one) in policy.spec.rules.iter().enumerate() {
-        for (source, from) in one.from.iter().enumerate() {
-            for (at, identity) in from.identities.iter().enumerate() {
-                if may_match(identity, &ours) {
+    for (rule_index, rule) in policy.spec.rules.iter().enumerate() {
+        for (source_index, from) in rule.from.iter().enumerate() {
+            for (index, identity) in from.identities.iter().enumerate() {
+                if may_match(identity, &prefix) {
                     continue;
                 }
-                let path = format!("spec.rules[{rule}].from[{source}].identities[{at}]");
+                let path =
+                    format!("spec.rules[{rule_index}].from[{source_index}].identities[{index}]");
                 let text = format!(
-                    "`{identity}` matches no client because this mesh's trust domain is `{domain}`; use {ours}ns/<namespace>/sa/<service account>"
+                    "`{identity}` matches no client because this mesh's trust domain is `{domain}`; use {prefix}ns/<namespace>/sa/<service account>"
                 );
                 found.push((path, text));
             }
@@ -29,32 +30,32 @@ pub(super) fn named(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
 }
 
 /// Whether an id, or one of those that begin with what stands before a `*`, begins like ours.
-fn may_match(identity: &str, ours: &str) -> bool {
-    let beginning = identity.strip_suffix('*');
-    identity.starts_with(ours) || beginning.is_some_and(|beginning| ours.starts_with(beginning))
+fn may_match(identity: &str, prefix: &str) -> bool {
+    let stem = identity.strip_suffix('*');
+    identity.starts_with(prefix) || stem.is_some_and(|stem| prefix.starts_with(stem))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::tests::Log;
+    use crate::model::tests::TestLog;
 
     #[test]
-    fn an_identity_of_another_trust_domain_is_named_where_it_stands() {
-        let log = Log::new();
+    fn foreign_identity_is_reported_with_its_field_path() {
+        let log = TestLog::new();
         let check = |identity: &str, expected: &[&str]| {
             let text = format!(
                 "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {{name: p}}\nspec: {{rules: [{{}}, {{from: [{{namespaces: [a]}}, {{identities: ['{identity}']}}]}}]}}\n"
             );
-            let reading = crate::manifest::read([("p.yaml", text.as_str())]);
-            assert!(reading.problems.is_empty(), "{:?}", reading.problems);
-            let found = named(log.state.mesh(), &reading.objects[0].object);
+            let parsed = crate::manifest::read([("p.yaml", text.as_str())]);
+            assert!(parsed.problems.is_empty(), "{:?}", parsed.problems);
+            let found = find(log.state.mesh(), &parsed.objects[0].object);
             let paths: Vec<&str> = found.iter().map(|(path, _)| path.as_str()).collect();
             assert_eq!(paths, expected, "{identity}");
         };
-        let there = ["spec.rules[1].from[1].identities[0]"];
-        check("spiffe://mesh.local/ns/a/sa/b", &there);
-        check("spiffe://test.mesh.local/*", &there);
+        let expected_paths = ["spec.rules[1].from[1].identities[0]"];
+        check("spiffe://mesh.local/ns/a/sa/b", &expected_paths);
+        check("spiffe://test.mesh.local/*", &expected_paths);
         check("spiffe://test.mesh/ns/a/sa/b", &[]);
         check("spiffe://test.mesh/ns/a/*", &[]);
         check("spiffe://test.*", &[]);

@@ -9,65 +9,65 @@ use xds_api::re2;
 use crate::model::AnyObject;
 
 /// RE2's `kMaxRepeat`, which nested repetitions share: in `(a{20}){30}` there are 600.
-const REPETITIONS: u64 = 1_000;
+const MAX_REPETITIONS: u64 = 1_000;
 
 /// Returns the path of the first expression that repeats more often than RE2 allows.
 pub(super) fn repeats_too_often(object: &AnyObject) -> Option<String> {
-    let mut all = object.regular_expressions().into_iter();
-    let (path, _) = all.find(|(_, text)| repetitions(text) > Some(REPETITIONS))?;
+    let mut expressions = object.regular_expressions().into_iter();
+    let (path, _) = expressions.find(|(_, text)| repetitions(text) > Some(MAX_REPETITIONS))?;
     Some(path)
 }
 
 /// Returns the largest product of nested repetition counts, or `None` for an invalid expression.
 fn repetitions(text: &str) -> Option<u64> {
     let parsed = Parser::new().parse(&re2::translate(text)).ok()?;
-    let Ok(most) = ast::visit(&parsed, Look::default());
-    Some(most)
+    let Ok(max) = ast::visit(&parsed, RepetitionVisitor::default());
+    Some(max)
 }
 
 #[derive(Default)]
-struct Look {
-    most: u64,
+struct RepetitionVisitor {
+    max: u64,
     /// How often what is looked at is repeated, outermost first.
-    around: Vec<u64>,
+    stack: Vec<u64>,
 }
 
-impl ast::Visitor for Look {
+impl ast::Visitor for RepetitionVisitor {
     type Output = u64;
     type Err = Infallible;
 
     fn finish(self) -> Result<u64, Infallible> {
-        Ok(self.most)
+        Ok(self.max)
     }
 
     fn visit_pre(&mut self, ast: &Ast) -> Result<(), Infallible> {
-        if let Ast::Repetition(one) = ast {
-            let outer = self.around.last().copied().unwrap_or(1);
-            let all = outer.saturating_mul(times(one));
-            self.most = self.most.max(all);
-            self.around.push(all);
+        if let Ast::Repetition(repetition) = ast {
+            let outer = self.stack.last().copied().unwrap_or(1);
+            let product = outer.saturating_mul(repeat_count(repetition));
+            self.max = self.max.max(product);
+            self.stack.push(product);
         }
         Ok(())
     }
 
     fn visit_post(&mut self, ast: &Ast) -> Result<(), Infallible> {
         if let Ast::Repetition(_) = ast {
-            self.around.pop();
+            self.stack.pop();
         }
         Ok(())
     }
 }
 
 /// As RE2 counts: `*`, `+` and `?` are no repetitions, and of `{3,}` the least.
-fn times(one: &Repetition) -> u64 {
-    let RepetitionKind::Range(range) = &one.op.kind else {
+fn repeat_count(repetition: &Repetition) -> u64 {
+    let RepetitionKind::Range(range) = &repetition.op.kind else {
         return 1;
     };
-    let most = match range {
+    let max = match range {
         RepetitionRange::Exactly(times) | RepetitionRange::AtLeast(times) => *times,
-        RepetitionRange::Bounded(_, most) => *most,
+        RepetitionRange::Bounded(_, max) => *max,
     };
-    u64::from(most).max(1)
+    u64::from(max).max(1)
 }
 
 #[cfg(test)]
@@ -80,13 +80,13 @@ mod tests {
         let text = format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: {kind}\nmetadata: {{name: r}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{}}, {rule}]}}\n"
         );
-        let mut reading = crate::manifest::read([("r.yaml", text.as_str())]);
-        assert!(reading.problems.is_empty(), "{:?}", reading.problems);
-        reading.objects.remove(0).object
+        let mut manifests = crate::manifest::read([("r.yaml", text.as_str())]);
+        assert!(manifests.problems.is_empty(), "{:?}", manifests.problems);
+        manifests.objects.remove(0).object
     }
 
     #[test]
-    fn repetitions_count_together() {
+    fn nested_repetitions_multiply() {
         let check = |text: &str, expected: u64| {
             assert_eq!(repetitions(text).unwrap(), expected, "{text}");
         };
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn every_expression_of_an_object_is_looked_at() {
+    fn every_expression_of_an_object_is_checked() {
         let long = "type: RegularExpression, name: n, value: 'a{1001}'";
         let check = |kind: &str, condition: &str, expected: &str| {
             let rule = format!("{{matches: [{{}}, {{{condition}}}]}}");

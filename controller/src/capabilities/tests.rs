@@ -5,9 +5,9 @@ use std::fmt::Write;
 
 use super::*;
 use crate::model::Command;
-use crate::model::tests::{Log, instance};
+use crate::model::tests::{TestLog, instance};
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 <!-- Generated from controller/src/capabilities/table.rs. Do not edit; run the tests with UPDATE_DOCS=1. -->
 
 # Client support
@@ -31,37 +31,37 @@ prints a warning. The warning also appears in `maille get -o wide` and in the re
 
 /// Generates `docs/reference/client-support.md`.
 fn page() -> String {
-    let mut page = String::from(HEAD);
+    let mut page = String::from(PAGE_HEADER);
     for row in &TABLE {
-        let [native, envoy, grpc] = Dialect::ALL.map(|dialect| row.kept_by(dialect));
-        writeln!(page, "| {} | {native} | {envoy} | {grpc} |", row.what).unwrap();
+        let [native, envoy, grpc] = Dialect::ALL.map(|dialect| row.support(dialect));
+        writeln!(page, "| {} | {native} | {envoy} | {grpc} |", row.label).unwrap();
     }
     page
 }
 
-fn said(mesh: &Log, spec: &str) -> Vec<String> {
+fn warning_paths(log: &TestLog, spec: &str) -> Vec<String> {
     let text = format!(
         "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: p, namespace: shop}}\nspec: {{targetRef: {{name: web}}, {spec}}}\n"
     );
-    let reading = crate::manifest::read([("p.yaml", text.as_str())]);
-    assert!(reading.problems.is_empty(), "{:?}", reading.problems);
-    let found = warnings(mesh.state.mesh(), &reading.objects[0].object);
+    let parsed = crate::manifest::read([("p.yaml", text.as_str())]);
+    assert!(parsed.problems.is_empty(), "{:?}", parsed.problems);
+    let found = warnings(log.state.mesh(), &parsed.objects[0].object);
     found.into_iter().map(|(path, _)| path).collect()
 }
 
 #[test]
-fn what_an_envoy_does_otherwise_is_said_where_there_are_envoys() {
-    let mut log = Log::new();
+fn envoy_differences_are_reported_only_if_the_mesh_has_envoys() {
+    let mut log = TestLog::new();
     let reset = "retries: {attempts: 1, on: [reset]}";
     let peak = "balancer: {type: peakEwma}";
-    assert!(said(&log, reset).is_empty());
+    assert!(warning_paths(&log, reset).is_empty());
     let mut envoy = instance("web-1", 1);
     envoy.mesh = 2;
-    log.run(Command::Register(envoy)).accepted().unwrap();
-    assert_eq!(said(&log, reset), ["spec.retries.on"]);
-    assert_eq!(said(&log, peak), ["spec.balancer.type"]);
+    log.run(Command::Register(envoy)).into_result().unwrap();
+    assert_eq!(warning_paths(&log, reset), ["spec.retries.on"]);
+    assert_eq!(warning_paths(&log, peak), ["spec.balancer.type"]);
     assert!(
-        said(
+        warning_paths(
             &log,
             "retries: {attempts: 1, on: [gateway-error]}, balancer: {type: maglev}"
         )
@@ -70,15 +70,15 @@ fn what_an_envoy_does_otherwise_is_said_where_there_are_envoys() {
 }
 
 #[test]
-fn what_a_grpc_program_does_otherwise_is_said_where_there_are_some() {
-    let mut log = Log::new();
-    let check = |log: &Log, spec: &str, expected: &[&str]| {
-        assert_eq!(said(log, spec), expected, "{spec}");
+fn grpc_differences_are_reported_only_if_the_mesh_has_grpc_apps() {
+    let mut log = TestLog::new();
+    let check = |log: &TestLog, spec: &str, expected: &[&str]| {
+        assert_eq!(warning_paths(log, spec), expected, "{spec}");
     };
     check(&log, "connectTimeout: 2s", &[]);
-    let mut program = instance("web-1", 1);
-    program.mesh = MeshMode::Grpc as i32;
-    log.run(Command::Register(program)).accepted().unwrap();
+    let mut grpc_app = instance("web-1", 1);
+    grpc_app.mesh = MeshMode::Grpc as i32;
+    log.run(Command::Register(grpc_app)).into_result().unwrap();
     check(&log, "connectTimeout: 2s", &["spec.connectTimeout"]);
     check(&log, "limits: {maxRequests: 3}", &[]);
     check(&log, "limits: {maxConnections: 3}", &["spec.limits"]);
@@ -103,18 +103,18 @@ fn what_a_grpc_program_does_otherwise_is_said_where_there_are_some() {
 }
 
 #[test]
-fn an_expression_that_others_read_otherwise_is_said_where_it_stands() {
+fn unsupported_regex_is_reported_with_its_field_path() {
     let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: r}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{matches: [{path: {type: RegularExpression, value: '/a{1001}'}}]}]}\n";
-    let reading = crate::manifest::read([("r.yaml", text)]);
-    assert!(reading.problems.is_empty(), "{:?}", reading.problems);
-    let mut log = Log::new();
-    let said = |log: &Log| warnings(log.state.mesh(), &reading.objects[0].object);
-    assert_eq!(said(&log), []);
-    let mut program = instance("web-1", 1);
-    program.mesh = 3;
-    log.run(Command::Register(program)).accepted().unwrap();
-    let [(path, text)] = &said(&log)[..] else {
-        panic!("{:?}", said(&log));
+    let parsed = crate::manifest::read([("r.yaml", text)]);
+    assert!(parsed.problems.is_empty(), "{:?}", parsed.problems);
+    let mut log = TestLog::new();
+    let get_warnings = |log: &TestLog| warnings(log.state.mesh(), &parsed.objects[0].object);
+    assert_eq!(get_warnings(&log), []);
+    let mut grpc_app = instance("web-1", 1);
+    grpc_app.mesh = 3;
+    log.run(Command::Register(grpc_app)).into_result().unwrap();
+    let [(path, text)] = &get_warnings(&log)[..] else {
+        panic!("{:?}", get_warnings(&log));
     };
     assert_eq!(path, "spec.rules[0].matches[0].path.value");
     assert!(
@@ -124,7 +124,7 @@ fn an_expression_that_others_read_otherwise_is_said_where_it_stands() {
 }
 
 #[test]
-fn the_page_is_made_from_the_table() {
+fn client_support_page_is_up_to_date() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../docs/reference/client-support.md"

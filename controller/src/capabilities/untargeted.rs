@@ -3,7 +3,7 @@
 use crate::model::{AnyObject, Mesh, Name};
 
 /// Where a policy names such a Service, and what that means.
-pub(super) fn target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return None;
     };
@@ -23,19 +23,19 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{Log, instance, service};
+    use crate::model::tests::{TestLog, instance, service};
 
     #[test]
-    fn a_policy_is_said_to_be_about_nobody_while_its_service_finds_no_workload() {
-        let mut log = Log::new();
+    fn policy_warns_while_its_service_selects_no_workload() {
+        let mut log = TestLog::new();
         let text = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, rules: [{}]}\n";
-        let reading = crate::manifest::read([("p.yaml", text)]);
-        let told = |log: &Log| target(log.state.mesh(), &reading.objects[0].object);
-        log.put(&service("web")).accepted().unwrap();
-        assert_eq!(told(&log).unwrap().0, "spec.targetRef");
+        let parsed = crate::manifest::read([("p.yaml", text)]);
+        let warning = |log: &TestLog| empty_target(log.state.mesh(), &parsed.objects[0].object);
+        log.put(&service("web")).into_result().unwrap();
+        assert_eq!(warning(&log).unwrap().0, "spec.targetRef");
         log.run(Command::Register(instance("web-1", 1)))
-            .accepted()
+            .into_result()
             .unwrap();
-        assert_eq!(told(&log), None);
+        assert_eq!(warning(&log), None);
     }
 }

@@ -6,25 +6,25 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::naming::host_port;
-use super::reader::{At, Fields, Mistakes};
-use super::resolve::{checked_trust_domain, overlap, resolve_with, socket_address};
-use super::{ConfigError, Listen, ports};
+use super::naming::validate_host_port;
+use super::reader::{ConfigErrors, FieldReader, Spanned};
+use super::resolve::{overlaps, resolve_with, socket_address, validate_trust_domain};
+use super::{ConfigError, ListenAddresses, ports};
 
 /// The service by which the API server reaches the controllers, where the chart has not been told otherwise.
-const SERVICE: &str = "maille-webhook.maille-system.svc";
+const DEFAULT_SERVICE: &str = "maille-webhook.maille-system.svc";
 
 /// Where the API server asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Webhook {
+pub struct WebhookConfig {
     /// Where to listen, `ip:port`.
     pub listen: SocketAddr,
     /// `<service>.<namespace>.svc`: the name that the API server expects in the certificate.
     pub service: String,
 }
 
-impl Webhook {
+impl WebhookConfig {
     /// The controllers' own namespace.
     pub fn namespace(&self) -> &str {
         self.service.split('.').nth(1).unwrap_or_default()
@@ -34,7 +34,7 @@ impl Webhook {
 /// What is put into pods, where neither they nor their namespaces say otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Injection {
+pub struct InjectionConfig {
     /// The sidecar's.
     pub proxy_image: String,
     /// That of the init container, which redirects traffic.
@@ -84,15 +84,15 @@ impl std::str::FromStr for PullPolicy {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let all = [Self::Always, Self::IfNotPresent, Self::Never];
-        let found = all.into_iter().find(|policy| policy.name() == text);
+        let policies = [Self::Always, Self::IfNotPresent, Self::Never];
+        let found = policies.into_iter().find(|policy| policy.name() == text);
         found.ok_or_else(|| {
             format!("`{text}` is not a pull policy; use `Always`, `IfNotPresent` or `Never`")
         })
     }
 }
 
-impl Injection {
+impl InjectionConfig {
     /// Only this part of a controller's configuration, and the trust domain: what it takes to inject a file. The rest may be wrong for this host.
     ///
     /// # Errors
@@ -102,99 +102,100 @@ impl Injection {
             path: path.to_owned(),
             source,
         })?;
-        let read = |mut file: Fields, mistakes: &mut Mistakes| {
-            let why = "set it to the mesh's trust domain, as in the controllers' configuration";
-            let trust_domain = file.required("trustDomain", why, mistakes);
-            let trust_domain = trust_domain.and_then(|at| checked_trust_domain(at, mistakes));
-            let injection = read_injection(&mut file, true, mistakes);
+        let read = |mut file: FieldReader, errors: &mut ConfigErrors| {
+            let hint = "set it to the mesh's trust domain, as in the controllers' configuration";
+            let trust_domain = file.required("trustDomain", hint, errors);
+            let trust_domain =
+                trust_domain.and_then(|spanned| validate_trust_domain(spanned, errors));
+            let injection = read_injection(&mut file, true, errors);
             Some((trust_domain?, injection?))
         };
-        resolve_with(&text, read).map_err(|mistakes| ConfigError::Mistakes {
+        resolve_with(&text, read).map_err(|errors| ConfigError::Invalid {
             path: path.to_owned(),
-            mistakes,
+            errors,
         })
     }
 }
 
 pub(super) fn read_webhook(
-    file: &mut Fields,
-    others: &Listen,
+    file: &mut FieldReader,
+    other_ports: &ListenAddresses,
     has_kubernetes: bool,
-    mistakes: &mut Mistakes,
-) -> Option<Webhook> {
-    let mut fields = file.fields("webhook", mistakes);
+    errors: &mut ConfigErrors,
+) -> Option<WebhookConfig> {
+    let mut fields = file.section("webhook", errors);
     if fields.is_empty() {
         return None;
     }
-    let listen = fields.text("listen", mistakes);
-    let line = listen.as_ref().map_or(0, |at| at.line);
-    let listen = socket_address(listen, ports::WEBHOOK, mistakes);
-    let service = fields.text("service", mistakes);
-    fields.finish(&["listen", "service"], mistakes);
+    let listen = fields.string("listen", errors);
+    let line = listen.as_ref().map_or(0, |spanned| spanned.line);
+    let listen = socket_address(listen, ports::WEBHOOK, errors);
+    let service = fields.string("service", errors);
+    fields.finish(&["listen", "service"], errors);
     if !has_kubernetes {
         let text = "requires `kubernetes`, because the Kubernetes API server calls the webhook";
-        mistakes.add("webhook", line, text);
+        errors.add("webhook", line, text);
     }
-    let taken = [
-        ("xds", others.xds),
-        ("peers", others.peers),
-        ("admin", others.admin),
-        ("health", others.health),
+    let used = [
+        ("xds", other_ports.xds),
+        ("peers", other_ports.peers),
+        ("admin", other_ports.admin),
+        ("health", other_ports.health),
     ];
-    for (name, address) in taken {
-        if overlap(listen, address) {
+    for (name, address) in used {
+        if overlaps(listen, address) {
             let text =
                 format!("is {listen}, which listen.{name} already uses; give each its own port");
-            mistakes.add("webhook.listen", line, text);
+            errors.add("webhook.listen", line, text);
         }
     }
     let service = match service {
-        None => SERVICE.to_owned(),
-        Some(at) => checked_service(at, mistakes)?,
+        None => DEFAULT_SERVICE.to_owned(),
+        Some(spanned) => validate_service(spanned, errors)?,
     };
-    Some(Webhook { listen, service })
+    Some(WebhookConfig { listen, service })
 }
 
-fn checked_service(
-    At { field, line, value }: At<String>,
-    mistakes: &mut Mistakes,
+fn validate_service(
+    Spanned { field, line, value }: Spanned<String>,
+    errors: &mut ConfigErrors,
 ) -> Option<String> {
     let parts: Vec<&str> = value.split('.').collect();
     if matches!(parts.as_slice(), [name, namespace, "svc"] if !name.is_empty() && !namespace.is_empty())
     {
         return Some(value);
     }
-    let text = format!("`{value}` is not a Kubernetes Service DNS name; use `{SERVICE}`");
-    mistakes.add(field, line, text);
+    let text = format!("`{value}` is not a Kubernetes Service DNS name; use `{DEFAULT_SERVICE}`");
+    errors.add(field, line, text);
     None
 }
 
 /// `wanted`: it is missing where it is not there.
 pub(super) fn read_injection(
-    file: &mut Fields,
-    wanted: bool,
-    mistakes: &mut Mistakes,
-) -> Option<Injection> {
-    let mut fields = file.fields("injection", mistakes);
+    file: &mut FieldReader,
+    required: bool,
+    errors: &mut ConfigErrors,
+) -> Option<InjectionConfig> {
+    let mut fields = file.section("injection", errors);
     if fields.is_empty() {
-        if wanted {
+        if required {
             let text =
                 "is missing: configure sidecar injection (proxyImage, initImage, controllers)";
-            mistakes.add("injection", 0, text);
+            errors.add("injection", 0, text);
         }
         return None;
     }
-    let proxy_image = fields.required("proxyImage", "set it to the sidecar image", mistakes);
-    let why = "set it to the image of maille-init, which redirects traffic";
-    let init_image = fields.required("initImage", why, mistakes);
-    let envoy_image = fields.text("envoyImage", mistakes);
-    let policy = fields.text("imagePullPolicy", mistakes);
-    let controllers = read_controllers(&mut fields, mistakes);
-    let resolvers = read_resolvers(&mut fields, mistakes);
-    let native_sidecars = fields.truth("nativeSidecars", mistakes);
-    let cni = fields.truth("cni", mistakes);
-    let linkerd_compat = fields.truth("linkerdCompat", mistakes);
-    let defaults = fields.named_texts("defaults", mistakes);
+    let proxy_image = fields.required("proxyImage", "set it to the sidecar image", errors);
+    let hint = "set it to the image of maille-init, which redirects traffic";
+    let init_image = fields.required("initImage", hint, errors);
+    let envoy_image = fields.string("envoyImage", errors);
+    let policy = fields.string("imagePullPolicy", errors);
+    let controllers = read_controllers(&mut fields, errors);
+    let resolvers = read_resolvers(&mut fields, errors);
+    let native_sidecars = fields.boolean("nativeSidecars", errors);
+    let cni = fields.boolean("cni", errors);
+    let linkerd_compat = fields.boolean("linkerdCompat", errors);
+    let defaults = fields.string_map("defaults", errors);
     let known = [
         "proxyImage",
         "initImage",
@@ -207,15 +208,15 @@ pub(super) fn read_injection(
         "linkerdCompat",
         "defaults",
     ];
-    fields.finish(&known, mistakes);
-    let image_pull_policy = policy.map_or(Ok(PullPolicy::default()), |at| {
-        let parsed = at.value.parse();
-        parsed.map_err(|text: String| mistakes.add(at.field, at.line, text))
+    fields.finish(&known, errors);
+    let image_pull_policy = policy.map_or(Ok(PullPolicy::default()), |spanned| {
+        let parsed = spanned.value.parse();
+        parsed.map_err(|text: String| errors.add(spanned.field, spanned.line, text))
     });
-    Some(Injection {
+    Some(InjectionConfig {
         proxy_image: proxy_image?.value,
         init_image: init_image?.value,
-        envoy_image: envoy_image.map(|at| at.value),
+        envoy_image: envoy_image.map(|spanned| spanned.value),
         image_pull_policy: image_pull_policy.ok()?,
         controllers,
         resolvers,
@@ -226,37 +227,37 @@ pub(super) fn read_injection(
     })
 }
 
-fn read_controllers(fields: &mut Fields, mistakes: &mut Mistakes) -> Vec<String> {
-    let Some(At { field, line, value }) = fields.texts("controllers", mistakes) else {
+fn read_controllers(fields: &mut FieldReader, errors: &mut ConfigErrors) -> Vec<String> {
+    let Some(Spanned { field, line, value }) = fields.strings("controllers", errors) else {
         let text = "is missing: list the `host:port` addresses at which pods reach the controllers";
-        mistakes.add("injection.controllers", 0, text);
+        errors.add("injection.controllers", 0, text);
         return Vec::new();
     };
     if value.is_empty() {
-        mistakes.add(field.clone(), line, "must list at least one controller");
+        errors.add(field.clone(), line, "must list at least one controller");
     }
-    let mut checked = Vec::new();
-    for (place, value) in value.into_iter().enumerate() {
-        let field = format!("{field}[{place}]");
-        checked.extend(host_port(At { field, line, value }, mistakes));
+    let mut addresses = Vec::new();
+    for (index, value) in value.into_iter().enumerate() {
+        let field = format!("{field}[{index}]");
+        addresses.extend(validate_host_port(Spanned { field, line, value }, errors));
     }
-    checked
+    addresses
 }
 
-fn read_resolvers(fields: &mut Fields, mistakes: &mut Mistakes) -> Vec<IpAddr> {
-    let given = fields.texts("resolvers", mistakes);
-    let Some(At { field, line, value }) = given else {
+fn read_resolvers(fields: &mut FieldReader, errors: &mut ConfigErrors) -> Vec<IpAddr> {
+    let configured = fields.strings("resolvers", errors);
+    let Some(Spanned { field, line, value }) = configured else {
         return Vec::new();
     };
-    let mut checked = Vec::new();
-    for (place, text) in value.iter().enumerate() {
+    let mut addresses = Vec::new();
+    for (index, text) in value.iter().enumerate() {
         match text.parse() {
-            Ok(address) => checked.push(address),
+            Ok(address) => addresses.push(address),
             Err(_) => {
                 let text = format!("`{text}` is not an IP address");
-                mistakes.add(format!("{field}[{place}]"), line, text);
+                errors.add(format!("{field}[{index}]"), line, text);
             }
         }
     }
-    checked
+    addresses
 }

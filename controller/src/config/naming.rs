@@ -2,22 +2,22 @@
 
 use std::net::SocketAddr;
 
-use super::reader::{At, Fields, Mistakes};
-use super::{Advertise, Listen};
+use super::reader::{ConfigErrors, FieldReader, Spanned};
+use super::{AdvertiseAddresses, ListenAddresses};
 
 /// A name stands in certificates and on the wire.
-const MAX_NAME: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 /// RFC 1035, section 2.3.4.
-const MAX_DOMAIN: usize = 253;
+const MAX_DOMAIN_LEN: usize = 253;
 /// More than these never found a cluster together.
-const MAX_FOUNDERS: u64 = 9;
+const MAX_BOOTSTRAP_EXPECT: u64 = 9;
 /// What a name may be, for those who have to choose one.
 const NAME_RULE: &str =
     "use at most 63 characters of a–z, 0–9 and `-`, with no `-` at the start or end";
 
 /// What others call this controller, beside where they reach it.
-pub(super) struct Place {
-    pub(super) advertise: Advertise,
+pub(super) struct Advertised {
+    pub(super) advertise: AdvertiseAddresses,
     /// Where every controller is found by its name, where they are.
     pub(super) domain: Option<String>,
 }
@@ -32,57 +32,64 @@ pub(super) fn host_name() -> String {
     label.unwrap_or_default().to_owned()
 }
 
-pub(super) fn read_name(file: &mut Fields, host: &str, mistakes: &mut Mistakes) -> Option<String> {
-    match file.text("name", mistakes) {
-        Some(At { value, .. }) if is_name(&value) => Some(value),
-        Some(At { field, line, value }) => {
-            mistakes.add(
+pub(super) fn read_name(
+    file: &mut FieldReader,
+    host: &str,
+    errors: &mut ConfigErrors,
+) -> Option<String> {
+    match file.string("name", errors) {
+        Some(Spanned { value, .. }) if is_valid_name(&value) => Some(value),
+        Some(Spanned { field, line, value }) => {
+            errors.add(
                 field,
                 line,
                 format!("`{value}` is not a valid name: {NAME_RULE}"),
             );
             None
         }
-        None if is_name(host) => Some(host.to_owned()),
+        None if is_valid_name(host) => Some(host.to_owned()),
         None => {
             let text = format!(
                 "is missing, and the host name `{host}` is not a valid default: {NAME_RULE}"
             );
-            mistakes.add("name", 0, text);
+            errors.add("name", 0, text);
             None
         }
     }
 }
 
-fn is_name(text: &str) -> bool {
-    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+fn is_valid_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let ends = [text.chars().next(), text.chars().next_back()];
-    text.len() <= MAX_NAME
-        && text.chars().all(fits)
+    text.len() <= MAX_NAME_LEN
+        && text.chars().all(is_allowed)
         && ends.iter().all(|end| end.is_some_and(|c| c != '-'))
 }
 
 pub(super) fn read_advertise(
-    file: &mut Fields,
+    file: &mut FieldReader,
     name: Option<&str>,
-    listen: &Listen,
-    mistakes: &mut Mistakes,
-) -> Option<Place> {
-    let mut fields = file.fields("advertise", mistakes);
-    let written = fields.text("domain", mistakes);
-    let has_domain = written.is_some();
-    let domain = written.and_then(|domain| checked_domain(domain, mistakes));
+    listen: &ListenAddresses,
+    errors: &mut ConfigErrors,
+) -> Option<Advertised> {
+    let mut fields = file.section("advertise", errors);
+    let configured = fields.string("domain", errors);
+    let has_domain = configured.is_some();
+    let domain = configured.and_then(|domain| validate_domain(domain, errors));
     let host = domain
         .as_deref()
         .zip(name)
         .map(|(domain, name)| format!("{name}.{domain}"));
-    let mut one = |name: &str, listening: SocketAddr| match (fields.text(name, mistakes), &host) {
-        (Some(given), _) => host_port(given, mistakes),
+    let mut read_address = |name: &str, listening: SocketAddr| match (
+        fields.string(name, errors),
+        &host,
+    ) {
+        (Some(address), _) => validate_host_port(address, errors),
         (None, Some(host)) if listening.port() != 0 => Some(format!("{host}:{}", listening.port())),
         // The domain or the name is what is wrong, and that was said.
         (None, None) if has_domain => None,
         (None, _) if listening.ip().is_unspecified() || listening.port() == 0 => {
-            mistakes.add(
+            errors.add(
                 format!("advertise.{name}"),
                 0,
                 format!("is missing: listen.{name} is {listening}, which others cannot connect to; set a `host:port`"),
@@ -92,35 +99,35 @@ pub(super) fn read_advertise(
         (None, _) => Some(listening.to_string()),
     };
     let (xds, peers, admin) = (
-        one("xds", listen.xds),
-        one("peers", listen.peers),
-        one("admin", listen.admin),
+        read_address("xds", listen.xds),
+        read_address("peers", listen.peers),
+        read_address("admin", listen.admin),
     );
-    fields.finish(&["domain", "xds", "peers", "admin"], mistakes);
-    let advertise = Advertise {
+    fields.finish(&["domain", "xds", "peers", "admin"], errors);
+    let advertise = AdvertiseAddresses {
         xds: xds?,
         peers: peers?,
         admin: admin?,
     };
-    Some(Place { advertise, domain })
+    Some(Advertised { advertise, domain })
 }
 
-fn checked_domain(
-    At { field, line, value }: At<String>,
-    mistakes: &mut Mistakes,
+fn validate_domain(
+    Spanned { field, line, value }: Spanned<String>,
+    errors: &mut ConfigErrors,
 ) -> Option<String> {
-    if value.len() <= MAX_DOMAIN && value.split('.').all(is_name) {
+    if value.len() <= MAX_DOMAIN_LEN && value.split('.').all(is_valid_name) {
         return Some(value);
     }
     let text = format!(
         "`{value}` is not a valid domain; use one without leading or trailing dots, for example `peers.mesh.example.com`"
     );
-    mistakes.add(field, line, text);
+    errors.add(field, line, text);
     None
 }
 
 /// A numbered name's stem and number: `c-2` is the third of `c`, as a StatefulSet names its pods.
-pub fn numbered(name: &str) -> Option<(&str, u32)> {
+pub fn split_ordinal(name: &str) -> Option<(&str, u32)> {
     let (stem, number) = name.rsplit_once('-')?;
     Some((stem, number.parse().ok()?))
 }
@@ -128,37 +135,37 @@ pub fn numbered(name: &str) -> Option<(&str, u32)> {
 /// The peer ports of `expect` controllers that are numbered from 0, as this one is: `c-0`, `c-1` …; none where its name has no number, or they have no domain.
 pub(super) fn numbered_peers(
     name: &str,
-    place: &Place,
-    listen: &Listen,
+    advertised: &Advertised,
+    listen: &ListenAddresses,
     expect: u64,
 ) -> Option<Vec<String>> {
-    let (stem, _) = numbered(name)?;
-    let (domain, port) = (place.domain.as_deref()?, listen.peers.port());
+    let (stem, _) = split_ordinal(name)?;
+    let (domain, port) = (advertised.domain.as_deref()?, listen.peers.port());
     Some(
-        (0..expect.min(MAX_FOUNDERS))
+        (0..expect.min(MAX_BOOTSTRAP_EXPECT))
             .map(|number| format!("{stem}-{number}.{domain}:{port}"))
             .collect(),
     )
 }
 
-pub(super) fn host_port(
-    At { field, line, value }: At<String>,
-    mistakes: &mut Mistakes,
+pub(super) fn validate_host_port(
+    Spanned { field, line, value }: Spanned<String>,
+    errors: &mut ConfigErrors,
 ) -> Option<String> {
-    let fits = match value.rsplit_once(':') {
+    let is_valid = match value.rsplit_once(':') {
         Some((host, port)) => {
             let bracketed = host.starts_with('[') && host.ends_with(']');
-            let host_fits = !host.is_empty()
+            let host_is_valid = !host.is_empty()
                 && !host.contains([' ', '/'])
                 && (bracketed || !host.contains(':'));
-            host_fits && port.parse::<u16>().is_ok_and(|port| port != 0)
+            host_is_valid && port.parse::<u16>().is_ok_and(|port| port != 0)
         }
         None => false,
     };
-    if fits {
+    if is_valid {
         return Some(value);
     }
-    mistakes.add(
+    errors.add(
         field,
         line,
         format!("`{value}` is not a valid `host:port`; put an IPv6 address in brackets"),

@@ -5,50 +5,50 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use xds_api::yaml::{self, Node};
 
-use super::Mistake;
+use super::FieldError;
 
 /// One mapping being read. Fields are taken out of it; what is left at the end is unknown.
-pub(super) struct Fields {
+pub(super) struct FieldReader {
     path: String,
-    left: BTreeMap<String, (u64, Node)>,
+    remaining: BTreeMap<String, (u64, Node)>,
 }
 
 /// Where mistakes are collected.
 #[derive(Default)]
-pub(super) struct Mistakes(pub(super) Vec<Mistake>);
+pub(super) struct ConfigErrors(pub(super) Vec<FieldError>);
 
-impl Mistakes {
+impl ConfigErrors {
     pub(super) fn add(&mut self, field: impl Into<String>, line: u64, text: impl Into<String>) {
-        self.0.push(Mistake {
+        self.0.push(FieldError {
             field: field.into(),
             line,
-            text: text.into(),
+            message: text.into(),
         });
     }
 }
 
 /// A value together with the place that a later complaint about it names.
 #[derive(Debug, Clone)]
-pub(super) struct At<T> {
+pub(super) struct Spanned<T> {
     pub(super) field: String,
     pub(super) line: u64,
     pub(super) value: T,
 }
 
-impl Fields {
-    pub(super) fn of_file(root: &Node, mistakes: &mut Mistakes) -> Self {
-        Self::of(String::new(), root, mistakes)
+impl FieldReader {
+    pub(super) fn from_root(root: &Node, errors: &mut ConfigErrors) -> Self {
+        Self::new(String::new(), root, errors)
     }
 
-    fn of(path: String, node: &Node, mistakes: &mut Mistakes) -> Self {
+    fn new(path: String, node: &Node, errors: &mut ConfigErrors) -> Self {
         if !matches!(node.value, yaml::Value::Map(_) | yaml::Value::Null) {
-            mistakes.add(path.clone(), node.position.line.into(), "must be a mapping");
+            errors.add(path.clone(), node.position.line.into(), "must be a mapping");
         }
         let entries = node.entries().iter();
-        let left = entries
+        let remaining = entries
             .map(|(key, node)| (key.name.clone(), (key.position.line.into(), node.clone())))
             .collect();
-        Self { path, left }
+        Self { path, remaining }
     }
 
     fn path_of(&self, name: &str) -> String {
@@ -59,31 +59,40 @@ impl Fields {
         }
     }
 
-    fn take(&mut self, name: &str) -> Option<At<Value>> {
-        let (line, node) = self.left.remove(name).filter(|(_, node)| !node.is_null())?;
-        Some(At {
+    fn take(&mut self, name: &str) -> Option<Spanned<Value>> {
+        let (line, node) = self
+            .remaining
+            .remove(name)
+            .filter(|(_, node)| !node.is_null())?;
+        Some(Spanned {
             field: self.path_of(name),
             line,
             value: node.to_json(),
         })
     }
 
-    pub(super) fn text(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<At<String>> {
-        let At { field, line, value } = self.take(name)?;
+    pub(super) fn string(
+        &mut self,
+        name: &str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Spanned<String>> {
+        let Spanned { field, line, value } = self.take(name)?;
         match value {
-            Value::String(value) if !value.trim().is_empty() => Some(At { field, line, value }),
-            Value::Number(value) if value.is_u64() => Some(At {
+            Value::String(value) if !value.trim().is_empty() => {
+                Some(Spanned { field, line, value })
+            }
+            Value::Number(value) if value.is_u64() => Some(Spanned {
                 field,
                 line,
                 value: value.to_string(),
             }),
             // Without quotes, `off` and `no` are booleans, and `1.5` is a number.
             Value::Bool(_) | Value::Number(_) => {
-                mistakes.add(field, line, "must be a string; put it in quotes");
+                errors.add(field, line, "must be a string; put it in quotes");
                 None
             }
             _ => {
-                mistakes.add(field, line, "must be a non-empty string");
+                errors.add(field, line, "must be a non-empty string");
                 None
             }
         }
@@ -92,103 +101,107 @@ impl Fields {
     pub(super) fn required(
         &mut self,
         name: &str,
-        why: &str,
-        mistakes: &mut Mistakes,
-    ) -> Option<At<String>> {
-        let says_nothing = |(_, node): &(u64, Node)| node.is_null();
-        if self.left.get(name).is_none_or(says_nothing) {
-            let line = self.left.remove(name).map_or(0, |(line, _)| line);
-            mistakes.add(self.path_of(name), line, format!("is missing: {why}"));
+        hint: &str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Spanned<String>> {
+        let is_null = |(_, node): &(u64, Node)| node.is_null();
+        if self.remaining.get(name).is_none_or(is_null) {
+            let line = self.remaining.remove(name).map_or(0, |(line, _)| line);
+            errors.add(self.path_of(name), line, format!("is missing: {hint}"));
             return None;
         }
-        self.text(name, mistakes)
+        self.string(name, errors)
     }
 
-    pub(super) fn number(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<At<u64>> {
-        let At { field, line, value } = self.take(name)?;
+    pub(super) fn number(&mut self, name: &str, errors: &mut ConfigErrors) -> Option<Spanned<u64>> {
+        let Spanned { field, line, value } = self.take(name)?;
         match value.as_u64() {
-            Some(value) => Some(At { field, line, value }),
+            Some(value) => Some(Spanned { field, line, value }),
             None => {
-                mistakes.add(field, line, "must be an integer, 0 or more");
+                errors.add(field, line, "must be an integer, 0 or more");
                 None
             }
         }
     }
 
-    pub(super) fn truth(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<bool> {
-        let At { field, line, value } = self.take(name)?;
+    pub(super) fn boolean(&mut self, name: &str, errors: &mut ConfigErrors) -> Option<bool> {
+        let Spanned { field, line, value } = self.take(name)?;
         match value {
             Value::Bool(value) => Some(value),
             _ => {
-                mistakes.add(field, line, "must be `true` or `false`");
+                errors.add(field, line, "must be `true` or `false`");
                 None
             }
         }
     }
 
     /// A mapping from names to texts, whatever the names; numbers and truth values are taken as they are written.
-    pub(super) fn named_texts(
+    pub(super) fn string_map(
         &mut self,
         name: &str,
-        mistakes: &mut Mistakes,
+        errors: &mut ConfigErrors,
     ) -> BTreeMap<String, String> {
-        let fields = self.fields(name, mistakes);
-        let mut texts = BTreeMap::new();
-        for (name, (line, node)) in fields.left {
+        let fields = self.section(name, errors);
+        let mut strings = BTreeMap::new();
+        for (name, (line, node)) in fields.remaining {
             let text = match node.to_json() {
                 Value::String(text) => text,
                 Value::Number(number) if number.is_u64() => number.to_string(),
-                Value::Bool(truth) => truth.to_string(),
+                Value::Bool(flag) => flag.to_string(),
                 _ => {
                     let field = format!("{}.{name}", fields.path);
-                    mistakes.add(field, line, "must be a string");
+                    errors.add(field, line, "must be a string");
                     continue;
                 }
             };
-            texts.insert(name, text);
+            strings.insert(name, text);
         }
-        texts
+        strings
     }
 
-    pub(super) fn texts(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<At<Vec<String>>> {
-        let At { field, line, value } = self.take(name)?;
+    pub(super) fn strings(
+        &mut self,
+        name: &str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Spanned<Vec<String>>> {
+        let Spanned { field, line, value } = self.take(name)?;
         let Value::Array(items) = value else {
-            mistakes.add(field, line, "must be a list");
+            errors.add(field, line, "must be a list");
             return None;
         };
-        let mut texts = Vec::new();
-        for (place, item) in items.into_iter().enumerate() {
+        let mut strings = Vec::new();
+        for (index, item) in items.into_iter().enumerate() {
             match item {
-                Value::String(text) if !text.trim().is_empty() => texts.push(text),
-                _ => mistakes.add(
-                    format!("{field}[{place}]"),
+                Value::String(text) if !text.trim().is_empty() => strings.push(text),
+                _ => errors.add(
+                    format!("{field}[{index}]"),
                     line,
                     "must be a non-empty string",
                 ),
             }
         }
-        Some(At {
+        Some(Spanned {
             field,
             line,
-            value: texts,
+            value: strings,
         })
     }
 
     /// A mapping inside this one; an empty one where it is absent.
-    pub(super) fn fields(&mut self, name: &str, mistakes: &mut Mistakes) -> Fields {
-        let (_, node) = self.left.remove(name).unwrap_or_default();
-        Self::of(self.path_of(name), &node, mistakes)
+    pub(super) fn section(&mut self, name: &str, errors: &mut ConfigErrors) -> FieldReader {
+        let (_, node) = self.remaining.remove(name).unwrap_or_default();
+        Self::new(self.path_of(name), &node, errors)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.left.is_empty()
+        self.remaining.is_empty()
     }
 
     /// Complains of everything that nobody asked for.
-    pub(super) fn finish(self, known: &[&str], mistakes: &mut Mistakes) {
+    pub(super) fn finish(self, known: &[&str], errors: &mut ConfigErrors) {
         let known = known.join(", ");
-        for (name, (line, _)) in &self.left {
-            mistakes.add(
+        for (name, (line, _)) in &self.remaining {
+            errors.add(
                 self.path_of(name),
                 *line,
                 format!("is not a known field; known fields: {known}"),

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::naming;
-use super::reader::{At, Fields, Mistakes};
-use super::{Config, Kubernetes, Listen, Log, Mistake, RootFiles, admission, ports};
+use super::reader::{ConfigErrors, FieldReader, Spanned};
+use super::{
+    Config, FieldError, KubernetesConfig, ListenAddresses, LogConfig, RootFiles, admission, ports,
+};
 use crate::telemetry::{LogFormat, check_level};
 
 /// Entries between snapshots, as etcd has it.
@@ -43,93 +45,92 @@ const LOAD_REPORT_SECONDS: u64 = 10;
 /// More often gRPC does not report; more seldom the usual window of a minute would be of one report.
 const LOAD_REPORT_RANGE: RangeInclusive<u64> = 1..=60;
 /// SPIFFE-ID, section 2.1.
-const MAX_TRUST_DOMAIN: usize = 255;
+const MAX_TRUST_DOMAIN_LEN: usize = 255;
 
 /// Checks a file's text. All mistakes come back together.
-pub fn resolve(text: &str) -> Result<Config, Vec<Mistake>> {
+pub fn resolve(text: &str) -> Result<Config, Vec<FieldError>> {
     let host = naming::host_name();
     resolve_on(&host, text)
 }
 
 /// The same on a host of this name.
-pub(super) fn resolve_on(host: &str, text: &str) -> Result<Config, Vec<Mistake>> {
-    resolve_with(text, |file, mistakes| read(file, host, mistakes))
+pub(super) fn resolve_on(host: &str, text: &str) -> Result<Config, Vec<FieldError>> {
+    resolve_with(text, |file, errors| read(file, host, errors))
 }
 
 /// What a reader makes of a file's text, or every mistake that it has found.
 pub(super) fn resolve_with<T>(
     text: &str,
-    read: impl FnOnce(Fields, &mut Mistakes) -> Option<T>,
-) -> Result<T, Vec<Mistake>> {
+    read: impl FnOnce(FieldReader, &mut ConfigErrors) -> Option<T>,
+) -> Result<T, Vec<FieldError>> {
     let root = xds_api::yaml::parse_one(text).map_err(|error| {
-        vec![Mistake {
+        vec![FieldError {
             field: String::new(),
             line: error.position.line.into(),
-            text: format!("is not valid YAML: {}", error.kind),
+            message: format!("is not valid YAML: {}", error.kind),
         }]
     })?;
-    let mut mistakes = Mistakes::default();
-    let resolved = read(Fields::of_file(&root, &mut mistakes), &mut mistakes);
+    let mut errors = ConfigErrors::default();
+    let resolved = read(FieldReader::from_root(&root, &mut errors), &mut errors);
     match resolved {
-        Some(resolved) if mistakes.0.is_empty() => Ok(resolved),
+        Some(resolved) if errors.0.is_empty() => Ok(resolved),
         _ => {
-            mistakes
+            errors
                 .0
-                .sort_by_key(|mistake| (mistake.line, mistake.field.clone()));
-            Err(mistakes.0)
+                .sort_by_key(|error| (error.line, error.field.clone()));
+            Err(errors.0)
         }
     }
 }
 
-fn read(mut file: Fields, host: &str, mistakes: &mut Mistakes) -> Option<Config> {
-    let name = naming::read_name(&mut file, host, mistakes);
+fn read(mut file: FieldReader, host: &str, errors: &mut ConfigErrors) -> Option<Config> {
+    let name = naming::read_name(&mut file, host, errors);
     let data_dir = file.required(
         "dataDir",
         "set it to the directory for the Raft log, the database and snapshots",
-        mistakes,
+        errors,
     );
     let secrets = file.required(
         "secrets",
         "set it to the directory that `maille-controller init` created",
-        mistakes,
+        errors,
     );
-    let trust_domain = file.required("trustDomain", "for example `mesh.example.com`", mistakes);
-    let trust_domain = trust_domain.and_then(|domain| checked_trust_domain(domain, mistakes));
-    let listen = read_listen(&mut file, mistakes);
-    let place = naming::read_advertise(&mut file, name.as_deref(), &listen, mistakes);
-    let admin_socket = file.text("adminSocket", mistakes);
-    let numbered =
-        |expect| naming::numbered_peers(name.as_deref()?, place.as_ref()?, &listen, expect);
-    let founding = read_founding(&mut file, numbered, mistakes);
-    let snapshots = read_snapshots(&mut file, mistakes);
-    let accept_per_second = read_count(&mut file, "acceptPerSecond", ACCEPT_PER_SECOND, mistakes);
-    let accept_burst = read_count(&mut file, "acceptBurst", ACCEPT_BURST, mistakes);
-    let move_streams_above =
-        read_count(&mut file, "moveStreamsAbove", MOVE_STREAMS_ABOVE, mistakes);
-    let load_report_seconds = read_load_report_seconds(&mut file, mistakes);
+    let trust_domain = file.required("trustDomain", "for example `mesh.example.com`", errors);
+    let trust_domain = trust_domain.and_then(|domain| validate_trust_domain(domain, errors));
+    let listen = read_listen(&mut file, errors);
+    let advertised = naming::read_advertise(&mut file, name.as_deref(), &listen, errors);
+    let admin_socket = file.string("adminSocket", errors);
+    let derive_peers =
+        |expect| naming::numbered_peers(name.as_deref()?, advertised.as_ref()?, &listen, expect);
+    let bootstrap = read_bootstrap(&mut file, derive_peers, errors);
+    let snapshots = read_snapshots(&mut file, errors);
+    let accept_per_second = read_count(&mut file, "acceptPerSecond", ACCEPT_PER_SECOND, errors);
+    let accept_burst = read_count(&mut file, "acceptBurst", ACCEPT_BURST, errors);
+    let move_streams_above = read_count(&mut file, "moveStreamsAbove", MOVE_STREAMS_ABOVE, errors);
+    let load_report_seconds = read_load_report_seconds(&mut file, errors);
     let leaf_lifetime = read_duration(
         &mut file,
         "leafLifetime",
         (LEAF_LIFETIME, LEAF_LIFETIME_RANGE, "1m to 48h"),
-        mistakes,
+        errors,
     );
     let renew_expired_for = read_duration(
         &mut file,
         "renewExpiredFor",
         (RENEW_EXPIRED_FOR, RENEW_EXPIRED_RANGE, "0s to 720h"),
-        mistakes,
+        errors,
     );
     let keep_issuance = read_duration(
         &mut file,
         "keepIssuance",
         (KEEP_ISSUANCE, KEEP_ISSUANCE_RANGE, "1h to 87600h"),
-        mistakes,
+        errors,
     );
-    let root = read_root(&mut file, mistakes);
-    let kubernetes = read_kubernetes(&mut file, mistakes);
-    let webhook = admission::read_webhook(&mut file, &listen, kubernetes.is_some(), mistakes);
-    let injection = admission::read_injection(&mut file, webhook.is_some(), mistakes);
-    let log = read_log(&mut file, mistakes);
+    let root = read_root(&mut file, errors);
+    let kubernetes = read_kubernetes(&mut file, errors);
+    let webhook = admission::read_webhook(&mut file, &listen, kubernetes.is_some(), errors);
+    let injection = admission::read_injection(&mut file, webhook.is_some(), errors);
+    let log = read_log(&mut file, errors);
     file.finish(
         &[
             "name",
@@ -157,22 +158,24 @@ fn read(mut file: Fields, host: &str, mistakes: &mut Mistakes) -> Option<Config>
             "injection",
             "log",
         ],
-        mistakes,
+        errors,
     );
     let data_dir = PathBuf::from(data_dir?.value);
     Some(Config {
         name: name?,
-        admin_socket: admin_socket
-            .map_or_else(|| data_dir.join("admin.sock"), |at| PathBuf::from(at.value)),
+        admin_socket: admin_socket.map_or_else(
+            || data_dir.join("admin.sock"),
+            |spanned| PathBuf::from(spanned.value),
+        ),
         data_dir,
         secrets: PathBuf::from(secrets?.value),
         trust_domain: trust_domain?,
         listen,
-        advertise: place?.advertise,
-        peers: founding.peers,
-        bootstrap_expect: founding.expect,
-        peers_are_members: founding.peers_are_members,
-        join_token_file: founding.join_token_file,
+        advertise: advertised?.advertise,
+        peers: bootstrap.peers,
+        bootstrap_expect: bootstrap.expect,
+        peers_are_members: bootstrap.peers_are_members,
+        join_token_file: bootstrap.join_token_file,
         snapshot_every: snapshots.0,
         keep_log: snapshots.1,
         accept_per_second,
@@ -190,16 +193,16 @@ fn read(mut file: Fields, host: &str, mistakes: &mut Mistakes) -> Option<Config>
     })
 }
 
-pub(super) fn checked_trust_domain(
-    At { field, line, value }: At<String>,
-    mistakes: &mut Mistakes,
+pub(super) fn validate_trust_domain(
+    Spanned { field, line, value }: Spanned<String>,
+    errors: &mut ConfigErrors,
 ) -> Option<String> {
-    let fits =
+    let is_allowed =
         |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-' | '_');
-    if value.len() <= MAX_TRUST_DOMAIN && value.chars().all(fits) {
+    if value.len() <= MAX_TRUST_DOMAIN_LEN && value.chars().all(is_allowed) {
         return Some(value);
     }
-    mistakes.add(
+    errors.add(
         field,
         line,
         format!("`{value}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"),
@@ -207,24 +210,28 @@ pub(super) fn checked_trust_domain(
     None
 }
 
-fn read_listen(file: &mut Fields, mistakes: &mut Mistakes) -> Listen {
-    let mut fields = file.fields("listen", mistakes);
-    let mut one = |name: &str, port: u16| {
-        let given = fields.text(name, mistakes);
-        let line = given.as_ref().map_or(0, |at| at.line);
-        (name.to_owned(), line, socket_address(given, port, mistakes))
+fn read_listen(file: &mut FieldReader, errors: &mut ConfigErrors) -> ListenAddresses {
+    let mut fields = file.section("listen", errors);
+    let mut read_address = |name: &str, port: u16| {
+        let configured = fields.string(name, errors);
+        let line = configured.as_ref().map_or(0, |spanned| spanned.line);
+        (
+            name.to_owned(),
+            line,
+            socket_address(configured, port, errors),
+        )
     };
-    let all = [
-        one("xds", ports::XDS),
-        one("peers", ports::PEERS),
-        one("admin", ports::ADMIN),
-        one("health", ports::HEALTH),
+    let addresses = [
+        read_address("xds", ports::XDS),
+        read_address("peers", ports::PEERS),
+        read_address("admin", ports::ADMIN),
+        read_address("health", ports::HEALTH),
     ];
-    fields.finish(&["xds", "peers", "admin", "health"], mistakes);
-    for (place, (name, line, address)) in all.iter().enumerate() {
-        for (other, _, taken) in &all[..place] {
-            if overlap(*address, *taken) {
-                mistakes.add(
+    fields.finish(&["xds", "peers", "admin", "health"], errors);
+    for (index, (name, line, address)) in addresses.iter().enumerate() {
+        for (other, _, used) in &addresses[..index] {
+            if overlaps(*address, *used) {
+                errors.add(
                     format!("listen.{name}"),
                     *line,
                     format!(
@@ -234,28 +241,28 @@ fn read_listen(file: &mut Fields, mistakes: &mut Mistakes) -> Listen {
             }
         }
     }
-    Listen {
-        xds: all[0].2,
-        peers: all[1].2,
-        admin: all[2].2,
-        health: all[3].2,
+    ListenAddresses {
+        xds: addresses[0].2,
+        peers: addresses[1].2,
+        admin: addresses[2].2,
+        health: addresses[3].2,
     }
 }
 
-pub(super) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
-    one.port() != 0
-        && one.port() == other.port()
-        && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
+pub(super) fn overlaps(a: SocketAddr, b: SocketAddr) -> bool {
+    a.port() != 0
+        && a.port() == b.port()
+        && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }
 
 pub(super) fn socket_address(
-    given: Option<At<String>>,
+    configured: Option<Spanned<String>>,
     port: u16,
-    mistakes: &mut Mistakes,
+    errors: &mut ConfigErrors,
 ) -> SocketAddr {
-    let anywhere = SocketAddr::new(IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED), port);
-    let Some(At { field, line, value }) = given else {
-        return anywhere;
+    let wildcard = SocketAddr::new(IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED), port);
+    let Some(Spanned { field, line, value }) = configured else {
+        return wildcard;
     };
     let literal = value.replacen("localhost", "127.0.0.1", 1);
     if let Ok(address) = literal.parse::<SocketAddr>() {
@@ -264,16 +271,16 @@ pub(super) fn socket_address(
     if let Ok(ip) = literal.trim_matches(['[', ']']).parse::<IpAddr>() {
         return SocketAddr::new(ip, port);
     }
-    mistakes.add(
+    errors.add(
         field,
         line,
         format!("`{value}` is not a valid listen address; use, for example, `0.0.0.0:{port}` or `[::1]:{port}`"),
     );
-    anywhere
+    wildcard
 }
 
 /// How the cluster comes about, and who is in it.
-struct Founding {
+struct BootstrapConfig {
     peers: Vec<String>,
     peers_are_members: bool,
     expect: u32,
@@ -281,91 +288,97 @@ struct Founding {
 }
 
 /// `numbered` names as many controllers as it is told, where they can be named without being written.
-fn read_founding(
-    file: &mut Fields,
-    numbered: impl Fn(u64) -> Option<Vec<String>>,
-    mistakes: &mut Mistakes,
-) -> Founding {
-    let peers = file.texts("peers", mistakes);
-    let expect = file.number("bootstrapExpect", mistakes);
-    let token = file.text("joinTokenFile", mistakes);
-    let mut checked = Vec::new();
+fn read_bootstrap(
+    file: &mut FieldReader,
+    derive_peers: impl Fn(u64) -> Option<Vec<String>>,
+    errors: &mut ConfigErrors,
+) -> BootstrapConfig {
+    let peers = file.strings("peers", errors);
+    let expect = file.number("bootstrapExpect", errors);
+    let token = file.string("joinTokenFile", errors);
+    let mut addresses = Vec::new();
     let mut peers_are_members = false;
-    if let Some(At { field, line, value }) = peers {
-        for (place, peer) in value.into_iter().enumerate() {
-            let at = At {
-                field: format!("{field}[{place}]"),
+    if let Some(Spanned { field, line, value }) = peers {
+        for (index, peer) in value.into_iter().enumerate() {
+            let spanned = Spanned {
+                field: format!("{field}[{index}]"),
                 line,
                 value: peer,
             };
-            checked.extend(naming::host_port(at, mistakes));
+            addresses.extend(naming::validate_host_port(spanned, errors));
         }
-    } else if let Some(At { value, .. }) = &expect {
-        let named = numbered(*value);
-        peers_are_members = named.is_some();
-        checked.extend(named.into_iter().flatten());
+    } else if let Some(Spanned { value, .. }) = &expect {
+        let derived = derive_peers(*value);
+        peers_are_members = derived.is_some();
+        addresses.extend(derived.into_iter().flatten());
     }
-    let (expect_line, expect) = expect.map_or((0, None), |at| (at.line, Some(at.value)));
+    let (expect_line, expect) =
+        expect.map_or((0, None), |spanned| (spanned.line, Some(spanned.value)));
     match (expect, &token) {
-        (Some(1..), Some(token)) => mistakes.add(
+        (Some(1..), Some(token)) => errors.add(
             "joinTokenFile",
             token.line,
             "conflicts with bootstrapExpect: a controller either bootstraps a cluster or joins one; remove one of the two",
         ),
-        (None | Some(0), None) => mistakes.add(
+        (None | Some(0), None) => errors.add(
             "bootstrapExpect",
             expect_line,
             "is missing: set the number of controllers that bootstrap the cluster (1, 3 or 5), or set joinTokenFile to join an existing cluster",
         ),
-        (Some(expect), None) if expect > 9 || expect % 2 == 0 => mistakes.add(
+        (Some(expect), None) if expect > 9 || expect % 2 == 0 => errors.add(
             "bootstrapExpect",
             expect_line,
             format!("is {expect}; use 1, 3 or 5: an even number tolerates no more failures than the odd number below it"),
         ),
-        (Some(expect), None) if expect > 1 && (checked.len() as u64) + 1 < expect => mistakes.add(
+        (Some(expect), None) if expect > 1 && (addresses.len() as u64) + 1 < expect => errors.add(
             "peers",
             expect_line,
-            format!("lists {} of the controllers, but bootstrapExpect is {expect}; list all of them", checked.len()),
+            format!("lists {} of the controllers, but bootstrapExpect is {expect}; list all of them", addresses.len()),
         ),
-        (None | Some(0), Some(token)) if checked.is_empty() => mistakes.add(
+        (None | Some(0), Some(token)) if addresses.is_empty() => errors.add(
             "peers",
             token.line,
             "is empty: list the peer address of at least one controller of the cluster to join",
         ),
         _ => {}
     }
-    Founding {
-        peers: checked,
+    BootstrapConfig {
+        peers: addresses,
         peers_are_members,
         expect: expect.unwrap_or(0).try_into().unwrap_or(u32::MAX),
-        join_token_file: token.map(|at| PathBuf::from(at.value)),
+        join_token_file: token.map(|spanned| PathBuf::from(spanned.value)),
     }
 }
 
-fn read_snapshots(file: &mut Fields, mistakes: &mut Mistakes) -> (u64, u64) {
-    let every = file.number("snapshotEvery", mistakes);
-    let keep = file.number("keepLog", mistakes);
-    if let Some(At {
+fn read_snapshots(file: &mut FieldReader, errors: &mut ConfigErrors) -> (u64, u64) {
+    let every = file.number("snapshotEvery", errors);
+    let keep = file.number("keepLog", errors);
+    if let Some(Spanned {
         field,
         line,
         value: 0,
     }) = &every
     {
-        mistakes.add(
+        errors.add(
             field.clone(),
             *line,
             format!("must be 1 or more; omit it for the default of {SNAPSHOT_EVERY}"),
         );
     }
-    let every = every.map_or(SNAPSHOT_EVERY, |at| at.value);
+    let every = every.map_or(SNAPSHOT_EVERY, |spanned| spanned.value);
     // Where only `snapshotEvery` was lowered, keeping half of it keeps the default's proportion.
-    let keep = keep.map_or_else(|| KEEP_LOG.min(every / 2), |at| at.value);
+    let keep = keep.map_or_else(|| KEEP_LOG.min(every / 2), |spanned| spanned.value);
     (every, keep)
 }
 
 /// A number of at least one.
-fn read_count(file: &mut Fields, name: &'static str, default: u32, mistakes: &mut Mistakes) -> u32 {
-    let Some(At { field, line, value }) = file.number(name, mistakes) else {
+fn read_count(
+    file: &mut FieldReader,
+    name: &'static str,
+    default: u32,
+    errors: &mut ConfigErrors,
+) -> u32 {
+    let Some(Spanned { field, line, value }) = file.number(name, errors) else {
         return default;
     };
     match u32::try_from(value) {
@@ -373,84 +386,86 @@ fn read_count(file: &mut Fields, name: &'static str, default: u32, mistakes: &mu
         _ => {
             let text =
                 format!("is {value}; use 1 or more, or omit it for the default of {default}");
-            mistakes.add(field, line, text);
+            errors.add(field, line, text);
             default
         }
     }
 }
 
-fn read_load_report_seconds(file: &mut Fields, mistakes: &mut Mistakes) -> u64 {
-    let Some(At { field, line, value }) = file.number("loadReportSeconds", mistakes) else {
+fn read_load_report_seconds(file: &mut FieldReader, errors: &mut ConfigErrors) -> u64 {
+    let Some(Spanned { field, line, value }) = file.number("loadReportSeconds", errors) else {
         return LOAD_REPORT_SECONDS;
     };
     if LOAD_REPORT_RANGE.contains(&value) {
         return value;
     }
-    let (least, most) = LOAD_REPORT_RANGE.into_inner();
+    let (min, max) = LOAD_REPORT_RANGE.into_inner();
     let text = format!(
-        "is {value}; use {least} to {most}, or omit it for the default of {LOAD_REPORT_SECONDS}"
+        "is {value}; use {min} to {max}, or omit it for the default of {LOAD_REPORT_SECONDS}"
     );
-    mistakes.add(field, line, text);
+    errors.add(field, line, text);
     LOAD_REPORT_SECONDS
 }
 
 /// A duration in a range, which `spoken` says in words.
 fn read_duration(
-    file: &mut Fields,
+    file: &mut FieldReader,
     name: &'static str,
-    (default, range, spoken): (Duration, RangeInclusive<Duration>, &str),
-    mistakes: &mut Mistakes,
+    (default, range, range_text): (Duration, RangeInclusive<Duration>, &str),
+    errors: &mut ConfigErrors,
 ) -> Duration {
-    let Some(At { field, line, value }) = file.text(name, mistakes) else {
+    let Some(Spanned { field, line, value }) = file.string(name, errors) else {
         return default;
     };
-    let parsed = crate::manifest::duration::of_setting(&value);
-    let wrong = match parsed {
-        Some(span) if range.contains(&span) => return span,
-        Some(_) => format!("`{value}` is out of range; use {spoken}"),
+    let parsed = crate::manifest::duration::parse_setting(&value);
+    let message = match parsed {
+        Some(duration) if range.contains(&duration) => return duration,
+        Some(_) => format!("`{value}` is out of range; use {range_text}"),
         None => format!("`{value}` is not a duration; use, for example, `90m`, `24h` or `7d`"),
     };
-    mistakes.add(field, line, wrong);
+    errors.add(field, line, message);
     default
 }
 
-fn read_root(file: &mut Fields, mistakes: &mut Mistakes) -> Option<RootFiles> {
-    let mut fields = file.fields("root", mistakes);
+fn read_root(file: &mut FieldReader, errors: &mut ConfigErrors) -> Option<RootFiles> {
+    let mut fields = file.section("root", errors);
     if fields.is_empty() {
         return None;
     }
     let certificate = fields.required(
         "certificate",
         "set it to the PEM file of the root certificate",
-        mistakes,
+        errors,
     );
     let key = fields.required(
         "key",
         "set it to the PEM file of the root key (PKCS#8, P-256)",
-        mistakes,
+        errors,
     );
-    fields.finish(&["certificate", "key"], mistakes);
+    fields.finish(&["certificate", "key"], errors);
     Some(RootFiles {
         certificate: PathBuf::from(certificate?.value),
         key: PathBuf::from(key?.value),
     })
 }
 
-fn read_kubernetes(file: &mut Fields, mistakes: &mut Mistakes) -> Option<Kubernetes> {
-    let mut fields = file.fields("kubernetes", mistakes);
+fn read_kubernetes(file: &mut FieldReader, errors: &mut ConfigErrors) -> Option<KubernetesConfig> {
+    let mut fields = file.section("kubernetes", errors);
     if fields.is_empty() {
         return None;
     }
-    let kubeconfig = fields.text("kubeconfig", mistakes);
-    let credentials = fields.text("credentials", mistakes);
-    fields.finish(&["kubeconfig", "credentials"], mistakes);
+    let kubeconfig = fields.string("kubeconfig", errors);
+    let credentials = fields.string("credentials", errors);
+    fields.finish(&["kubeconfig", "credentials"], errors);
     match (kubeconfig, credentials) {
-        (Some(at), None) => Some(Kubernetes {
-            kubeconfig: Some(PathBuf::from(at.value)),
+        (Some(spanned), None) => Some(KubernetesConfig {
+            kubeconfig: Some(PathBuf::from(spanned.value)),
         }),
-        (None, Some(at)) if at.value == POD_CREDENTIALS => Some(Kubernetes { kubeconfig: None }),
-        (None, Some(At { field, line, value })) => {
-            mistakes.add(
+        (None, Some(spanned)) if spanned.value == POD_CREDENTIALS => {
+            Some(KubernetesConfig { kubeconfig: None })
+        }
+        (None, Some(Spanned { field, line, value })) => {
+            errors.add(
                 field,
                 line,
                 format!(
@@ -459,8 +474,8 @@ fn read_kubernetes(file: &mut Fields, mistakes: &mut Mistakes) -> Option<Kuberne
             );
             None
         }
-        (Some(_), Some(At { field, line, .. })) => {
-            mistakes.add(
+        (Some(_), Some(Spanned { field, line, .. })) => {
+            errors.add(
                 field,
                 line,
                 "conflicts with `kubeconfig`; remove one of the two",
@@ -471,22 +486,22 @@ fn read_kubernetes(file: &mut Fields, mistakes: &mut Mistakes) -> Option<Kuberne
     }
 }
 
-fn read_log(file: &mut Fields, mistakes: &mut Mistakes) -> Log {
-    let mut fields = file.fields("log", mistakes);
-    let level = fields.text("level", mistakes);
-    let format = fields.text("format", mistakes);
-    fields.finish(&["level", "format"], mistakes);
-    if let Some(At { field, line, value }) = &level
-        && let Err(refusal) = check_level(value)
+fn read_log(file: &mut FieldReader, errors: &mut ConfigErrors) -> LogConfig {
+    let mut fields = file.section("log", errors);
+    let level = fields.string("level", errors);
+    let format = fields.string("format", errors);
+    fields.finish(&["level", "format"], errors);
+    if let Some(Spanned { field, line, value }) = &level
+        && let Err(error) = check_level(value)
     {
-        mistakes.add(field.clone(), *line, refusal.to_string());
+        errors.add(field.clone(), *line, error.to_string());
     }
     let format = match format {
         None => LogFormat::Text,
-        Some(At { value, .. }) if value == "text" => LogFormat::Text,
-        Some(At { value, .. }) if value == "json" => LogFormat::Json,
-        Some(At { field, line, value }) => {
-            mistakes.add(
+        Some(Spanned { value, .. }) if value == "text" => LogFormat::Text,
+        Some(Spanned { value, .. }) if value == "json" => LogFormat::Json,
+        Some(Spanned { field, line, value }) => {
+            errors.add(
                 field,
                 line,
                 format!("`{value}` is not a log format; use `text` or `json`"),
@@ -494,8 +509,8 @@ fn read_log(file: &mut Fields, mistakes: &mut Mistakes) -> Log {
             LogFormat::Text
         }
     };
-    Log {
-        level: level.map_or_else(|| "info".to_owned(), |at| at.value),
+    LogConfig {
+        level: level.map_or_else(|| "info".to_owned(), |spanned| spanned.value),
         format,
     }
 }

@@ -4,25 +4,25 @@
 use super::resolve::resolve_on;
 use super::*;
 
-const SMALLEST: &str = "name: c1\ndataDir: /data\nsecrets: /secrets\ntrustDomain: mesh.local\nbootstrapExpect: 1\n\
+const MINIMAL: &str = "name: c1\ndataDir: /data\nsecrets: /secrets\ntrustDomain: mesh.local\nbootstrapExpect: 1\n\
                         listen: {xds: 127.0.0.1, peers: 127.0.0.1, admin: 127.0.0.1, health: 127.0.0.1}\n";
 
 /// Every expected text stands in one of the mistakes, and there are no more mistakes than texts.
 fn check(text: &str, expected: &[&str]) {
-    let mistakes = resolve(text).unwrap_err();
-    let shown: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-    for words in expected {
+    let errors = resolve(text).unwrap_err();
+    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    for fragment in expected {
         assert!(
-            shown.iter().any(|line| line.contains(words)),
-            "`{words}` is not in {shown:#?}"
+            messages.iter().any(|line| line.contains(fragment)),
+            "`{fragment}` is not in {messages:#?}"
         );
     }
-    assert_eq!(expected.len(), shown.len(), "{shown:#?}");
+    assert_eq!(expected.len(), messages.len(), "{messages:#?}");
 }
 
 #[test]
-fn defaults_are_filled_in_and_the_resolved_value_can_be_printed_and_read_back_by_a_person() {
-    let config = resolve(SMALLEST).unwrap();
+fn defaults_are_filled_in_and_printed() {
+    let config = resolve(MINIMAL).unwrap();
     assert_eq!("127.0.0.1:4700", config.advertise.xds);
     assert_eq!(4704, config.listen.health.port());
     assert_eq!((10_000, 5_000), (config.snapshot_every, config.keep_log));
@@ -39,57 +39,67 @@ fn defaults_are_filled_in_and_the_resolved_value_can_be_printed_and_read_back_by
 }
 
 /// What a chart gives to every controller alike.
-const POD: &str = "dataDir: /data\nsecrets: /secrets\ntrustDomain: mesh.local\nbootstrapExpect: 3\nadvertise: {domain: peers.system.svc}\n";
+const CHART_CONFIG: &str = "dataDir: /data\nsecrets: /secrets\ntrustDomain: mesh.local\nbootstrapExpect: 3\nadvertise: {domain: peers.system.svc}\n";
 
 #[test]
-fn one_file_serves_several_controllers_that_are_numbered() {
-    let config = resolve_on("maille-controller-2", POD).unwrap();
+fn numbered_controllers_share_one_file() {
+    let config = resolve_on("maille-controller-2", CHART_CONFIG).unwrap();
     assert_eq!("maille-controller-2", config.name);
-    let at = |number: u32, port: u16| format!("maille-controller-{number}.peers.system.svc:{port}");
+    let address =
+        |number: u32, port: u16| format!("maille-controller-{number}.peers.system.svc:{port}");
     let advertised = [
         &config.advertise.xds,
         &config.advertise.peers,
         &config.advertise.admin,
     ];
-    assert_eq!([&at(2, 4700), &at(2, 4701), &at(2, 4702)], advertised);
-    assert_eq!([at(0, 4701), at(1, 4701), at(2, 4701)], config.peers[..]);
+    assert_eq!(
+        [&address(2, 4700), &address(2, 4701), &address(2, 4702)],
+        advertised
+    );
+    assert_eq!(
+        [address(0, 4701), address(1, 4701), address(2, 4701)],
+        config.peers[..]
+    );
     assert!(config.peers_are_members);
     // What is written goes before what follows from the host's name.
-    let written = format!("{POD}name: c1\npeers: ['c2:1', 'c3:1']\n");
-    let config = resolve_on("C_1", &written).unwrap();
+    let explicit = format!("{CHART_CONFIG}name: c1\npeers: ['c2:1', 'c3:1']\n");
+    let config = resolve_on("C_1", &explicit).unwrap();
     assert_eq!(("c1", 2), (config.name.as_str(), config.peers.len()));
     assert!(!config.peers_are_members);
 }
 
 #[test]
-fn what_cannot_follow_from_the_hosts_name_is_asked_for() {
-    let refused = |host: &str, text: &str| {
-        let mistakes = resolve_on(host, text).unwrap_err();
-        let shown: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-        shown.join("\n")
+fn values_not_derivable_from_the_host_name_are_required() {
+    let error_text = |host: &str, text: &str| {
+        let errors = resolve_on(host, text).unwrap_err();
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        messages.join("\n")
     };
-    let shown = refused("C_1", POD);
+    let messages = error_text("C_1", CHART_CONFIG);
     assert!(
-        shown.contains("name: is missing, and the host name `C_1`"),
-        "{shown}"
+        messages.contains("name: is missing, and the host name `C_1`"),
+        "{messages}"
     );
-    let shown = refused("c1", POD);
+    let messages = error_text("c1", CHART_CONFIG);
     assert!(
-        shown.contains("peers: lists 0 of the controllers"),
-        "{shown}"
+        messages.contains("peers: lists 0 of the controllers"),
+        "{messages}"
     );
-    let shown = refused("c-1", &POD.replace("peers.system.svc", ".svc."));
-    assert!(shown.contains("`.svc.` is not a valid domain"), "{shown}");
+    let messages = error_text("c-1", &CHART_CONFIG.replace("peers.system.svc", ".svc."));
+    assert!(
+        messages.contains("`.svc.` is not a valid domain"),
+        "{messages}"
+    );
 }
 
 #[test]
-fn a_lower_snapshot_threshold_keeps_half_of_it() {
-    let config = resolve(&format!("{SMALLEST}snapshotEvery: 200\n")).unwrap();
+fn keep_log_defaults_to_half_of_a_low_snapshot_threshold() {
+    let config = resolve(&format!("{MINIMAL}snapshotEvery: 200\n")).unwrap();
     assert_eq!((200, 100), (config.snapshot_every, config.keep_log));
 }
 
 #[test]
-fn every_mistake_is_reported_at_once() {
+fn all_errors_are_reported_at_once() {
     check(
         "name: C_1\nbootstrapExpect: 2\nlisten:\n  xds: nowhere\n  health: 127.0.0.1:4701\n  peers: 127.0.0.1\nleafLifetime: 1y\nnmae: c1\n",
         &[
@@ -109,13 +119,13 @@ fn every_mistake_is_reported_at_once() {
 }
 
 #[test]
-fn a_field_with_nothing_behind_it_is_missing() {
-    let text = SMALLEST.replace("dataDir: /data", "dataDir:");
+fn null_field_counts_as_missing() {
+    let text = MINIMAL.replace("dataDir: /data", "dataDir:");
     check(&text, &["dataDir: is missing: set it to the directory"]);
 }
 
 #[test]
-fn relations_between_fields_are_checked() {
+fn cross_field_constraints_are_validated() {
     for (change, expected) in [
         (
             "bootstrapExpect: 1\njoinTokenFile: /t",
@@ -210,33 +220,33 @@ fn relations_between_fields_are_checked() {
             "`Sometimes` is not a pull policy",
         ),
     ] {
-        let text = SMALLEST.replace("bootstrapExpect: 1", change);
-        let shown = resolve(&text)
+        let text = MINIMAL.replace("bootstrapExpect: 1", change);
+        let messages = resolve(&text)
             .unwrap_err()
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
             .join("\n");
         assert!(
-            shown.contains(expected),
-            "{change}: `{expected}` is not in {shown}"
+            messages.contains(expected),
+            "{change}: `{expected}` is not in {messages}"
         );
     }
 }
 
 #[test]
-fn what_pods_get_is_read_with_its_defaults_and_can_be_read_alone() {
+fn injection_section_has_defaults_and_loads_on_its_own() {
     let injection = "injection:\n  proxyImage: p:1\n  initImage: i:1\n  controllers: ['a:4700']\n  defaults: {proxy-workers: 2, native-sidecar: enabled, proxy-log-level: info}\n";
     let text = format!(
-        "{SMALLEST}kubernetes: {{credentials: pod}}\nwebhook: {{listen: 0.0.0.0}}\n{injection}"
+        "{MINIMAL}kubernetes: {{credentials: pod}}\nwebhook: {{listen: 0.0.0.0}}\n{injection}"
     );
     let config = resolve(&text).unwrap();
     let webhook = config.webhook.unwrap();
     assert_eq!("0.0.0.0:8443", webhook.listen.to_string());
     assert_eq!("maille-system", webhook.namespace());
-    let read = config.injection.unwrap();
-    assert!(read.native_sidecars && !read.cni && !read.linkerd_compat);
-    assert_eq!("2", read.defaults["proxy-workers"]);
+    let loaded = config.injection.unwrap();
+    assert!(loaded.native_sidecars && !loaded.cni && !loaded.linkerd_compat);
+    assert_eq!("2", loaded.defaults["proxy-workers"]);
 
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("controller.yaml");
@@ -247,17 +257,17 @@ fn what_pods_get_is_read_with_its_defaults_and_can_be_read_alone() {
     )
     .unwrap();
     assert_eq!(
-        ("mesh.local".to_owned(), read),
-        Injection::load(&file).unwrap()
+        ("mesh.local".to_owned(), loaded),
+        InjectionConfig::load(&file).unwrap()
     );
 }
 
 #[test]
-fn text_that_is_no_yaml_is_refused_with_its_place() {
-    let shown = resolve("name: [").unwrap_err()[0].to_string();
+fn invalid_yaml_is_rejected_with_its_line() {
+    let messages = resolve("name: [").unwrap_err()[0].to_string();
     assert!(
-        shown.contains("is not valid YAML") && shown.contains("line"),
-        "{shown}"
+        messages.contains("is not valid YAML") && messages.contains("line"),
+        "{messages}"
     );
     check("name: c1\nname: c2\n", &["is not valid YAML"]);
 }

@@ -10,20 +10,20 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
-use super::issuance_writer::Ledger;
-use super::issue::Issuing;
+use super::issuance_writer::IssuanceWriter;
+use super::issue::IssuingCa;
 use super::seal::Keyring;
 use super::server_tls::ServerTls;
-use super::token_review::Accounts;
+use super::token_review::TokenReviewer;
 use crate::config::RootFiles;
-use crate::consensus::{Agreement, AgreementError};
-use crate::model::{Applied, Command, Mesh, Proposal};
-use crate::rate_limit::Allowance;
+use crate::consensus::{Consensus, ConsensusError};
+use crate::model::{ApplyResult, Command, Mesh, Proposal};
+use crate::rate_limit::RateLimiter;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
-pub use certify::{Asking, Certified};
-pub use rotation::Witness;
+pub use certify::{CertifyInput, IssuedCertificate};
+pub use rotation::TrustProgress;
 
 /// An issuing certificate's life, seconds: several renewals may fail before it ends.
 pub(super) const ISSUER_LIFETIME: i64 = 72 * 3600;
@@ -42,14 +42,14 @@ pub struct AuthoritySettings {
     /// A root brought along; read where the mesh needs one.
     pub root: Option<RootFiles>,
     /// By which DNS names others than the mesh call this controller.
-    pub names: Vec<String>,
+    pub dns_names: Vec<String>,
     /// Who knows pods' tokens; none where there is no Kubernetes.
-    pub accounts: Option<Arc<dyn Accounts>>,
+    pub token_reviewer: Option<Arc<dyn TokenReviewer>>,
 }
 
 /// Whether this controller can issue, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum CaState {
     /// It waits for the cluster's root.
     Waiting,
     /// It cannot open the root key.
@@ -68,12 +68,12 @@ pub struct Authority {
 struct Inner {
     settings: AuthoritySettings,
     keyring: Keyring,
-    agreement: Arc<dyn Agreement>,
-    ledger: Ledger,
-    allowance: Allowance,
+    consensus: Arc<dyn Consensus>,
+    issuance_writer: IssuanceWriter,
+    rate_limiter: RateLimiter,
     server_tls: ServerTls,
-    issuing: ArcSwapOption<Issuing>,
-    standing: watch::Sender<Standing>,
+    issuing: ArcSwapOption<IssuingCa>,
+    state: watch::Sender<CaState>,
 }
 
 impl Authority {
@@ -82,21 +82,22 @@ impl Authority {
         stage: &Stage,
         settings: AuthoritySettings,
         keyring: Keyring,
-        agreement: Arc<dyn Agreement>,
+        consensus: Arc<dyn Consensus>,
         server_tls: ServerTls,
     ) -> Self {
-        let ledger = Ledger::start(stage, Arc::clone(&agreement), &settings.controller);
+        let issuance_writer =
+            IssuanceWriter::start(stage, Arc::clone(&consensus), &settings.controller);
         let inner = Arc::new(Inner {
             settings,
             keyring,
-            agreement,
-            ledger,
-            allowance: Allowance::new("certificates", certify::BURST),
+            consensus,
+            issuance_writer,
+            rate_limiter: RateLimiter::new("certificates", certify::BURST),
             server_tls,
             issuing: ArcSwapOption::empty(),
-            standing: watch::Sender::new(Standing::Waiting),
+            state: watch::Sender::new(CaState::Waiting),
         });
-        stage.vital(
+        stage.spawn_critical(
             "authority",
             reconcile::run(Arc::clone(&inner), stage.stopping()),
         );
@@ -104,19 +105,19 @@ impl Authority {
     }
 
     /// Whether this controller can issue, as it changes.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.inner.standing.subscribe()
+    pub fn state(&self) -> watch::Receiver<CaState> {
+        self.inner.state.subscribe()
     }
 
     /// Shows in these metrics how many certificates were refused to those who ask too often.
-    pub fn count_in(&self, metrics: &Metrics) {
-        self.inner.allowance.count_in(metrics);
+    pub fn register_metrics(&self, metrics: &Metrics) {
+        self.inner.rate_limiter.register_metrics(metrics);
     }
 
     /// When this controller's issuing certificate ends, Unix seconds; `None`: it has none.
-    pub fn issues_until(&self) -> Option<i64> {
+    pub fn issuer_expiry(&self) -> Option<i64> {
         let issuing = self.inner.issuing.load_full()?;
-        Some(issuing.term.not_after)
+        Some(issuing.validity.not_after)
     }
 
     /// A workload leaf's life: as `MeshSettings` has it, or else this controller's configuration.
@@ -130,14 +131,14 @@ impl Authority {
     }
 
     /// The cluster, for those who answer from its state.
-    pub fn agreement(&self) -> &Arc<dyn Agreement> {
-        &self.inner.agreement
+    pub fn consensus(&self) -> &Arc<dyn Consensus> {
+        &self.inner.consensus
     }
 }
 
 impl Inner {
     /// Writes in this controller's own name.
-    async fn propose(&self, command: Command) -> Result<Applied, AgreementError> {
+    async fn propose(&self, command: Command) -> Result<ApplyResult, ConsensusError> {
         let proposal = Proposal {
             author: format!("controller {}", self.settings.controller),
             client: String::new(),
@@ -145,6 +146,6 @@ impl Inner {
             time_millis: 0,
             command,
         };
-        self.agreement.propose(proposal).await
+        self.consensus.propose(proposal).await
     }
 }

@@ -23,21 +23,21 @@ use crate::pki;
 use crate::tls::{self, ALPN_H2, Connector};
 
 /// Never looked at: who a controller is stands in its SPIFFE id.
-const ANY_NAME: &str = "controller.maille";
+const PLACEHOLDER_NAME: &str = "controller.maille";
 /// For one answer. Above the time that a read without a leader takes to fail; then the next controller is asked.
-const ANSWER: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The secrets could not be had.
 #[derive(Debug, thiserror::Error)]
-pub enum FirstTrustError {
+pub enum TrustBootstrapError {
     /// The token names nobody to ask.
     #[error(
         "the join token lists no controllers; create a new one with `maille token create --controller`"
     )]
-    Nobody,
+    NoControllers,
     /// The cluster refused.
     #[error("{}", .0.message())]
-    Refused(Status),
+    Rejected(Status),
     /// None of the controllers could be asked.
     #[error("no controller returned the secrets; the last one tried was {controller}")]
     Unreachable {
@@ -54,17 +54,19 @@ pub enum FirstTrustError {
     "the controller's trust roots do not match the join token (root hash mismatch): the controller \
      belongs to another mesh, or the token predates the last root rotation"
 )]
-struct WrongRoots;
+struct RootHashMismatch;
 
 /// Asks the token's controllers, in turn, for the secrets.
-pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, FirstTrustError> {
-    let mut last = Err(FirstTrustError::Nobody);
+pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, TrustBootstrapError> {
+    let mut last = Err(TrustBootstrapError::NoControllers);
     for controller in &token.controllers {
-        match ask(controller, token).await {
+        match fetch_from(controller, token).await {
             Ok(secrets) => return Ok(secrets),
-            Err(Failed::Refused(status)) => return Err(FirstTrustError::Refused(status)),
-            Err(Failed::Other(source)) => {
-                last = Err(FirstTrustError::Unreachable {
+            Err(AttemptError::Rejected(status)) => {
+                return Err(TrustBootstrapError::Rejected(status));
+            }
+            Err(AttemptError::Other(source)) => {
+                last = Err(TrustBootstrapError::Unreachable {
                     controller: controller.clone(),
                     source,
                 });
@@ -74,24 +76,24 @@ pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, FirstTr
     last
 }
 
-enum Failed {
+enum AttemptError {
     /// Every controller would say the same.
-    Refused(Status),
+    Rejected(Status),
     Other(Box<dyn std::error::Error + Send + Sync>),
 }
 
-impl From<Status> for Failed {
+impl From<Status> for AttemptError {
     fn from(status: Status) -> Self {
         match status.code() {
-            Code::Unauthenticated => Self::Refused(status),
+            Code::Unauthenticated => Self::Rejected(status),
             _ => Self::Other(Box::new(status)),
         }
     }
 }
 
-async fn ask(controller: &str, token: &JoinToken) -> Result<SecretsResponse, Failed> {
-    let stranger = connect(controller, Trust::Nobody)?;
-    let bundle = IdentityClient::new(stranger)
+async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsResponse, AttemptError> {
+    let unverified = connect(controller, ServerTrust::Unverified)?;
+    let bundle = IdentityClient::new(unverified)
         .bundle(BundleRequest {})
         .await?
         .into_inner();
@@ -100,14 +102,14 @@ async fn ask(controller: &str, token: &JoinToken) -> Result<SecretsResponse, Fai
         if token.roots_sha256.contains(&pki::fingerprint(&root)) {
             roots
                 .add(CertificateDer::from(root.to_vec()))
-                .map_err(|error| Failed::Other(Box::new(error)))?;
+                .map_err(|error| AttemptError::Other(Box::new(error)))?;
         }
     }
     if roots.is_empty() {
-        return Err(Failed::Other(Box::new(WrongRoots)));
+        return Err(AttemptError::Other(Box::new(RootHashMismatch)));
     }
     let identity = controller_identity(&bundle.trust_domain);
-    let trusted = connect(controller, Trust::Controller { roots, identity })?;
+    let trusted = connect(controller, ServerTrust::Controller { roots, identity })?;
     let request = SecretsRequest {
         join_token: token.to_string(),
     };
@@ -117,9 +119,9 @@ async fn ask(controller: &str, token: &JoinToken) -> Result<SecretsResponse, Fai
         .into_inner())
 }
 
-fn connect(controller: &str, trust: Trust) -> Result<Channel, Failed> {
+fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError> {
     let provider = tls::provider();
-    let verifier = FirstVerifier {
+    let verifier = BootstrapVerifier {
         trust,
         algorithms: provider.signature_verification_algorithms,
     };
@@ -130,18 +132,18 @@ fn connect(controller: &str, trust: Trust) -> Result<Channel, Failed> {
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
-    let name = ServerName::try_from(ANY_NAME).expect("a constant DNS name");
+    let name = ServerName::try_from(PLACEHOLDER_NAME).expect("a constant DNS name");
     let endpoint = Endpoint::from_shared(format!("http://{controller}"))
-        .map_err(|error| Failed::Other(Box::new(error)))?
-        .timeout(ANSWER);
+        .map_err(|error| AttemptError::Other(Box::new(error)))?
+        .timeout(REQUEST_TIMEOUT);
     Ok(endpoint.connect_with_connector_lazy(Connector::new(Arc::new(config), name)))
 }
 
 /// Whom a connection is taken from.
 #[derive(Debug)]
-enum Trust {
+enum ServerTrust {
     /// Whoever answers: what it says is checked against the token instead.
-    Nobody,
+    Unverified,
     /// A controller of the token's mesh.
     Controller {
         roots: RootCertStore,
@@ -150,12 +152,12 @@ enum Trust {
 }
 
 #[derive(Debug)]
-struct FirstVerifier {
-    trust: Trust,
+struct BootstrapVerifier {
+    trust: ServerTrust,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for FirstVerifier {
+impl ServerCertVerifier for BootstrapVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -164,7 +166,7 @@ impl ServerCertVerifier for FirstVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Trust::Controller { roots, identity } = &self.trust else {
+        let ServerTrust::Controller { roots, identity } = &self.trust else {
             return Ok(ServerCertVerified::assertion());
         };
         let parsed = ParsedCertificate::try_from(leaf)?;
@@ -175,9 +177,9 @@ impl ServerCertVerifier for FirstVerifier {
             now,
             self.algorithms.all,
         )?;
-        let facts = pki::parse(leaf)
+        let info = pki::parse(leaf)
             .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        match facts.uris.as_slice() {
+        match info.uris.as_slice() {
             [uri] if uri == identity => Ok(ServerCertVerified::assertion()),
             _ => Err(Error::General(format!("the server is not {identity}"))),
         }

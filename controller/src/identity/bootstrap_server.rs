@@ -13,7 +13,7 @@ use crate::peer_ca::{self, SecretsError};
 
 /// Why the secrets stay here.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HandoutError {
+pub(super) enum SecretsRequestError {
     /// The token does not grant them.
     #[error(transparent)]
     Token(#[from] TokenError),
@@ -23,12 +23,12 @@ pub(super) enum HandoutError {
 }
 
 /// The secrets in `directory`, for `token`.
-pub(super) fn hand_out(
+pub(super) fn secrets_for_token(
     state: &State,
     token: &str,
     directory: &Path,
-) -> Result<(String, SecretsResponse), HandoutError> {
-    let shown: JoinToken = token.parse().map_err(TokenError::Text)?;
-    tokens::check(state, &shown, TokenPurpose::Controller, now())?;
-    Ok((shown.id, peer_ca::copy_of(directory)?))
+) -> Result<(String, SecretsResponse), SecretsRequestError> {
+    let join_token: JoinToken = token.parse().map_err(TokenError::Malformed)?;
+    tokens::validate(state, &join_token, TokenPurpose::Controller, now())?;
+    Ok((join_token.id, peer_ca::read_bundle(directory)?))
 }

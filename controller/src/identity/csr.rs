@@ -7,42 +7,42 @@ use x509_parser::oid_registry::{OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY};
 use x509_parser::prelude::FromDer;
 
 /// A request for P-256 has some 300 bytes; names and attributes that we ignore may add to it.
-const MAX_REQUEST: usize = 4096;
+const MAX_CSR_LEN: usize = 4096;
 /// An uncompressed point: 4, x, y.
-const POINT: usize = 65;
+const POINT_LEN: usize = 65;
 
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RequestError {
+pub enum CsrError {
     /// Too long, or no PKCS#10.
-    #[error("the certificate request must be PKCS#10 in DER, of at most {MAX_REQUEST} bytes")]
+    #[error("the certificate request must be PKCS#10 in DER, of at most {MAX_CSR_LEN} bytes")]
     Format,
     /// Another kind of key.
     #[error("the certificate request has an unsupported key type; use a P-256 (prime256v1) key")]
     Key,
     /// The signature is not by the key.
     #[error("the certificate request is not signed by its own key")]
-    Proof,
+    Signature,
 }
 
 /// The key that asks for a certificate; its holder has proved to have it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RequestedKey {
+pub(crate) struct VerifiedCsr {
     point: Vec<u8>,
-    info: Vec<u8>,
+    spki: Vec<u8>,
     uris: Vec<String>,
 }
 
-impl RequestedKey {
+impl VerifiedCsr {
     /// Checks a PKCS#10 request, DER.
-    pub(crate) fn of(request: &[u8]) -> Result<Self, RequestError> {
-        if request.len() > MAX_REQUEST {
-            return Err(RequestError::Format);
+    pub(crate) fn parse(request: &[u8]) -> Result<Self, CsrError> {
+        if request.len() > MAX_CSR_LEN {
+            return Err(CsrError::Format);
         }
         let (rest, request) =
-            X509CertificationRequest::from_der(request).map_err(|_| RequestError::Format)?;
+            X509CertificationRequest::from_der(request).map_err(|_| CsrError::Format)?;
         if !rest.is_empty() {
-            return Err(RequestError::Format);
+            return Err(CsrError::Format);
         }
         let info = &request.certification_request_info.subject_pki;
         let curve = info
@@ -51,37 +51,37 @@ impl RequestedKey {
             .as_ref()
             .and_then(|parameters| parameters.as_oid().ok());
         let point = info.subject_public_key.data.as_ref();
-        let fits = info.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
+        let is_p256 = info.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
             && curve == Some(OID_EC_P256)
-            && point.len() == POINT
+            && point.len() == POINT_LEN
             && point[0] == 4;
-        if !fits {
-            return Err(RequestError::Key);
+        if !is_p256 {
+            return Err(CsrError::Key);
         }
         request
             .verify_signature()
-            .map_err(|_| RequestError::Proof)?;
+            .map_err(|_| CsrError::Signature)?;
         Ok(Self {
             point: point.to_vec(),
-            info: info.raw.to_vec(),
-            uris: uris(&request),
+            spki: info.raw.to_vec(),
+            uris: requested_uris(&request),
         })
     }
 
     /// SubjectPublicKeyInfo, DER.
-    pub(super) fn public_info(&self) -> &[u8] {
-        &self.info
+    pub(super) fn spki(&self) -> &[u8] {
+        &self.spki
     }
 
     /// Whom the request names besides this identity, if anybody: its first other URI name.
-    pub(super) fn names_besides(&self, identity: &str) -> Option<&str> {
+    pub(super) fn other_uri(&self, identity: &str) -> Option<&str> {
         let mut uris = self.uris.iter().map(String::as_str);
         uris.find(|uri| *uri != identity)
     }
 }
 
 /// The URI names that a request asks for.
-fn uris(request: &X509CertificationRequest<'_>) -> Vec<String> {
+fn requested_uris(request: &X509CertificationRequest<'_>) -> Vec<String> {
     let extensions = request.requested_extensions().into_iter().flatten();
     let names = extensions.filter_map(|extension| match extension {
         ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
@@ -94,7 +94,7 @@ fn uris(request: &X509CertificationRequest<'_>) -> Vec<String> {
     uris.collect()
 }
 
-impl PublicKeyData for RequestedKey {
+impl PublicKeyData for VerifiedCsr {
     fn der_bytes(&self) -> &[u8] {
         &self.point
     }
@@ -112,24 +112,24 @@ mod tests {
     use rcgen::CertificateParams;
 
     #[test]
-    fn a_request_by_the_holder_of_a_p256_key_is_taken() {
+    fn valid_p256_csr_is_accepted() {
         let key = P256Key::generate().unwrap();
         let request = CertificateParams::default()
             .serialize_request(&key)
             .unwrap();
         assert_eq!(
-            key.public_info(),
-            RequestedKey::of(request.der()).unwrap().public_info()
+            key.spki(),
+            VerifiedCsr::parse(request.der()).unwrap().spki()
         );
     }
 
     #[test]
-    fn other_keys_forged_signatures_and_garbage_are_refused() {
+    fn other_keys_forged_signatures_and_garbage_are_rejected() {
         let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let request = CertificateParams::default()
             .serialize_request(&other)
             .unwrap();
-        assert_eq!(Err(RequestError::Key), RequestedKey::of(request.der()));
+        assert_eq!(Err(CsrError::Key), VerifiedCsr::parse(request.der()));
 
         let key = P256Key::generate().unwrap();
         let mut forged = CertificateParams::default()
@@ -139,11 +139,11 @@ mod tests {
             .to_vec();
         let last = forged.len() - 1;
         forged[last] ^= 1;
-        assert_eq!(Err(RequestError::Proof), RequestedKey::of(&forged));
-        assert_eq!(Err(RequestError::Format), RequestedKey::of(b"garbage"));
+        assert_eq!(Err(CsrError::Signature), VerifiedCsr::parse(&forged));
+        assert_eq!(Err(CsrError::Format), VerifiedCsr::parse(b"garbage"));
         assert_eq!(
-            Err(RequestError::Format),
-            RequestedKey::of(&[0x30; MAX_REQUEST + 1])
+            Err(CsrError::Format),
+            VerifiedCsr::parse(&[0x30; MAX_CSR_LEN + 1])
         );
     }
 }

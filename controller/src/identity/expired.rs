@@ -11,30 +11,30 @@ use xds_api::maille::v1::LapsedCertificate;
 
 use super::server_tls::ServerTls;
 use crate::model::State;
-use crate::pki::{self, Facts};
+use crate::pki::{self, CertificateInfo};
 
 /// What helps whoever is refused.
 const REMEDY: &str = "create a new join token with `maille token create`";
 
 /// Why a certificate that has ended is of no use any more.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LapsedError {
+pub enum ExpiredRenewalError {
     /// Its chain was never good, or somebody else has its key.
     #[error("cannot verify the expired certificate: {0}; {REMEDY}")]
-    Proof(String),
+    Unverified(String),
     /// Too late.
     #[error(
-        "the certificate expired {ago:#} ago, but can be renewed for only {most:#} after expiry (`renewExpiredFor`); {REMEDY}"
+        "the certificate expired {ago:#} ago, but can be renewed for only {grace:#} after expiry (`renewExpiredFor`); {REMEDY}"
     )]
-    Late {
+    TooLate {
         /// Since when.
         ago: SignedDuration,
         /// For how long it could be.
-        most: SignedDuration,
+        grace: SignedDuration,
     },
     /// It is another workload's.
     #[error("the expired certificate belongs to {proved:?}, not {claimed:?}; {REMEDY}")]
-    Another {
+    WorkloadMismatch {
         /// Whose it is.
         proved: String,
         /// Whom the caller says that it is.
@@ -58,7 +58,7 @@ pub enum LapsedError {
 
 /// Who asks, and for what.
 #[derive(Debug)]
-pub(super) struct Claim<'a> {
+pub(super) struct RenewalClaim<'a> {
     /// The certificate's.
     pub(super) spiffe_id: &'a str,
     /// `<namespace>/<workload>`.
@@ -68,47 +68,50 @@ pub(super) struct Claim<'a> {
 }
 
 /// What the certificate says, where its chain was good in its last second and its key has signed this request.
-pub(super) fn prove(
-    lapsed: &LapsedCertificate,
-    request: &[u8],
+pub(super) fn verify(
+    expired: &LapsedCertificate,
+    csr: &[u8],
     tls: &ServerTls,
-) -> Result<Facts, LapsedError> {
-    let unproved = |why: &dyn std::fmt::Display| LapsedError::Proof(why.to_string());
-    let chain = lapsed.chain.iter().map(|der| CertificateDer::from(&**der));
+) -> Result<CertificateInfo, ExpiredRenewalError> {
+    let unverified =
+        |reason: &dyn std::fmt::Display| ExpiredRenewalError::Unverified(reason.to_string());
+    let chain = expired.chain.iter().map(|der| CertificateDer::from(&**der));
     let chain: Vec<_> = chain.collect();
     let (leaf, issuers) = chain
         .split_first()
-        .ok_or_else(|| unproved(&"the certificate chain is empty"))?;
-    let facts = pki::parse(leaf).map_err(|failure| unproved(&failure))?;
-    tls.trusted_at(leaf, issuers, facts.term.not_after)
-        .map_err(|failure| unproved(&failure))?;
+        .ok_or_else(|| unverified(&"the certificate chain is empty"))?;
+    let info = pki::parse(leaf).map_err(|error| unverified(&error))?;
+    tls.verify_at(leaf, issuers, info.validity.not_after)
+        .map_err(|error| unverified(&error))?;
     EndEntityCert::try_from(leaf)
-        .and_then(|leaf| {
-            leaf.verify_signature(ECDSA_P256_SHA256, &signed(request), &lapsed.signature)
-        })
-        .map_err(|_| unproved(&"the request is not signed by the certificate's key"))?;
-    Ok(facts)
+        .and_then(|leaf| leaf.verify_signature(ECDSA_P256_SHA256, &signed(csr), &expired.signature))
+        .map_err(|_| unverified(&"the request is not signed by the certificate's key"))?;
+    Ok(info)
 }
 
 /// Whether it ended no longer ago than `most`. One that is good yet is so: the caller's clock is ahead.
-pub(super) fn check_term(leaf: &Facts, most: Duration, now: i64) -> Result<(), LapsedError> {
-    let ago = SignedDuration::from_secs(now - leaf.term.not_after);
-    let most = SignedDuration::try_from(most).unwrap_or(SignedDuration::MAX);
-    if ago > most {
-        return Err(LapsedError::Late { ago, most });
+pub(super) fn check_grace_period(
+    leaf: &CertificateInfo,
+    grace: Duration,
+    now: i64,
+) -> Result<(), ExpiredRenewalError> {
+    let ago = SignedDuration::from_secs(now - leaf.validity.not_after);
+    let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
+    if ago > grace {
+        return Err(ExpiredRenewalError::TooLate { ago, grace });
     }
     Ok(())
 }
 
 /// Whether the workload is the certificate's, and nobody goes on as it. A newer certificate for the same key is the caller's own: its answer was lost.
-pub(super) fn check_place(
+pub(super) fn check_not_superseded(
     state: &State,
-    leaf: &Facts,
-    claim: &Claim<'_>,
+    leaf: &CertificateInfo,
+    claim: &RenewalClaim<'_>,
     now: i64,
-) -> Result<(), LapsedError> {
+) -> Result<(), ExpiredRenewalError> {
     if leaf.common_name != claim.workload {
-        return Err(LapsedError::Another {
+        return Err(ExpiredRenewalError::WorkloadMismatch {
             proved: leaf.common_name.clone(),
             claimed: claim.workload.to_owned(),
         });
@@ -117,12 +120,12 @@ pub(super) fn check_place(
         record.workload == claim.workload
             && record.spiffe_id == claim.spiffe_id
             && record.not_after >= now
-            && record.not_before >= leaf.term.not_before
+            && record.not_before >= leaf.validity.not_before
             && record.leaf_sha256[..] != leaf.sha256
             && record.key_sha256[..] != claim.key_sha256
     });
     newer.map_or(Ok(()), |newer| {
-        Err(LapsedError::Superseded {
+        Err(ExpiredRenewalError::Superseded {
             workload: newer.workload.clone(),
             serial: newer.serial.clone(),
             until: Timestamp::from_second(newer.not_after).unwrap_or(Timestamp::MAX),

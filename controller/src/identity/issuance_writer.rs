@@ -9,50 +9,50 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::issue::IssueError;
-use crate::consensus::{Agreement, AgreementError};
+use crate::consensus::{Consensus, ConsensusError};
 use crate::model::command::{Issue, IssueCertificate};
-use crate::model::{Applied, Command, IssuanceRecord, Proposal, Refusal, RefusalCode};
+use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, Rejection, RejectionCode};
 use crate::supervise::Stage;
 
 /// Leaves that may wait for their record: a mesh that starts at once. Beyond it callers are told to come back.
-const WAITING: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 /// Leaves in one entry: some 100 KB.
-const BATCH: usize = 256;
+const MAX_BATCH: usize = 256;
 /// How long a record may take, an election included.
-const RECORD_LIMIT: Duration = Duration::from_secs(8);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 /// Between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where leaves wait. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct Ledger {
-    waiting: mpsc::Sender<Waiting>,
+pub(super) struct IssuanceWriter {
+    sender: mpsc::Sender<PendingRecord>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingRecord {
     certificate: IssueCertificate,
-    recorded: oneshot::Sender<Result<(), IssueError>>,
+    reply: oneshot::Sender<Result<(), IssueError>>,
 }
 
-impl Ledger {
+impl IssuanceWriter {
     /// Starts the task that writes.
-    pub(super) fn start(stage: &Stage, agreement: Arc<dyn Agreement>, controller: &str) -> Self {
-        let (waiting, mut queue) = mpsc::channel(WAITING);
-        let mut writer = Writer {
-            agreement,
+    pub(super) fn start(stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) -> Self {
+        let (sender, mut queue) = mpsc::channel(QUEUE_CAPACITY);
+        let mut writer = BatchProposer {
+            consensus,
             author: format!("controller {controller}"),
             // A new process is a new writer: its sequence begins anew.
             client: format!("issuance/{controller}/{}", uuid::Uuid::new_v4()),
             sequence: 0,
         };
         let stopping = stage.stopping();
-        stage.vital("issuance ledger", async move {
+        stage.spawn_critical("issuance ledger", async move {
             let mut batch = Vec::new();
             loop {
                 let received = tokio::select! {
                     () = stopping.cancelled() => return,
-                    received = queue.recv_many(&mut batch, BATCH) => received,
+                    received = queue.recv_many(&mut batch, MAX_BATCH) => received,
                 };
                 if received == 0 {
                     return;
@@ -60,7 +60,7 @@ impl Ledger {
                 writer.record(std::mem::take(&mut batch)).await;
             }
         });
-        Self { waiting }
+        Self { sender }
     }
 
     /// Waits until the leaf is on record. `token` is used up with it, `renewed` is the SHA-256 of the certificate that it takes the place of; either may be empty.
@@ -73,66 +73,63 @@ impl Ledger {
         let certificate = IssueCertificate {
             record: record.encode_to_vec().into(),
             token: token.to_owned(),
-            renewed: Bytes::copy_from_slice(renewed),
+            renewed_sha256: Bytes::copy_from_slice(renewed),
         };
-        let (recorded, answer) = oneshot::channel();
-        self.waiting
-            .try_send(Waiting {
-                certificate,
-                recorded,
-            })
+        let (reply, response) = oneshot::channel();
+        self.sender
+            .try_send(PendingRecord { certificate, reply })
             .map_err(|_| IssueError::Busy)?;
-        answer
+        response
             .await
             .unwrap_or_else(|_| Err(IssueError::NotIssuing("it is shutting down".to_owned())))
     }
 }
 
-struct Writer {
-    agreement: Arc<dyn Agreement>,
+struct BatchProposer {
+    consensus: Arc<dyn Consensus>,
     author: String,
     client: String,
     sequence: u64,
 }
 
-impl Writer {
-    async fn record(&mut self, batch: Vec<Waiting>) {
-        let all = batch
+impl BatchProposer {
+    async fn record(&mut self, batch: Vec<PendingRecord>) {
+        let certificates = batch
             .iter()
-            .map(|waiting| waiting.certificate.clone())
+            .map(|pending| pending.certificate.clone())
             .collect();
-        match self.propose(all).await {
-            Ok(applied) => match applied.accepted() {
+        match self.propose(certificates).await {
+            Ok(applied) => match applied.into_result() {
                 Ok(_) => batch
                     .into_iter()
-                    .for_each(|waiting| answer(waiting, Ok(()))),
-                Err(refusal) => self.record_each(batch, refusal).await,
+                    .for_each(|pending| respond(pending, Ok(()))),
+                Err(rejection) => self.record_each(batch, rejection).await,
             },
-            Err(failure) => {
+            Err(error) => {
                 batch
                     .into_iter()
-                    .for_each(|waiting| answer(waiting, Err(failure.clone().into())));
+                    .for_each(|pending| respond(pending, Err(error.clone().into())));
             }
         }
     }
 
     /// One bad token refuses a whole batch: then each is written alone, and only the bad one is refused.
-    async fn record_each(&mut self, batch: Vec<Waiting>, refusal: Refusal) {
+    async fn record_each(&mut self, batch: Vec<PendingRecord>, rejection: Rejection) {
         if batch.len() == 1 {
             batch
                 .into_iter()
-                .for_each(|waiting| answer(waiting, Err(refused(&refusal))));
+                .for_each(|pending| respond(pending, Err(to_issue_error(&rejection))));
             return;
         }
-        for waiting in batch {
-            let result = match self.propose(vec![waiting.certificate.clone()]).await {
+        for pending in batch {
+            let result = match self.propose(vec![pending.certificate.clone()]).await {
                 Ok(applied) => applied
-                    .accepted()
+                    .into_result()
                     .map(drop)
-                    .map_err(|refusal| refused(&refusal)),
-                Err(failure) => Err(failure.into()),
+                    .map_err(|rejection| to_issue_error(&rejection)),
+                Err(error) => Err(error.into()),
             };
-            answer(waiting, result);
+            respond(pending, result);
         }
     }
 
@@ -140,7 +137,7 @@ impl Writer {
     async fn propose(
         &mut self,
         certificates: Vec<IssueCertificate>,
-    ) -> Result<Applied, AgreementError> {
+    ) -> Result<ApplyResult, ConsensusError> {
         self.sequence += 1;
         let proposal = Proposal {
             author: self.author.clone(),
@@ -149,32 +146,34 @@ impl Writer {
             time_millis: 0,
             command: Command::Issue(Issue { certificates }),
         };
-        let deadline = Instant::now() + RECORD_LIMIT;
+        let deadline = Instant::now() + RECORD_TIMEOUT;
         loop {
-            let failure = match self.agreement.propose(proposal.clone()).await {
+            let error = match self.consensus.propose(proposal.clone()).await {
                 Ok(applied) => return Ok(applied),
-                Err(failure) => failure,
+                Err(error) => error,
             };
-            if Instant::now() + RETRY_PAUSE >= deadline {
-                return Err(failure);
+            if Instant::now() + RETRY_INTERVAL >= deadline {
+                return Err(error);
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Who no longer listens has given up waiting; the record stands all the same.
-fn answer(waiting: Waiting, result: Result<(), IssueError>) {
-    waiting.recorded.send(result).ok();
+fn respond(pending: PendingRecord, result: Result<(), IssueError>) {
+    pending.reply.send(result).ok();
 }
 
-fn refused(refusal: &Refusal) -> IssueError {
-    match refusal.code() {
-        RefusalCode::TokenUsed | RefusalCode::TokenExpired | RefusalCode::NotFound => {
-            IssueError::Token(super::tokens::TokenError::Request(refusal.message.clone()))
+fn to_issue_error(rejection: &Rejection) -> IssueError {
+    match rejection.code() {
+        RejectionCode::TokenUsed | RejectionCode::TokenExpired | RejectionCode::NotFound => {
+            IssueError::Token(super::tokens::TokenError::Request(
+                rejection.message.clone(),
+            ))
         }
-        RefusalCode::Revoked => IssueError::Revoked(refusal.message.clone()),
-        RefusalCode::Conflict => IssueError::NotIssuing(refusal.message.clone()),
-        _ => IssueError::Refused(refusal.message.clone()),
+        RejectionCode::Revoked => IssueError::Revoked(rejection.message.clone()),
+        RejectionCode::Conflict => IssueError::NotIssuing(rejection.message.clone()),
+        _ => IssueError::Rejected(rejection.message.clone()),
     }
 }

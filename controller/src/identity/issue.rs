@@ -4,15 +4,15 @@ use bytes::Bytes;
 use rustls_pki_types::CertificateDer;
 
 use super::authority::ISSUER_LIFETIME;
-use super::csr::RequestError;
-use super::expired::LapsedError;
+use super::csr::CsrError;
+use super::expired::ExpiredRenewalError;
 use super::seal::SealError;
-use super::token_review::AccountError;
+use super::token_review::TokenReviewError;
 use super::tokens::TokenError;
-use crate::consensus::AgreementError;
+use crate::consensus::ConsensusError;
 use crate::model::{IssuanceRecord, State};
-use crate::pki::{self, CertificateError, Names, P256Key, Purpose, Term};
-use crate::rate_limit::TooOften;
+use crate::pki::{self, CertificateError, CertificatePurpose, P256Key, SubjectNames, Validity};
+use crate::rate_limit::RateLimited;
 
 /// A leaf is renewed between these parts of its life, at a time that the server draws: renewals of a whole mesh that
 /// started together spread out.
@@ -24,22 +24,22 @@ const RENEW_TO: f64 = 0.6;
 pub enum IssueError {
     /// The request is wrong.
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Csr(#[from] CsrError),
     /// The token is not good.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The service account's token proves nothing.
     #[error(transparent)]
-    Account(#[from] AccountError),
+    TokenReview(#[from] TokenReviewError),
     /// The certificate has ended, and is not renewed any more.
     #[error(transparent)]
-    Lapsed(#[from] LapsedError),
+    Expired(#[from] ExpiredRenewalError),
     /// Nobody says who asks.
     #[error(
         "the request has no credentials: send a join token or a service account token for the \
          first certificate, or connect with the current certificate to renew it"
     )]
-    Nobody,
+    NoCredentials,
     /// The certificate is not one that can be renewed.
     #[error("the certificate cannot be renewed: {0}")]
     NotRenewable(String),
@@ -47,31 +47,31 @@ pub enum IssueError {
     #[error(
         "the certificate was issued for pod {0}, which no longer exists; a running pod must authenticate with its service account token"
     )]
-    Gone(String),
+    PodGone(String),
     /// The request names somebody else than who sends it.
     #[error(
-        "{own} ({reason}) requested a certificate for {asked:?}, which is another identity; remove that name from the request, or use a token that grants it"
+        "{caller} ({reason}) requested a certificate for {requested:?}, which is another identity; remove that name from the request, or use a token that grants it"
     )]
-    Another {
+    IdentityMismatch {
         /// Who asks.
-        own: String,
+        caller: String,
         /// What proves it.
         reason: String,
         /// Whom the request names.
-        asked: String,
+        requested: String,
     },
     /// A field is too long.
     #[error("`workload` must be `<namespace>/<name>` with at most {0} characters")]
-    Workload(usize),
+    InvalidWorkload(usize),
     /// This controller cannot sign now.
     #[error("this controller cannot issue certificates: {0}")]
     NotIssuing(String),
     /// The record could not be written.
     #[error("cannot record the certificate in the issuance log: {0}")]
-    Agreement(#[from] AgreementError),
+    Consensus(#[from] ConsensusError),
     /// The record was refused.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// The identity, or the certificate that was to be renewed, is revoked.
     #[error("{0}")]
     Revoked(String),
@@ -80,63 +80,63 @@ pub enum IssueError {
     Busy,
     /// Whoever asks has had many.
     #[error(transparent)]
-    TooOften(#[from] TooOften),
+    RateLimited(#[from] RateLimited),
     /// Signing failed.
     #[error("cannot sign the certificate: {0}")]
     Sign(String),
 }
 
 impl From<CertificateError> for IssueError {
-    fn from(failure: CertificateError) -> Self {
-        Self::Sign(failure.to_string())
+    fn from(error: CertificateError) -> Self {
+        Self::Sign(error.to_string())
     }
 }
 
 impl From<SealError> for IssueError {
-    fn from(failure: SealError) -> Self {
-        Self::NotIssuing(failure.to_string())
+    fn from(error: SealError) -> Self {
+        Self::NotIssuing(error.to_string())
     }
 }
 
 /// A controller's issuing key and certificate. The key exists only in this process's memory.
 #[derive(Debug)]
-pub(super) struct Issuing {
+pub(super) struct IssuingCa {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) key: P256Key,
-    pub(super) term: Term,
+    pub(super) validity: Validity,
     /// SHA-256 of the root that signed it.
-    pub(super) root: [u8; 32],
+    pub(super) root_sha256: [u8; 32],
     /// That root's key as the one before it certifies it, for who knows only that one.
-    pub(super) crossed: Option<CertificateDer<'static>>,
+    pub(super) cross_signed: Option<CertificateDer<'static>>,
 }
 
 /// A leaf, not yet on record.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct SignedLeaf {
     pub(super) leaf: CertificateDer<'static>,
     pub(super) record: IssuanceRecord,
-    pub(super) term: Term,
+    pub(super) validity: Validity,
     pub(super) renew_at: i64,
 }
 
 /// Who gets a leaf and why.
 #[derive(Debug)]
-pub(super) struct Grant<'a> {
+pub(super) struct LeafGrant<'a> {
     pub(super) spiffe_id: &'a str,
     pub(super) dns: Vec<String>,
     pub(super) workload: String,
     /// A pod's UID; empty for who is none.
-    pub(super) pod: String,
+    pub(super) pod_uid: String,
     pub(super) reason: String,
     pub(super) controller: &'a str,
 }
 
 /// Returns the names in a controller's issuing certificate.
-pub(super) fn issuer_names(controller: &str, trust_domain: &str) -> Names {
-    Names {
+pub(super) fn issuer_names(controller: &str, trust_domain: &str) -> SubjectNames {
+    SubjectNames {
         common_name: format!("Maille issuer {controller}"),
         uris: vec![format!("spiffe://{trust_domain}")],
-        ..Names::default()
+        ..SubjectNames::default()
     }
 }
 
@@ -147,81 +147,81 @@ pub(super) fn server_dns_names(extra: &[String]) -> Vec<String> {
 
 /// The first second of a certificate that is made at `now` by this host's clock. Where that is far ahead of what time is agreed on, this counts: nobody
 /// else would take the certificate yet.
-pub(super) fn good_from(state: &State, now: i64) -> i64 {
-    let agreed = state.time_seconds();
-    let is_ahead = agreed != 0 && now > agreed + pki::BACKDATE;
-    (if is_ahead { agreed } else { now }) - pki::BACKDATE
+pub(super) fn valid_from(state: &State, now: i64) -> i64 {
+    let cluster_time = state.time_seconds();
+    let is_ahead = cluster_time != 0 && now > cluster_time + pki::BACKDATE_SECS;
+    (if is_ahead { cluster_time } else { now }) - pki::BACKDATE_SECS
 }
 
 /// Signs a leaf for `key` (whose SubjectPublicKeyInfo is `public_info`).
-pub(super) fn draft(
+pub(super) fn sign_leaf(
     state: &State,
-    issuing: &Issuing,
-    grant: Grant<'_>,
+    issuer: &IssuingCa,
+    grant: LeafGrant<'_>,
     key: &impl rcgen::PublicKeyData,
-    public_info: &[u8],
+    spki: &[u8],
     lifetime: i64,
     now: i64,
-) -> Result<Draft, IssueError> {
-    let agreed = state.time_seconds();
+) -> Result<SignedLeaf, IssueError> {
+    let cluster_time = state.time_seconds();
     // Its record would keep all later ones in the state until that day, and an old root with them.
-    if agreed != 0 && now > agreed + ISSUER_LIFETIME {
+    if cluster_time != 0 && now > cluster_time + ISSUER_LIFETIME {
         return Err(IssueError::NotIssuing(
             "its clock is days ahead of the cluster's time; synchronize it, for example with NTP"
                 .to_owned(),
         ));
     }
-    let term = Term {
-        not_before: good_from(state, now),
-        not_after: (now + lifetime).min(issuing.term.not_after),
+    let validity = Validity {
+        not_before: valid_from(state, now),
+        not_after: (now + lifetime).min(issuer.validity.not_after),
     };
-    if term.not_after <= now {
+    if validity.not_after <= now {
         return Err(IssueError::NotIssuing(
             "its issuing certificate has expired".to_owned(),
         ));
     }
-    let names = Names {
+    let names = SubjectNames {
         common_name: grant.workload.clone(),
-        unit: grant.pod,
+        unit: grant.pod_uid,
         uris: vec![grant.spiffe_id.to_owned()],
         dns: grant.dns,
-        ..Names::default()
+        ..SubjectNames::default()
     };
     let leaf = pki::issue(
         &names,
-        Purpose::Leaf,
-        term,
+        CertificatePurpose::Leaf,
+        validity,
         key,
-        &issuing.certificate,
-        &issuing.key,
+        &issuer.certificate,
+        &issuer.key,
     )?;
-    let facts = pki::parse(&leaf)?;
+    let info = pki::parse(&leaf)?;
     let record = IssuanceRecord {
         spiffe_id: grant.spiffe_id.to_owned(),
-        serial: facts.serial,
-        not_before: term.not_before,
-        not_after: term.not_after,
-        leaf_sha256: Bytes::copy_from_slice(&facts.sha256),
-        key_sha256: Bytes::copy_from_slice(&pki::fingerprint(public_info)),
+        serial: info.serial,
+        not_before: validity.not_before,
+        not_after: validity.not_after,
+        leaf_sha256: Bytes::copy_from_slice(&info.sha256),
+        key_sha256: Bytes::copy_from_slice(&pki::fingerprint(spki)),
         controller: grant.controller.to_owned(),
         reason: grant.reason,
         workload: grant.workload,
-        root_sha256: Bytes::copy_from_slice(&issuing.root),
+        root_sha256: Bytes::copy_from_slice(&issuer.root_sha256),
         ..IssuanceRecord::default()
     };
-    let renew_at = renewal_time(now, term.not_after, rand::random::<f64>());
-    Ok(Draft {
+    let renew_at = renewal_time(now, validity.not_after, rand::random::<f64>());
+    Ok(SignedLeaf {
         leaf,
         record,
-        term,
+        validity,
         renew_at,
     })
 }
 
 /// `draw` is in 0..1.
-fn renewal_time(now: i64, not_after: i64, draw: f64) -> i64 {
-    let part = RENEW_FROM + (RENEW_TO - RENEW_FROM) * draw;
-    now + ((not_after - now) as f64 * part) as i64
+fn renewal_time(now: i64, not_after: i64, jitter: f64) -> i64 {
+    let fraction = RENEW_FROM + (RENEW_TO - RENEW_FROM) * jitter;
+    now + ((not_after - now) as f64 * fraction) as i64
 }
 
 #[cfg(test)]
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renewals_spread_over_a_fifth_of_the_life() {
+    fn renewals_spread_over_a_fifth_of_the_lifetime() {
         assert_eq!(1400, renewal_time(1000, 2000, 0.0));
         assert_eq!(1500, renewal_time(1000, 2000, 0.5));
         assert_eq!(1600, renewal_time(1000, 2000, 1.0));

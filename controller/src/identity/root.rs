@@ -9,8 +9,8 @@ use super::seal::{DataKey, Keyring, SealError};
 use super::{now, trial};
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
-use crate::model::{Root, RootPhase, Sealed, State};
-use crate::pki::{self, CertificateError, KeyError, Names, P256Key, Term};
+use crate::model::{Root, RootPhase, SealedSecret, State};
+use crate::pki::{self, CertificateError, KeyError, P256Key, SubjectNames, Validity};
 
 /// A root's life. Rotation, not expiry, is what ends it.
 const ROOT_LIFETIME: i64 = 10 * 365 * 86_400;
@@ -28,7 +28,7 @@ pub enum RootError {
     },
     /// The files do not make a root.
     #[error("cannot use the root CA in {path}: {reason}")]
-    Unfit {
+    Unusable {
         /// Which file.
         path: PathBuf,
         /// In what way.
@@ -38,10 +38,10 @@ pub enum RootError {
     #[error(
         "the cluster has no root CA yet; the leader creates it within seconds of the first election"
     )]
-    None,
+    Missing,
     /// The key is not the certificate's.
     #[error("the sealed root key does not match the active root certificate")]
-    OtherKey,
+    KeyMismatch,
     /// Sealing failed.
     #[error(transparent)]
     Seal(#[from] SealError),
@@ -54,117 +54,121 @@ pub enum RootError {
 }
 
 /// A root with its key in clear. Lives for one step.
-pub(super) struct OpenRoot {
+pub(super) struct UnsealedRoot {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) key: P256Key,
 }
 
 /// The command that gives a new cluster its root.
-pub(super) fn found(
+pub(super) fn bootstrap(
     state: &State,
     keyring: &Keyring,
     files: Option<&RootFiles>,
     extra_dns: &[String],
 ) -> Result<SetTrust, RootError> {
-    let new = obtain(state.mesh().trust_domain(), files, extra_dns)?;
+    let new = import_or_generate(state.mesh().trust_domain(), files, extra_dns)?;
     let (data_key, wrapped) = keyring.new_data_key(state.cluster_id())?;
     Ok(SetTrust {
         expected_revision: state.trust_revision(),
-        roots: vec![new.standing(RootPhase::Active)],
+        roots: vec![new.to_root(RootPhase::Active)],
         sealed: vec![wrapped, new.seal(&data_key, state.cluster_id())?],
     })
 }
 
-impl OpenRoot {
+impl UnsealedRoot {
     /// As it is agreed on, from now on in this phase.
-    pub(super) fn standing(&self, phase: RootPhase) -> Root {
+    pub(super) fn to_root(&self, phase: RootPhase) -> Root {
         Root {
             certificate: Bytes::copy_from_slice(&self.certificate),
             phase: phase as i32,
             since: now(),
-            crossed: Bytes::new(),
+            cross_signed: Bytes::new(),
         }
     }
 
     /// Its key, under its name.
-    pub(super) fn seal(&self, data_key: &DataKey, cluster_id: &str) -> Result<Sealed, RootError> {
-        let name = secret_of(&self.certificate);
+    pub(super) fn seal(
+        &self,
+        data_key: &DataKey,
+        cluster_id: &str,
+    ) -> Result<SealedSecret, RootError> {
+        let name = secret_name(&self.certificate);
         Ok(data_key.seal(cluster_id, &name, &self.key.to_pkcs8()?)?)
     }
 }
 
 /// What a root's key is called among the sealed secrets.
-pub(super) fn secret_of(certificate: &[u8]) -> String {
+pub(super) fn secret_name(certificate: &[u8]) -> String {
     format!("root/{}", hex::encode(pki::fingerprint(certificate)))
 }
 
 /// Imports a new root from `files`, or generates one. An imported root must be able to certify the
 /// trust domain and the DNS names of a controller, including `extra_dns`.
-pub(super) fn obtain(
+pub(super) fn import_or_generate(
     trust_domain: &str,
     files: Option<&RootFiles>,
     extra_dns: &[String],
-) -> Result<OpenRoot, RootError> {
+) -> Result<UnsealedRoot, RootError> {
     let Some(files) = files else {
-        let (certificate, key) = make(trust_domain)?;
-        return Ok(OpenRoot { certificate, key });
+        let (certificate, key) = generate(trust_domain)?;
+        return Ok(UnsealedRoot { certificate, key });
     };
-    let (certificate, key) = bring(files)?;
-    let root = OpenRoot { certificate, key };
-    trial::verify(&root, trust_domain, extra_dns).map_err(|error| RootError::Unfit {
+    let (certificate, key) = import(files)?;
+    let root = UnsealedRoot { certificate, key };
+    trial::verify(&root, trust_domain, extra_dns).map_err(|error| RootError::Unusable {
         path: files.certificate.clone(),
         reason: error.to_string(),
     })?;
     Ok(root)
 }
 
-fn make(trust_domain: &str) -> Result<(CertificateDer<'static>, P256Key), RootError> {
+fn generate(trust_domain: &str) -> Result<(CertificateDer<'static>, P256Key), RootError> {
     let key = P256Key::generate()?;
     // No two are called the same: some clients look for a certificate's issuer by its name.
-    let mark = hex::encode(&pki::fingerprint(key.public_info())[..4]);
-    let names = Names {
-        common_name: format!("Maille root {mark} of {trust_domain}"),
+    let suffix = hex::encode(&pki::fingerprint(key.spki())[..4]);
+    let names = SubjectNames {
+        common_name: format!("Maille root {suffix} of {trust_domain}"),
         uris: vec![format!("spiffe://{trust_domain}")],
-        ..Names::default()
+        ..SubjectNames::default()
     };
-    let term = Term {
-        not_before: now() - pki::BACKDATE,
+    let validity = Validity {
+        not_before: now() - pki::BACKDATE_SECS,
         not_after: now() + ROOT_LIFETIME,
     };
-    Ok((pki::self_signed(&names, term, &key)?, key))
+    Ok((pki::self_signed(&names, validity, &key)?, key))
 }
 
-fn bring(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootError> {
+fn import(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootError> {
     let read = |path: &PathBuf| {
         std::fs::read(path).map_err(|source| RootError::Read {
             path: path.clone(),
             source,
         })
     };
-    let unfit = |path: &PathBuf, reason: String| RootError::Unfit {
+    let unusable = |path: &PathBuf, reason: String| RootError::Unusable {
         path: path.clone(),
         reason,
     };
     let certificates = pki::parse_pem(&read(&files.certificate)?)
-        .map_err(|e| unfit(&files.certificate, e.to_string()))?;
+        .map_err(|e| unusable(&files.certificate, e.to_string()))?;
     let pem = zeroize::Zeroizing::new(read(&files.key)?);
-    let key = P256Key::from_pem(&pem).map_err(|e| unfit(&files.key, e.to_string()))?;
-    let certificate = certificates.into_iter().next().ok_or(RootError::None)?;
-    let facts = pki::parse(&certificate).map_err(|e| unfit(&files.certificate, e.to_string()))?;
-    if !facts.is_ca {
-        return Err(unfit(
+    let key = P256Key::from_pem(&pem).map_err(|e| unusable(&files.key, e.to_string()))?;
+    let certificate = certificates.into_iter().next().ok_or(RootError::Missing)?;
+    let info = pki::parse(&certificate).map_err(|e| unusable(&files.certificate, e.to_string()))?;
+    if !info.is_ca {
+        return Err(unusable(
             &files.certificate,
             "it cannot sign issuing certificates; its basicConstraints must have CA:TRUE and must not have a pathlen of 0".to_owned(),
         ));
     }
-    if facts.key_sha256 != pki::fingerprint(key.public_info()) {
-        return Err(unfit(
+    if info.key_sha256 != pki::fingerprint(key.spki()) {
+        return Err(unusable(
             &files.key,
             "the key does not match the certificate".to_owned(),
         ));
     }
-    if facts.term.not_after < now() + super::authority::ISSUER_LIFETIME {
-        return Err(unfit(
+    if info.validity.not_after < now() + super::authority::ISSUER_LIFETIME {
+        return Err(unusable(
             &files.certificate,
             "it expires within three days".to_owned(),
         ));
@@ -176,25 +180,25 @@ fn bring(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootEr
 ///
 /// # Errors
 /// It does not.
-pub fn check_key(state: &State, keyring: &Keyring) -> Result<(), RootError> {
+pub fn check_kek(state: &State, keyring: &Keyring) -> Result<(), RootError> {
     match state.mesh().active_root() {
-        Some(_) => open(state, keyring).map(drop),
+        Some(_) => unseal(state, keyring).map(drop),
         None => Ok(()),
     }
 }
 
 /// Opens the active root. Drop it as soon as it has signed.
-pub(super) fn open(state: &State, keyring: &Keyring) -> Result<OpenRoot, RootError> {
+pub(super) fn unseal(state: &State, keyring: &Keyring) -> Result<UnsealedRoot, RootError> {
     let active = state.mesh().active_root();
-    let certificate = &active.ok_or(RootError::None)?.certificate;
-    let clear = keyring
+    let certificate = &active.ok_or(RootError::Missing)?.certificate;
+    let plaintext = keyring
         .data_key(state)?
-        .open(state, &secret_of(certificate))?;
-    let key = P256Key::from_pkcs8(&clear)?;
-    if pki::parse(certificate)?.key_sha256 != pki::fingerprint(key.public_info()) {
-        return Err(RootError::OtherKey);
+        .unseal(state, &secret_name(certificate))?;
+    let key = P256Key::from_pkcs8(&plaintext)?;
+    if pki::parse(certificate)?.key_sha256 != pki::fingerprint(key.spki()) {
+        return Err(RootError::KeyMismatch);
     }
-    Ok(OpenRoot {
+    Ok(UnsealedRoot {
         certificate: CertificateDer::from(certificate.to_vec()),
         key,
     })

@@ -10,11 +10,11 @@ use super::root::{self, RootError};
 use super::seal::Keyring;
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
-use crate::model::{Root, RootPhase, Sealed, State};
+use crate::model::{Root, RootPhase, SealedSecret, State};
 use crate::pki;
 
 /// How long after the end of its last certificate a root stays, seconds: clocks differ.
-const CLOCKS: i64 = 30;
+const CLOCK_SKEW: i64 = 30;
 
 /// The step cannot be taken.
 #[derive(Debug, thiserror::Error)]
@@ -23,16 +23,16 @@ pub enum RotationError {
     #[error(
         "a root rotation is already in progress; follow it with `maille ca rotation`, and start the next one after it finishes"
     )]
-    UnderWay,
+    InProgress,
     /// Nothing was begun.
     #[error("no root rotation is in progress, so there is nothing to cancel")]
-    Nothing,
+    NotInProgress,
     /// The new root has signed.
     #[error(
         "cannot cancel the rotation: the new root is already trusted everywhere and signs \
          certificates; once the old root is retired, run `maille ca rotate` to replace the new one"
     )]
-    Signing,
+    AlreadyActive,
     /// The files were not changed.
     #[error(
         "this mesh uses an imported root CA, and the files under `root` in this controller's \
@@ -47,9 +47,9 @@ pub enum RotationError {
 
 /// What the roots and their certificates ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum RotationStep {
     /// Nothing, or time.
-    Nothing,
+    Wait,
     /// The root's life is nearly over: another one.
     Prepare,
     /// The new root is to sign as soon as everybody trusts it.
@@ -59,30 +59,32 @@ pub(super) enum Due {
 }
 
 /// What is due at this time, in Unix seconds.
-pub(super) fn due(state: &State, now: i64) -> Due {
+pub(super) fn next_step(state: &State, now: i64) -> RotationStep {
     let Some(active) = state.mesh().active_root() else {
-        return Due::Nothing;
+        return RotationStep::Wait;
     };
-    match other_root(state) {
+    match inactive_root(state) {
         None => match pki::parse(&active.certificate) {
-            Ok(facts) if facts.term.is_late(now) => Due::Prepare,
-            _ => Due::Nothing,
+            Ok(info) if info.validity.needs_renewal(now) => RotationStep::Prepare,
+            _ => RotationStep::Wait,
         },
-        Some(new) if new.phase() == RootPhase::Prepared => Due::Activate,
-        Some(old) if Remaining::of(state, old, now - CLOCKS).certificates == 0 => Due::Retire,
-        Some(_) => Due::Nothing,
+        Some(new) if new.phase() == RootPhase::Prepared => RotationStep::Activate,
+        Some(old) if RootUsage::at(state, old, now - CLOCK_SKEW).certificates == 0 => {
+            RotationStep::Retire
+        }
+        Some(_) => RotationStep::Wait,
     }
 }
 
 /// The root that does not sign yet, or not any more.
-pub fn other_root(state: &State) -> Option<&Root> {
+pub fn inactive_root(state: &State) -> Option<&Root> {
     let mut roots = state.mesh().roots().iter();
     roots.find(|root| root.phase() != RootPhase::Active)
 }
 
 /// What keeps an old root.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Remaining {
+pub struct RootUsage {
     /// How many certificates of it are good.
     pub certificates: u64,
     /// When the last of them ends, Unix seconds.
@@ -91,20 +93,20 @@ pub struct Remaining {
     pub signers: BTreeSet<String>,
 }
 
-impl Remaining {
+impl RootUsage {
     /// At this time, in Unix seconds.
-    pub fn of(state: &State, root: &Root, now: i64) -> Self {
-        let mut remaining = Self::default();
-        let good = state.good_certificates(now);
-        for record in good.filter(|record| record.leads_to(root)) {
-            remaining.certificates += 1;
-            remaining.until = record.not_after.max(remaining.until);
+    pub fn at(state: &State, root: &Root, now: i64) -> Self {
+        let mut usage = Self::default();
+        let valid = state.valid_certificates(now);
+        for record in valid.filter(|record| record.chains_to(root)) {
+            usage.certificates += 1;
+            usage.until = record.not_after.max(usage.until);
             // A certificate is good from five minutes before it was made.
             if record.not_before > root.since {
-                remaining.signers.insert(record.controller.clone());
+                usage.signers.insert(record.controller.clone());
             }
         }
-        remaining
+        usage
     }
 }
 
@@ -115,38 +117,43 @@ pub(super) fn prepare(
     files: Option<&RootFiles>,
     extra_dns: &[String],
 ) -> Result<SetTrust, RotationError> {
-    if other_root(state).is_some() {
-        return Err(RotationError::UnderWay);
+    if inactive_root(state).is_some() {
+        return Err(RotationError::InProgress);
     }
-    let before = root::open(state, keyring)?;
-    let new = root::obtain(state.mesh().trust_domain(), files, extra_dns)?;
-    if new.certificate == before.certificate {
+    let current = root::unseal(state, keyring)?;
+    let new = root::import_or_generate(state.mesh().trust_domain(), files, extra_dns)?;
+    if new.certificate == current.certificate {
         return Err(RotationError::SameFiles);
     }
-    let crossed = pki::cross_signed(&new.certificate, &new.key, &before.certificate, &before.key);
-    let crossed = crossed.map_err(RootError::from)?;
+    let cross_signed = pki::cross_signed(
+        &new.certificate,
+        &new.key,
+        &current.certificate,
+        &current.key,
+    );
+    let cross_signed = cross_signed.map_err(RootError::from)?;
     let data_key = keyring.data_key(state).map_err(RootError::from)?;
-    let mut trust = unchanged(state);
+    let mut trust = current_trust(state);
     trust.roots.push(Root {
-        crossed: Bytes::copy_from_slice(&crossed),
-        ..new.standing(RootPhase::Prepared)
+        cross_signed: Bytes::copy_from_slice(&cross_signed),
+        ..new.to_root(RootPhase::Prepared)
     });
     trust.sealed.push(new.seal(&data_key, state.cluster_id())?);
     Ok(trust)
 }
 
 /// The new root goes again.
-pub(super) fn abandon(state: &State) -> Result<SetTrust, RotationError> {
-    match other_root(state).map(Root::phase) {
-        Some(RootPhase::Prepared) => Ok(without(state, RootPhase::Prepared)),
-        Some(_) => Err(RotationError::Signing),
-        None => Err(RotationError::Nothing),
+pub(super) fn cancel(state: &State) -> Result<SetTrust, RotationError> {
+    match inactive_root(state).map(Root::phase) {
+        Some(RootPhase::Prepared) => Ok(remove_phase(state, RootPhase::Prepared)),
+        Some(_) => Err(RotationError::AlreadyActive),
+        None => Err(RotationError::NotInProgress),
     }
 }
 
 /// The new root signs from now on (Unix seconds), the old one does not.
 pub(super) fn activate(state: &State, now: i64) -> SetTrust {
-    let mut trust = unchanged(state);
+    let mut trust = current_trust(state);
     for root in &mut trust.roots {
         root.set_phase(match root.phase() {
             RootPhase::Prepared => RootPhase::Active,
@@ -159,37 +166,37 @@ pub(super) fn activate(state: &State, now: i64) -> SetTrust {
 
 /// The old root goes, and its key.
 pub(super) fn retire(state: &State) -> SetTrust {
-    without(state, RootPhase::Retiring)
+    remove_phase(state, RootPhase::Retiring)
 }
 
-fn unchanged(state: &State) -> SetTrust {
+fn current_trust(state: &State) -> SetTrust {
     SetTrust {
         expected_revision: state.trust_revision(),
         roots: state.mesh().roots().to_vec(),
         sealed: state
             .sealed()
             .values()
-            .map(|one| Sealed::clone(one))
+            .map(|secret| SealedSecret::clone(secret))
             .collect(),
     }
 }
 
 /// Without the root in this phase.
-fn without(state: &State, phase: RootPhase) -> SetTrust {
-    let mut trust = unchanged(state);
-    let going = state
+fn remove_phase(state: &State, phase: RootPhase) -> SetTrust {
+    let mut trust = current_trust(state);
+    let removed = state
         .mesh()
         .roots()
         .iter()
         .filter(|root| root.phase() == phase);
-    let keys: Vec<String> = going
-        .map(|root| root::secret_of(&root.certificate))
+    let keys: Vec<String> = removed
+        .map(|root| root::secret_name(&root.certificate))
         .collect();
     trust.roots.retain(|root| root.phase() != phase);
     trust.sealed.retain(|secret| !keys.contains(&secret.name));
     for root in &mut trust.roots {
         // Nobody is left who knows only the one before.
-        root.crossed.clear();
+        root.cross_signed.clear();
     }
     trust
 }

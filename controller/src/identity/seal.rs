@@ -8,16 +8,16 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 use bytes::{BufMut, Bytes, BytesMut};
 use zeroize::Zeroizing;
 
-use crate::model::{Sealed, State};
+use crate::model::{SealedSecret, State};
 use crate::peer_ca::Kek;
 
 /// The name of the wrapped data key among the sealed secrets.
 const DATA_KEY: &str = "data-key";
 /// The layout `[u8 format][16 scope][12 nonce][ciphertext and tag]`.
 const FORMAT: u8 = 1;
-const SCOPE: usize = 16;
-const NONCE: usize = 12;
-const KEY: usize = 32;
+const SCOPE_LEN: usize = 16;
+const NONCE_LEN: usize = 12;
+const KEY_LEN: usize = 32;
 
 /// A secret could not be sealed or opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum SealError {
         "the sealed secrets were encrypted with the key-encryption key {theirs}, but this \
          controller has {ours}; copy the cluster's `kek` into its secrets directory"
     )]
-    OtherKek {
+    KekMismatch {
         /// What wrapped them.
         theirs: String,
         /// What is here.
@@ -40,7 +40,7 @@ pub enum SealError {
     #[error(
         "cannot decrypt the sealed secret `{0}`: it was modified, was swapped with another, or has a newer format"
     )]
-    Damaged(String),
+    Decrypt(String),
     /// The cipher refused to work.
     #[error("cannot encrypt the sealed secret `{0}`")]
     Encrypt(String),
@@ -56,7 +56,7 @@ pub struct Keyring {
 /// A data key in clear, for as long as it is in use.
 pub(super) struct DataKey {
     id: String,
-    bytes: Zeroizing<[u8; KEY]>,
+    bytes: Zeroizing<[u8; KEY_LEN]>,
 }
 
 impl Keyring {
@@ -72,8 +72,11 @@ impl Keyring {
     }
 
     /// Draws a data key and answers it with its wrapped form, to be proposed together with what it seals.
-    pub(super) fn new_data_key(&self, cluster_id: &str) -> Result<(DataKey, Sealed), SealError> {
-        let bytes = Zeroizing::new(rand::random::<[u8; KEY]>());
+    pub(super) fn new_data_key(
+        &self,
+        cluster_id: &str,
+    ) -> Result<(DataKey, SealedSecret), SealError> {
+        let bytes = Zeroizing::new(rand::random::<[u8; KEY_LEN]>());
         let key = DataKey {
             id: key_id("data-key", &bytes),
             bytes,
@@ -87,7 +90,7 @@ impl Keyring {
         )?;
         Ok((
             key,
-            Sealed {
+            SealedSecret {
                 name: DATA_KEY.to_owned(),
                 sealed_by: self.id.clone(),
                 blob,
@@ -102,17 +105,17 @@ impl Keyring {
             .get(DATA_KEY)
             .ok_or_else(|| SealError::Missing(DATA_KEY.to_owned()))?;
         if sealed.sealed_by != self.id {
-            return Err(SealError::OtherKek {
+            return Err(SealError::KekMismatch {
                 theirs: sealed.sealed_by.clone(),
                 ours: self.id.clone(),
             });
         }
-        let clear = decrypt(self.kek.bytes(), sealed)?;
+        let plaintext = decrypt(self.kek.bytes(), sealed)?;
         let bytes = Zeroizing::new(
-            clear
+            plaintext
                 .as_slice()
                 .try_into()
-                .map_err(|_| SealError::Damaged(DATA_KEY.to_owned()))?,
+                .map_err(|_| SealError::Decrypt(DATA_KEY.to_owned()))?,
         );
         Ok(DataKey {
             id: key_id("data-key", &bytes),
@@ -123,7 +126,7 @@ impl Keyring {
 
 impl DataKey {
     #[cfg(test)]
-    pub(super) fn clear(&self) -> &[u8] {
+    pub(super) fn as_bytes(&self) -> &[u8] {
         self.bytes.as_slice()
     }
 
@@ -132,10 +135,10 @@ impl DataKey {
         &self,
         cluster_id: &str,
         name: &str,
-        clear: &[u8],
-    ) -> Result<Sealed, SealError> {
-        let blob = encrypt(&self.bytes, cluster_id, name, &self.id, clear)?;
-        Ok(Sealed {
+        plaintext: &[u8],
+    ) -> Result<SealedSecret, SealError> {
+        let blob = encrypt(&self.bytes, cluster_id, name, &self.id, plaintext)?;
+        Ok(SealedSecret {
             name: name.to_owned(),
             sealed_by: self.id.clone(),
             blob,
@@ -143,20 +146,24 @@ impl DataKey {
     }
 
     /// Decrypts the state's secret of that name.
-    pub(super) fn open(&self, state: &State, name: &str) -> Result<Zeroizing<Vec<u8>>, SealError> {
+    pub(super) fn unseal(
+        &self,
+        state: &State,
+        name: &str,
+    ) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let sealed = state
             .sealed()
             .get(name)
             .ok_or_else(|| SealError::Missing(name.to_owned()))?;
         if sealed.sealed_by != self.id {
-            return Err(SealError::Damaged(name.to_owned()));
+            return Err(SealError::Decrypt(name.to_owned()));
         }
         decrypt(&self.bytes, sealed)
     }
 }
 
 /// A key's public name: derived one way, so it tells nothing of the key.
-fn key_id(purpose: &'static str, key: &[u8; KEY]) -> String {
+fn key_id(purpose: &'static str, key: &[u8; KEY_LEN]) -> String {
     struct Length;
     impl KeyType for Length {
         fn len(&self) -> usize {
@@ -172,7 +179,7 @@ fn key_id(purpose: &'static str, key: &[u8; KEY]) -> String {
     format!("{purpose}/{}", hex::encode(id))
 }
 
-fn aad(scope: &[u8; SCOPE], name: &str, sealed_by: &str) -> Vec<u8> {
+fn aad(scope: &[u8; SCOPE_LEN], name: &str, sealed_by: &str) -> Vec<u8> {
     let mut aad = BytesMut::new();
     aad.put_slice(b"maille sealed secret");
     aad.put_u8(FORMAT);
@@ -184,7 +191,7 @@ fn aad(scope: &[u8; SCOPE], name: &str, sealed_by: &str) -> Vec<u8> {
     aad.to_vec()
 }
 
-fn cipher(key: &[u8; KEY]) -> LessSafeKey {
+fn cipher(key: &[u8; KEY_LEN]) -> LessSafeKey {
     LessSafeKey::new(
         UnboundKey::new(&AES_256_GCM_SIV, key).expect("the key has the cipher's length"),
     )
@@ -193,28 +200,30 @@ fn cipher(key: &[u8; KEY]) -> LessSafeKey {
 /// The cluster in which a secret is sealed stands in the blob: after a restore into another cluster it still opens, and
 /// bytes from elsewhere never do.
 fn encrypt(
-    key: &[u8; KEY],
+    key: &[u8; KEY_LEN],
     cluster_id: &str,
     name: &str,
-    by: &str,
-    clear: &[u8],
+    sealed_by: &str,
+    plaintext: &[u8],
 ) -> Result<Bytes, SealError> {
     let failed = || SealError::Encrypt(name.to_owned());
     let scope = *uuid::Uuid::parse_str(cluster_id)
         .map_err(|_| failed())?
         .as_bytes();
-    let nonce: [u8; NONCE] = rand::random();
+    let nonce: [u8; NONCE_LEN] = rand::random();
     // With room for the tag: growing would leave a copy of the secret behind.
-    let mut sealed = Zeroizing::new(Vec::with_capacity(clear.len() + AES_256_GCM_SIV.tag_len()));
-    sealed.extend_from_slice(clear);
+    let mut sealed = Zeroizing::new(Vec::with_capacity(
+        plaintext.len() + AES_256_GCM_SIV.tag_len(),
+    ));
+    sealed.extend_from_slice(plaintext);
     cipher(key)
         .seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
-            Aad::from(aad(&scope, name, by)),
+            Aad::from(aad(&scope, name, sealed_by)),
             &mut *sealed,
         )
         .map_err(|_| failed())?;
-    let mut blob = BytesMut::with_capacity(1 + SCOPE + NONCE + sealed.len());
+    let mut blob = BytesMut::with_capacity(1 + SCOPE_LEN + NONCE_LEN + sealed.len());
     blob.put_u8(FORMAT);
     blob.put_slice(&scope);
     blob.put_slice(&nonce);
@@ -222,28 +231,28 @@ fn encrypt(
     Ok(blob.freeze())
 }
 
-fn decrypt(key: &[u8; KEY], sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, SealError> {
-    let damaged = || SealError::Damaged(sealed.name.clone());
+fn decrypt(key: &[u8; KEY_LEN], sealed: &SealedSecret) -> Result<Zeroizing<Vec<u8>>, SealError> {
+    let failed = || SealError::Decrypt(sealed.name.clone());
     let (head, body) = sealed
         .blob
-        .split_at_checked(1 + SCOPE + NONCE)
-        .ok_or_else(damaged)?;
+        .split_at_checked(1 + SCOPE_LEN + NONCE_LEN)
+        .ok_or_else(failed)?;
     if head[0] != FORMAT {
-        return Err(damaged());
+        return Err(failed());
     }
-    let scope: [u8; SCOPE] = head[1..=SCOPE].try_into().map_err(|_| damaged())?;
-    let nonce: [u8; NONCE] = head[1 + SCOPE..].try_into().map_err(|_| damaged())?;
-    let mut clear = Zeroizing::new(body.to_vec());
+    let scope: [u8; SCOPE_LEN] = head[1..=SCOPE_LEN].try_into().map_err(|_| failed())?;
+    let nonce: [u8; NONCE_LEN] = head[1 + SCOPE_LEN..].try_into().map_err(|_| failed())?;
+    let mut plaintext = Zeroizing::new(body.to_vec());
     let length = cipher(key)
         .open_in_place(
             Nonce::assume_unique_for_key(nonce),
             Aad::from(aad(&scope, &sealed.name, &sealed.sealed_by)),
-            &mut clear,
+            &mut plaintext,
         )
-        .map_err(|_| damaged())?
+        .map_err(|_| failed())?
         .len();
-    clear.truncate(length);
-    Ok(clear)
+    plaintext.truncate(length);
+    Ok(plaintext)
 }
 
 #[cfg(test)]
@@ -254,30 +263,30 @@ mod tests {
     const CLUSTER: &str = "0c6a3a3e-6b0c-4b8f-9a54-000000000001";
 
     #[test]
-    fn a_secret_opens_only_under_its_name_its_key_and_unchanged() {
-        let key = [7; KEY];
-        let sealed = |blob: Bytes, name: &str, by: &str| Sealed {
+    fn decryption_needs_the_same_name_key_and_bytes() {
+        let key = [7; KEY_LEN];
+        let sealed = |blob: Bytes, name: &str, sealed_by: &str| SealedSecret {
             name: name.to_owned(),
-            sealed_by: by.to_owned(),
+            sealed_by: sealed_by.to_owned(),
             blob,
         };
         let blob = encrypt(&key, CLUSTER, "root/1", "data-key/1", b"the secret").unwrap();
         let opened = decrypt(&key, &sealed(blob.clone(), "root/1", "data-key/1")).unwrap();
         assert_eq!(b"the secret", opened.as_slice());
 
-        decrypt(&[8; KEY], &sealed(blob.clone(), "root/1", "data-key/1")).unwrap_err();
+        decrypt(&[8; KEY_LEN], &sealed(blob.clone(), "root/1", "data-key/1")).unwrap_err();
         decrypt(&key, &sealed(blob.clone(), "root/2", "data-key/1")).unwrap_err();
         decrypt(&key, &sealed(blob.clone(), "root/1", "data-key/2")).unwrap_err();
-        for place in 0..blob.len() {
+        for index in 0..blob.len() {
             let mut changed = blob.to_vec();
-            changed[place] ^= 1;
+            changed[index] ^= 1;
             decrypt(&key, &sealed(changed.into(), "root/1", "data-key/1")).unwrap_err();
         }
         decrypt(&key, &sealed(blob.slice(..20), "root/1", "data-key/1")).unwrap_err();
     }
 
     #[test]
-    fn a_keys_name_is_not_its_bytes() {
+    fn key_id_does_not_reveal_the_key() {
         let keyring = Keyring::new(Kek::new([0xAB; 32]));
         assert!(
             keyring.id().starts_with("kek/") && !keyring.id().contains("abab"),

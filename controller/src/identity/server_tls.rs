@@ -20,7 +20,7 @@ use crate::tls::{self, ALPN_H2, RotatingCertificate};
 pub struct ServerTls {
     config: Arc<ServerConfig>,
     certificate: Arc<RotatingCertificate>,
-    clients: Arc<MeshClients>,
+    client_verifier: Arc<MeshClientVerifier>,
 }
 
 impl Default for ServerTls {
@@ -33,11 +33,11 @@ impl ServerTls {
     /// Without a certificate and without roots.
     pub fn new() -> Self {
         let certificate = RotatingCertificate::empty();
-        let clients = Arc::new(MeshClients::new());
+        let client_verifier = Arc::new(MeshClientVerifier::new());
         let mut config = ServerConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
             .expect("aws-lc speaks TLS 1.3")
-            .with_client_cert_verifier(Arc::clone(&clients) as _)
+            .with_client_cert_verifier(Arc::clone(&client_verifier) as _)
             .with_cert_resolver(Arc::clone(&certificate) as _);
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         // A resumed session would carry a certificate past its end or past a change of roots.
@@ -45,7 +45,7 @@ impl ServerTls {
         Self {
             config: Arc::new(config),
             certificate,
-            clients,
+            client_verifier,
         }
     }
 
@@ -77,44 +77,44 @@ impl ServerTls {
     }
 
     /// Trusts clients that chain to these roots from now on.
-    pub(super) fn trust(&self, roots: &[CertificateDer<'static>]) -> Result<(), String> {
+    pub(super) fn set_roots(&self, roots: &[CertificateDer<'static>]) -> Result<(), String> {
         let mut store = RootCertStore::empty();
         for root in roots {
-            store
-                .add(root.clone())
-                .map_err(|failure| failure.to_string())?;
+            store.add(root.clone()).map_err(|error| error.to_string())?;
         }
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(store), tls::provider())
                 .build()
-                .map_err(|failure| failure.to_string())?;
-        self.clients.verifier.store(Some(Arc::new(verifier)));
+                .map_err(|error| error.to_string())?;
+        self.client_verifier
+            .verifier
+            .store(Some(Arc::new(verifier)));
         Ok(())
     }
 
     /// Whether a client with this chain was to be trusted at a moment, Unix seconds, by the roots of today.
-    pub(super) fn trusted_at(
+    pub(super) fn verify_at(
         &self,
         leaf: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
-        moment: i64,
+        time: i64,
     ) -> Result<(), Error> {
-        let moment = Duration::from_secs(moment.max(0).unsigned_abs());
-        let moment = UnixTime::since_unix_epoch(moment);
-        self.clients
-            .verify_client_cert(leaf, issuers, moment)
+        let time = Duration::from_secs(time.max(0).unsigned_abs());
+        let time = UnixTime::since_unix_epoch(time);
+        self.client_verifier
+            .verify_client_cert(leaf, issuers, time)
             .map(drop)
     }
 }
 
 /// Clients may present a certificate; one that is presented must chain to the mesh's roots.
 #[derive(Debug)]
-struct MeshClients {
+struct MeshClientVerifier {
     verifier: ArcSwapOption<Arc<dyn ClientCertVerifier>>,
     schemes: Vec<SignatureScheme>,
 }
 
-impl MeshClients {
+impl MeshClientVerifier {
     fn new() -> Self {
         let schemes = tls::provider()
             .signature_verification_algorithms
@@ -133,7 +133,7 @@ impl MeshClients {
     }
 }
 
-impl ClientCertVerifier for MeshClients {
+impl ClientCertVerifier for MeshClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -11,16 +11,16 @@ use xds_api::maille::v1::{
     BundleRequest, BundleResponse, CertifyRequest, CertifyResponse, SecretsRequest, SecretsResponse,
 };
 
-use super::authority::{Asking, Authority};
-use super::bootstrap_server::{HandoutError, hand_out};
+use super::authority::{Authority, CertifyInput};
+use super::bootstrap_server::{SecretsRequestError, secrets_for_token};
 use super::issue::IssueError;
-use super::token_review::AccountError;
-use crate::consensus::AgreementError;
+use super::token_review::TokenReviewError;
+use crate::consensus::ConsensusError;
 use crate::model::State;
 use crate::tls::Caller;
 
 /// A request holds a PKCS#10 and a token; far below this.
-const MAX_REQUEST: usize = 64 * 1024;
+const MAX_REQUEST_BYTES: usize = 64 * 1024;
 
 /// Answers `maille.v1.Identity`.
 #[derive(Debug, Clone)]
@@ -32,7 +32,8 @@ pub struct IdentityService {
 impl IdentityService {
     /// The tonic service; `secrets` is the secrets directory. `tls::Caller` must stand in each request's extensions.
     pub fn server(authority: Authority, secrets: PathBuf) -> IdentityServer<Self> {
-        IdentityServer::new(Self { authority, secrets }).max_decoding_message_size(MAX_REQUEST)
+        IdentityServer::new(Self { authority, secrets })
+            .max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 }
 
@@ -42,7 +43,7 @@ impl Identity for IdentityService {
         &self,
         _request: Request<BundleRequest>,
     ) -> Result<Response<BundleResponse>, Status> {
-        let state = self.authority.agreement().state().borrow().clone();
+        let state = self.authority.consensus().state().borrow().clone();
         if state.mesh().roots().is_empty() {
             return Err(Status::unavailable(
                 "the mesh has no root CA yet; retry in a second",
@@ -60,37 +61,37 @@ impl Identity for IdentityService {
     ) -> Result<Response<CertifyResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let message = request.into_inner();
-        let asking = Asking {
-            request: &message.csr,
+        let input = CertifyInput {
+            csr: &message.csr,
             token: &message.join_token,
             account_token: &message.service_account_token,
             leaf: caller.as_ref().and_then(|caller| caller.leaf.as_deref()),
-            lapsed: message.lapsed.as_ref(),
+            expired: message.lapsed.as_ref(),
             workload: &message.workload,
         };
         let remote = caller.as_ref().and_then(|caller| caller.remote);
-        let certified = self.authority.certify(asking).await.map_err(|refusal| {
-            info!(?remote, workload = message.workload, %refusal, "cannot issue a certificate");
-            status(&refusal)
+        let issued = self.authority.certify(input).await.map_err(|error| {
+            info!(?remote, workload = message.workload, refusal = %error, "cannot issue a certificate");
+            issue_status(&error)
         })?;
         Ok(Response::new(CertifyResponse {
-            spiffe_id: certified.spiffe_id,
-            chain: certified
+            spiffe_id: issued.spiffe_id,
+            chain: issued
                 .chain
                 .iter()
                 .map(|der| Bytes::copy_from_slice(der))
                 .collect(),
-            roots: roots(&certified.state),
-            not_before: certified.not_before,
-            not_after: certified.not_after,
-            renew_at: certified.renew_at,
+            roots: roots(&issued.state),
+            not_before: issued.not_before,
+            not_after: issued.not_after,
+            renew_at: issued.renew_at,
             server_time_millis: SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .map_or(0, |since| {
                     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
                 }),
-            incarnation: certified.state.mesh().incarnation(),
-            index: certified.state.mesh().index(),
+            incarnation: issued.state.mesh().incarnation(),
+            index: issued.state.mesh().index(),
         }))
     }
 
@@ -104,8 +105,8 @@ impl Identity for IdentityService {
             .and_then(|caller| caller.remote);
         let token = request.into_inner().join_token;
         // A read, for the token may have been made a moment ago at another controller.
-        let state = self.authority.agreement().read().await?;
-        match hand_out(&state, &token, &self.secrets) {
+        let state = self.authority.consensus().read().await?;
+        match secrets_for_token(&state, &token, &self.secrets) {
             Ok((token, secrets)) => {
                 info!(
                     ?remote,
@@ -113,18 +114,18 @@ impl Identity for IdentityService {
                 );
                 Ok(Response::new(secrets))
             }
-            Err(refusal) => {
-                warn!(?remote, %refusal, "rejected a request for the cluster secrets");
-                Err(handout_status(&refusal))
+            Err(error) => {
+                warn!(?remote, refusal = %error, "rejected a request for the cluster secrets");
+                Err(secrets_status(&error))
             }
         }
     }
 }
 
-fn handout_status(refusal: &HandoutError) -> Status {
-    match refusal {
-        HandoutError::Token(_) => Status::unauthenticated(refusal.to_string()),
-        HandoutError::Secrets(source) => Status::internal(format!("{refusal}: {source}")),
+fn secrets_status(error: &SecretsRequestError) -> Status {
+    match error {
+        SecretsRequestError::Token(_) => Status::unauthenticated(error.to_string()),
+        SecretsRequestError::Secrets(source) => Status::internal(format!("{error}: {source}")),
     }
 }
 
@@ -137,22 +138,24 @@ fn roots(state: &State) -> Vec<Bytes> {
         .collect()
 }
 
-fn status(refusal: &IssueError) -> Status {
-    let text = refusal.to_string();
-    match refusal {
-        IssueError::Request(_) | IssueError::Workload(_) => Status::invalid_argument(text),
-        IssueError::Account(AccountError::Unavailable(_)) => Status::unavailable(text),
-        IssueError::Account(_)
+fn issue_status(error: &IssueError) -> Status {
+    let text = error.to_string();
+    match error {
+        IssueError::Csr(_) | IssueError::InvalidWorkload(_) => Status::invalid_argument(text),
+        IssueError::TokenReview(TokenReviewError::Unavailable(_)) => Status::unavailable(text),
+        IssueError::TokenReview(_)
         | IssueError::Token(_)
-        | IssueError::Lapsed(_)
-        | IssueError::Nobody
-        | IssueError::Gone(_)
+        | IssueError::Expired(_)
+        | IssueError::NoCredentials
+        | IssueError::PodGone(_)
         | IssueError::NotRenewable(_) => Status::unauthenticated(text),
-        IssueError::Busy | IssueError::TooOften(_) => Status::resource_exhausted(text),
-        IssueError::Another { .. } | IssueError::Revoked(_) => Status::permission_denied(text),
-        IssueError::Refused(_) => Status::failed_precondition(text),
+        IssueError::Busy | IssueError::RateLimited(_) => Status::resource_exhausted(text),
+        IssueError::IdentityMismatch { .. } | IssueError::Revoked(_) => {
+            Status::permission_denied(text)
+        }
+        IssueError::Rejected(_) => Status::failed_precondition(text),
         IssueError::NotIssuing(_)
-        | IssueError::Agreement(AgreementError::Unknown(_) | AgreementError::Unavailable(_)) => {
+        | IssueError::Consensus(ConsensusError::Unknown(_) | ConsensusError::Unavailable(_)) => {
             Status::unavailable(text)
         }
         IssueError::Sign(_) => Status::internal(text),

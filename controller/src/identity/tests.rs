@@ -20,19 +20,19 @@ use rustls_pki_types::CertificateDer;
 
 use super::*;
 use crate::config::RootFiles;
-use crate::consensus::alone::Alone;
-use crate::consensus::{Agreement, AgreementError};
+use crate::consensus::alone::FakeConsensus;
+use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{Command, Proposal, TokenPurpose};
 use crate::peer_ca::Kek;
-use crate::pki::{self, Facts, P256Key};
+use crate::pki::{self, CertificateInfo, P256Key};
 use crate::supervise::Supervisor;
 use xds_api::join_token::JoinToken;
 
 const KEK: [u8; 32] = [0x5A; 32];
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Site {
-    alone: Arc<Alone>,
+struct TestCa {
+    cluster: Arc<FakeConsensus>,
     authority: Authority,
     server_tls: ServerTls,
     supervisor: Supervisor,
@@ -44,119 +44,124 @@ fn settings() -> AuthoritySettings {
         leaf_lifetime: Duration::from_secs(24 * 3600),
         renew_expired_for: Duration::from_secs(72 * 3600),
         root: None,
-        names: Vec::new(),
-        accounts: None,
+        dns_names: Vec::new(),
+        token_reviewer: None,
     }
 }
 
-fn start(alone: &Arc<Alone>, kek: [u8; 32], settings: AuthoritySettings) -> Site {
+fn start(cluster: &Arc<FakeConsensus>, kek: [u8; 32], settings: AuthoritySettings) -> TestCa {
     let mut supervisor = Supervisor::new();
     let stage = supervisor.stage("identity");
     let server_tls = ServerTls::new();
-    let agreement: Arc<dyn Agreement> = Arc::clone(alone) as _;
+    let consensus: Arc<dyn Consensus> = Arc::clone(cluster) as _;
     let keyring = Keyring::new(Kek::new(kek));
-    let authority = Authority::start(&stage, settings, keyring, agreement, server_tls.clone());
-    Site {
-        alone: Arc::clone(alone),
+    let authority = Authority::start(&stage, settings, keyring, consensus, server_tls.clone());
+    TestCa {
+        cluster: Arc::clone(cluster),
         authority,
         server_tls,
         supervisor,
     }
 }
 
-impl Site {
-    async fn issuing() -> Self {
-        Self::issuing_by(settings()).await
+impl TestCa {
+    async fn ready() -> Self {
+        Self::ready_with(settings()).await
     }
 
-    async fn issuing_by(settings: AuthoritySettings) -> Self {
-        let site = start(&Alone::new(), KEK, settings);
-        site.served().await;
-        site
+    async fn ready_with(settings: AuthoritySettings) -> Self {
+        let ca = start(&FakeConsensus::new(), KEK, settings);
+        ca.wait_until_ready().await;
+        ca
     }
 
     /// Waits until it issues and can be called.
-    async fn served(&self) {
-        self.stands(|standing| *standing == Standing::Issuing).await;
-        let until = tokio::time::Instant::now() + LIMIT;
+    async fn wait_until_ready(&self) {
+        self.wait_for_state(|state| *state == CaState::Issuing)
+            .await;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !self.server_tls.is_ready() {
-            assert!(tokio::time::Instant::now() < until, "no server certificate");
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "no server certificate"
+            );
             tokio::task::yield_now().await;
         }
     }
 
-    async fn stands(&self, fits: impl FnMut(&Standing) -> bool) -> Standing {
-        let mut standing = self.authority.standing();
-        let waited = tokio::time::timeout(LIMIT, standing.wait_for(fits)).await;
-        match waited {
-            Ok(standing) => standing.unwrap().clone(),
-            Err(_) => panic!(
-                "last seen: {:?}",
-                self.authority.standing().borrow().clone()
-            ),
+    async fn wait_for_state(&self, predicate: impl FnMut(&CaState) -> bool) -> CaState {
+        let mut state = self.authority.state();
+        let result = tokio::time::timeout(TIMEOUT, state.wait_for(predicate)).await;
+        match result {
+            Ok(state) => state.unwrap().clone(),
+            Err(_) => panic!("last seen: {:?}", self.authority.state().borrow().clone()),
         }
     }
 
-    fn token(&self, change: impl FnOnce(&mut NewToken)) -> JoinToken {
-        let mut wanted = NewToken {
+    fn token(&self, change: impl FnOnce(&mut TokenSpec)) -> JoinToken {
+        let mut spec = TokenSpec {
             purpose: TokenPurpose::Workload,
             namespace: "shop".to_owned(),
             service_account: "web".to_owned(),
             lifetime_seconds: 0,
         };
-        change(&mut wanted);
-        let (token, shown) = new_token(&self.alone.now(), &wanted).unwrap();
+        change(&mut spec);
+        let (token, join_token) = new_token(&self.cluster.current(), &spec).unwrap();
         self.write(Command::CreateToken(token));
-        shown
+        join_token
     }
 
     fn write(&self, command: Command) {
-        self.alone.write(command);
+        self.cluster.write(command);
     }
 
-    async fn certify(&self, token: &JoinToken) -> Result<Certified, IssueError> {
+    async fn certify(&self, token: &JoinToken) -> Result<IssuedCertificate, IssueError> {
         let key = P256Key::generate().unwrap();
         self.certify_key(token, &key).await
     }
 
-    async fn certify_key(&self, token: &JoinToken, key: &P256Key) -> Result<Certified, IssueError> {
+    async fn certify_key(
+        &self,
+        token: &JoinToken,
+        key: &P256Key,
+    ) -> Result<IssuedCertificate, IssueError> {
         let text = token.to_string();
-        let request = request(key);
+        let request = csr(key);
         self.authority
-            .certify(Asking {
-                request: &request,
+            .certify(CertifyInput {
+                csr: &request,
                 token: &text,
                 account_token: "",
                 leaf: None,
-                lapsed: None,
+                expired: None,
                 workload: "shop/web-1",
             })
             .await
     }
 
-    async fn renew(&self, leaf: Option<&Facts>) -> Result<Certified, IssueError> {
-        let request = request(&P256Key::generate().unwrap());
+    async fn renew(&self, leaf: Option<&CertificateInfo>) -> Result<IssuedCertificate, IssueError> {
+        let request = csr(&P256Key::generate().unwrap());
         self.authority
-            .certify(Asking {
-                request: &request,
+            .certify(CertifyInput {
+                csr: &request,
                 token: "",
                 account_token: "",
                 leaf,
-                lapsed: None,
+                expired: None,
                 workload: "shop/web-1",
             })
             .await
     }
 }
 
-fn request(key: &P256Key) -> Vec<u8> {
-    request_naming(key, Vec::new())
+fn csr(key: &P256Key) -> Vec<u8> {
+    csr_with_sans(key, Vec::new())
 }
 
-fn request_naming(key: &P256Key, names: Vec<SanType>) -> Vec<u8> {
-    let mut wanted = CertificateParams::default();
-    wanted.subject_alt_names = names;
-    wanted.serialize_request(key).unwrap().der().to_vec()
+fn csr_with_sans(key: &P256Key, names: Vec<SanType>) -> Vec<u8> {
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = names;
+    params.serialize_request(key).unwrap().der().to_vec()
 }
 
 fn uri(name: &str) -> SanType {
@@ -164,33 +169,33 @@ fn uri(name: &str) -> SanType {
 }
 
 /// A root of our own.
-fn own_root() -> (CertificateDer<'static>, P256Key) {
+fn generate_root() -> (CertificateDer<'static>, P256Key) {
     let key = P256Key::generate().unwrap();
-    let names = pki::Names {
+    let names = pki::SubjectNames {
         common_name: "Our root".to_owned(),
-        ..pki::Names::default()
+        ..pki::SubjectNames::default()
     };
-    let term = pki::Term {
+    let validity = pki::Validity {
         not_before: now() - 100 * 86_400,
         not_after: now() + 365 * 86_400,
     };
-    (pki::self_signed(&names, term, &key).unwrap(), key)
+    (pki::self_signed(&names, validity, &key).unwrap(), key)
 }
 
 /// Files with a root and a key, to be brought along.
-fn root_files(here: &Path, root: &CertificateDer<'static>, key: &P256Key) -> RootFiles {
+fn root_files(dir: &Path, root: &CertificateDer<'static>, key: &P256Key) -> RootFiles {
     let files = RootFiles {
-        certificate: here.join("root.crt"),
-        key: here.join("root.key"),
+        certificate: dir.join("root.crt"),
+        key: dir.join("root.key"),
     };
     std::fs::write(&files.certificate, pki::to_pem(std::slice::from_ref(root))).unwrap();
     std::fs::write(&files.key, key.to_pem().unwrap().as_bytes()).unwrap();
     files
 }
 
-fn roots(site: &Site) -> rustls::RootCertStore {
+fn roots(ca: &TestCa) -> rustls::RootCertStore {
     let mut roots = rustls::RootCertStore::empty();
-    for root in site.alone.now().mesh().roots() {
+    for root in ca.cluster.current().mesh().roots() {
         roots
             .add(CertificateDer::from(root.certificate.to_vec()))
             .unwrap();
@@ -199,68 +204,65 @@ fn roots(site: &Site) -> rustls::RootCertStore {
 }
 
 #[tokio::test]
-async fn a_token_becomes_a_leaf_that_chains_to_the_root_and_stands_on_the_record() {
-    let site = Site::issuing().await;
-    let certified = site.certify(&site.token(|_| {})).await.unwrap();
-    let facts = pki::parse(&certified.chain[0]).unwrap();
-    assert_eq!(
-        Some("spiffe://mesh.local/ns/shop/sa/web"),
-        facts.spiffe_id()
-    );
-    assert_eq!("shop/web-1", facts.common_name);
-    let life = certified.not_after - certified.not_before - 300;
-    assert!((86_400 - 5..=86_400).contains(&life), "{life}");
-    let renew_in = certified.renew_at - (certified.not_before + 300);
+async fn token_yields_a_recorded_leaf_that_chains_to_the_root() {
+    let ca = TestCa::ready().await;
+    let issued = ca.certify(&ca.token(|_| {})).await.unwrap();
+    let info = pki::parse(&issued.chain[0]).unwrap();
+    assert_eq!(Some("spiffe://mesh.local/ns/shop/sa/web"), info.spiffe_id());
+    assert_eq!("shop/web-1", info.common_name);
+    let lifetime = issued.not_after - issued.not_before - 300;
+    assert!((86_400 - 5..=86_400).contains(&lifetime), "{lifetime}");
+    let renew_in = issued.renew_at - (issued.not_before + 300);
     assert!(
-        (life * 4 / 10 - 2..=life * 6 / 10 + 2).contains(&renew_in),
-        "{renew_in} of {life}"
+        (lifetime * 4 / 10 - 2..=lifetime * 6 / 10 + 2).contains(&renew_in),
+        "{renew_in} of {lifetime}"
     );
 
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
-        Arc::new(roots(&site)),
+        Arc::new(roots(&ca)),
         crate::tls::provider(),
     )
     .build()
     .unwrap();
     let now = rustls::pki_types::UnixTime::now();
     verifier
-        .verify_client_cert(&certified.chain[0], &certified.chain[1..], now)
+        .verify_client_cert(&issued.chain[0], &issued.chain[1..], now)
         .unwrap();
 
-    let state = site.alone.now();
+    let state = ca.cluster.current();
     let record = state.issuance().records_from(1).last().unwrap();
-    assert_eq!(facts.serial, record.serial);
-    assert_eq!(facts.sha256[..], record.leaf_sha256[..]);
+    assert_eq!(info.serial, record.serial);
+    assert_eq!(info.sha256[..], record.leaf_sha256[..]);
     assert!(
         record.reason.starts_with("token ") && record.workload == "shop/web-1",
         "{record:?}"
     );
     assert_eq!(state.issuance().head()[..], record.hash[..]);
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn a_leaf_never_outlives_its_issuer() {
+async fn leaf_never_outlives_its_issuer() {
     let mut settings = settings();
     settings.leaf_lifetime = Duration::from_secs(100 * 3600);
-    let site = start(&Alone::new(), KEK, settings);
-    site.stands(|standing| *standing == Standing::Issuing).await;
-    let certified = site.certify(&site.token(|_| {})).await.unwrap();
-    let issuer = pki::parse(&certified.chain[1]).unwrap();
-    assert_eq!(issuer.term.not_after, certified.not_after);
-    site.supervisor.stop().await;
+    let ca = start(&FakeConsensus::new(), KEK, settings);
+    ca.wait_for_state(|state| *state == CaState::Issuing).await;
+    let issued = ca.certify(&ca.token(|_| {})).await.unwrap();
+    let issuer = pki::parse(&issued.chain[1]).unwrap();
+    assert_eq!(issuer.validity.not_after, issued.not_after);
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn a_current_certificate_renews_and_others_do_not() {
-    let site = Site::issuing().await;
-    let first = site.certify(&site.token(|_| {})).await.unwrap();
+async fn only_a_valid_workload_certificate_renews() {
+    let ca = TestCa::ready().await;
+    let first = ca.certify(&ca.token(|_| {})).await.unwrap();
     let leaf = pki::parse(&first.chain[0]).unwrap();
-    let second = site.renew(Some(&leaf)).await.unwrap();
+    let second = ca.renew(Some(&leaf)).await.unwrap();
     assert_eq!(first.spiffe_id, second.spiffe_id);
-    let record = site
-        .alone
-        .now()
+    let record = ca
+        .cluster
+        .current()
         .issuance()
         .records_from(1)
         .last()
@@ -268,85 +270,83 @@ async fn a_current_certificate_renews_and_others_do_not() {
         .clone();
     assert_eq!(format!("renewal of {}", leaf.serial), record.reason);
 
-    let refused = |leaf: Option<Facts>, words: &'static str| {
-        let site = &site;
+    let rejected = |leaf: Option<CertificateInfo>, fragment: &'static str| {
+        let ca = &ca;
         async move {
-            let text = site.renew(leaf.as_ref()).await.unwrap_err().to_string();
-            assert!(text.contains(words), "`{words}` is not in `{text}`");
+            let text = ca.renew(leaf.as_ref()).await.unwrap_err().to_string();
+            assert!(text.contains(fragment), "`{fragment}` is not in `{text}`");
         }
     };
-    refused(None, "send a join token").await;
+    rejected(None, "send a join token").await;
     let mut expired = leaf.clone();
-    expired.term.not_after = now() - 1;
-    refused(Some(expired), "it has expired").await;
-    let named = |uri: &str| {
-        Some(Facts {
+    expired.validity.not_after = now() - 1;
+    rejected(Some(expired), "it has expired").await;
+    let with_uri = |uri: &str| {
+        Some(CertificateInfo {
             uris: vec![uri.to_owned()],
             ..leaf.clone()
         })
     };
-    refused(
-        named("spiffe://other/ns/shop/sa/web"),
+    rejected(
+        with_uri("spiffe://other/ns/shop/sa/web"),
         "not a workload of this mesh",
     )
     .await;
-    refused(
-        named("spiffe://mesh.local/admin/ada"),
+    rejected(
+        with_uri("spiffe://mesh.local/admin/ada"),
         "not a workload of this mesh",
     )
     .await;
-    refused(
-        named(&controller_identity("mesh.local")),
+    rejected(
+        with_uri(&controller_identity("mesh.local")),
         "controllers issue their own",
     )
     .await;
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn leaves_that_wait_together_share_one_entry() {
-    let site = Site::issuing().await;
-    let tokens: Vec<JoinToken> = (0..40).map(|_| site.token(|_| {})).collect();
-    let before = site.alone.writes().len();
-    let all = futures_util::future::join_all(tokens.iter().map(|token| site.certify(token))).await;
-    assert!(all.iter().all(Result::is_ok), "{all:?}");
-    let entries = site.alone.writes().len() - before;
+async fn concurrent_issuances_are_batched() {
+    let ca = TestCa::ready().await;
+    let tokens: Vec<JoinToken> = (0..40).map(|_| ca.token(|_| {})).collect();
+    let before = ca.cluster.writes().len();
+    let results =
+        futures_util::future::join_all(tokens.iter().map(|token| ca.certify(token))).await;
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    let entries = ca.cluster.writes().len() - before;
     assert!(entries < 20, "{entries} entries for 40 leaves");
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn one_token_sent_twice_at_once_pays_once_and_spoils_nobody_elses() {
-    let site = Site::issuing().await;
-    let (token, other) = (site.token(|_| {}), site.token(|_| {}));
-    let (first, second, third) = tokio::join!(
-        site.certify(&token),
-        site.certify(&token),
-        site.certify(&other)
-    );
-    let refused = [&first, &second]
+async fn token_used_twice_concurrently_works_once_and_spares_the_batch() {
+    let ca = TestCa::ready().await;
+    let (token, other) = (ca.token(|_| {}), ca.token(|_| {}));
+    let (first, second, third) =
+        tokio::join!(ca.certify(&token), ca.certify(&token), ca.certify(&other));
+    let rejected = [&first, &second]
         .iter()
         .filter(|result| result.is_err())
         .count();
-    assert_eq!(1, refused, "{first:?} {second:?}");
+    assert_eq!(1, rejected, "{first:?} {second:?}");
     third.unwrap();
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn no_leaf_leaves_without_its_record() {
-    let site = Site::issuing().await;
-    let token = site.token(|_| {});
-    let issued = site.alone.now().issuance().count();
-    site.alone.refuse(Some(AgreementError::Unavailable(
+async fn leaf_is_not_returned_before_its_record_commits() {
+    let ca = TestCa::ready().await;
+    let token = ca.token(|_| {});
+    let issued = ca.cluster.current().issuance().count();
+    ca.cluster.fail_with(Some(ConsensusError::Unavailable(
         "there is no leader".to_owned(),
     )));
-    let mut certifying = Box::pin(site.certify(&token));
-    let waited = tokio::time::timeout(Duration::from_millis(300), &mut certifying).await;
-    assert!(waited.is_err(), "a leaf without a record: {waited:?}");
-    site.alone.refuse(None);
+    let mut certifying = Box::pin(ca.certify(&token));
+    let result = tokio::time::timeout(Duration::from_millis(300), &mut certifying).await;
+    assert!(result.is_err(), "a leaf without a record: {result:?}");
+    ca.cluster.fail_with(None);
     certifying.as_mut().await.unwrap();
     drop(certifying);
-    assert_eq!(issued + 1, site.alone.now().issuance().count());
-    site.supervisor.stop().await;
+    assert_eq!(issued + 1, ca.cluster.current().issuance().count());
+    ca.supervisor.stop().await;
 }

@@ -9,7 +9,7 @@ pub const AUDIENCE: &str = "maille";
 
 /// A pod, as the issuer of its token vouches for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Account {
+pub struct ServiceAccount {
     /// Its namespace.
     pub namespace: String,
     /// Its service account.
@@ -22,16 +22,16 @@ pub struct Account {
 
 /// A token proves nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AccountError {
+pub enum TokenReviewError {
     /// No Kubernetes belongs to this mesh.
     #[error("this mesh is not connected to Kubernetes; use a join token")]
-    None,
+    NoKubernetes,
     /// It is not good.
     #[error("the service account token was rejected: {0}")]
-    Refused(String),
+    Rejected(String),
     /// It is good, and of somebody who may not use it so.
     #[error("the service account token belongs to {proved}, not {claimed}")]
-    Another {
+    IdentityMismatch {
         /// Whom it proves.
         proved: String,
         /// Whom the caller says that it is.
@@ -39,14 +39,15 @@ pub enum AccountError {
     },
     /// Its namespace is one of hosts: who is whom there is said by join tokens.
     #[error("namespace `{0}` is not managed by Kubernetes; use a join token")]
-    Namespace(String),
+    UnmanagedNamespace(String),
     /// The issuer does not answer.
     #[error("cannot verify the service account token: {0}")]
     Unavailable(String),
 }
 
 /// Who knows service accounts' tokens.
-pub trait Accounts: fmt::Debug + Send + Sync + 'static {
+pub trait TokenReviewer: fmt::Debug + Send + Sync + 'static {
     /// Whose a token is. It must be for [`AUDIENCE`] and bound to a pod that is there.
-    fn review(&self, token: String) -> BoxFuture<'static, Result<Account, AccountError>>;
+    fn review(&self, token: String)
+    -> BoxFuture<'static, Result<ServiceAccount, TokenReviewError>>;
 }

@@ -7,11 +7,11 @@ use xds_api::join_token::JoinToken;
 use xds_api::spiffe::{SpiffeId, TrustDomain};
 
 use super::{controller_identity, now};
-use crate::model::{IssuanceRecord, State, Token, TokenPurpose, UnfitToken};
+use crate::model::{InvalidToken, IssuanceRecord, State, TokenPurpose, TokenRecord};
 use crate::pki;
 
 /// A secret that nobody guesses.
-const SECRET: usize = 32;
+const SECRET_LEN: usize = 32;
 /// Unless asked otherwise.
 const DEFAULT_LIFETIME: i64 = 3600;
 /// A token that lies around for longer is better made anew.
@@ -22,10 +22,10 @@ const MAX_LIFETIME: i64 = 30 * 86_400;
 pub enum TokenError {
     /// The text is no token.
     #[error("{0}")]
-    Text(#[from] xds_api::join_token::JoinTokenError),
+    Malformed(#[from] xds_api::join_token::JoinTokenError),
     /// It is none of ours, or made for something else.
     #[error(transparent)]
-    Unfit(#[from] UnfitToken),
+    Invalid(#[from] InvalidToken),
     /// Too late.
     #[error("the join token {id} expired {ago} s ago; create a new one with `maille token create`")]
     Expired {
@@ -52,7 +52,7 @@ pub enum TokenError {
          belongs to another mesh, or predates the last root rotation. Create a new one with \
          `maille token create`"
     )]
-    Roots(String),
+    RootMismatch(String),
     /// The cluster is still forming.
     #[error("the cluster has no root CA yet; the leader creates it after the first election")]
     NoRoot,
@@ -63,7 +63,7 @@ pub enum TokenError {
 
 /// A token to be made.
 #[derive(Debug, Clone)]
-pub struct NewToken {
+pub struct TokenSpec {
     /// What it is for.
     pub purpose: TokenPurpose,
     /// For a workload.
@@ -75,7 +75,7 @@ pub struct NewToken {
 }
 
 /// Makes a token: what is proposed, and what is shown once.
-pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken), TokenError> {
+pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinToken), TokenError> {
     let roots: Vec<[u8; 32]> = state
         .mesh()
         .roots()
@@ -85,19 +85,17 @@ pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken),
     if roots.is_empty() {
         return Err(TokenError::NoRoot);
     }
-    let lifetime = match i64::from(wanted.lifetime_seconds) {
+    let lifetime = match i64::from(spec.lifetime_seconds) {
         0 => DEFAULT_LIFETIME,
-        given if given <= MAX_LIFETIME => given,
-        given => {
+        seconds if seconds <= MAX_LIFETIME => seconds,
+        seconds => {
             return Err(TokenError::Request(format!(
-                "a lifetime of {given} s is too long; the maximum is 30 days"
+                "a lifetime of {seconds} s is too long; the maximum is 30 days"
             )));
         }
     };
-    let spiffe_id = match wanted.purpose {
-        TokenPurpose::Workload => {
-            granted_identity(state, &wanted.namespace, &wanted.service_account)?
-        }
+    let spiffe_id = match spec.purpose {
+        TokenPurpose::Workload => granted_identity(state, &spec.namespace, &spec.service_account)?,
         TokenPurpose::Controller => String::new(),
         TokenPurpose::Unspecified => {
             return Err(TokenError::Request(
@@ -105,24 +103,24 @@ pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken),
             ));
         }
     };
-    let secret: [u8; SECRET] = rand::random();
+    let secret: [u8; SECRET_LEN] = rand::random();
     let id = hex::encode(rand::random::<[u8; 6]>());
-    let token = Token {
+    let token = TokenRecord {
         id: id.clone(),
         secret_sha256: Bytes::copy_from_slice(&pki::fingerprint(&secret)),
-        purpose: wanted.purpose as i32,
+        purpose: spec.purpose as i32,
         spiffe_id: spiffe_id.clone(),
         expires_at: now() + lifetime,
-        ..Token::default()
+        ..TokenRecord::default()
     };
-    let shown = JoinToken {
+    let join_token = JoinToken {
         id,
         secret: secret.to_vec(),
         spiffe_id,
         controllers: state.xds_addresses(),
         roots_sha256: roots,
     };
-    Ok((token, shown))
+    Ok((token, join_token))
 }
 
 fn granted_identity(
@@ -130,9 +128,9 @@ fn granted_identity(
     namespace: &str,
     service_account: &str,
 ) -> Result<String, TokenError> {
-    let refused = |failure: xds_api::spiffe::SpiffeError| TokenError::Request(failure.to_string());
-    let domain: TrustDomain = state.mesh().trust_domain().parse().map_err(refused)?;
-    let id = SpiffeId::workload(&domain, namespace, service_account).map_err(refused)?;
+    let invalid = |error: xds_api::spiffe::SpiffeError| TokenError::Request(error.to_string());
+    let domain: TrustDomain = state.mesh().trust_domain().parse().map_err(invalid)?;
+    let id = SpiffeId::workload(&domain, namespace, service_account).map_err(invalid)?;
     if id.as_str() == controller_identity(domain.as_str()) {
         return Err(TokenError::Request(format!(
             "{id} is reserved for the controllers; choose another namespace or service account"
@@ -142,51 +140,53 @@ fn granted_identity(
 }
 
 /// The identity that a token grants (none where it is a controller's), if it is good now. Whether it was used is decided again in `apply`.
-pub(super) fn check(
+pub(super) fn validate(
     state: &State,
-    shown: &JoinToken,
+    join_token: &JoinToken,
     purpose: TokenPurpose,
     now: i64,
 ) -> Result<String, TokenError> {
-    let known = state.shown_token(shown, purpose)?;
-    if known.used_at != 0 {
+    let stored = state.lookup_token(join_token, purpose)?;
+    if stored.used_at != 0 {
         return Err(TokenError::Used {
-            id: shown.id.clone(),
-            by: known.used_by.clone(),
+            id: join_token.id.clone(),
+            by: stored.used_by.clone(),
         });
     }
-    if known.expires_at <= now {
+    if stored.expires_at <= now {
         return Err(TokenError::Expired {
-            id: shown.id.clone(),
-            ago: now - known.expires_at,
+            id: join_token.id.clone(),
+            ago: now - stored.expires_at,
         });
     }
     let roots = state.mesh().roots();
-    let ours = |hash: &[u8; 32]| {
+    let is_mesh_root = |hash: &[u8; 32]| {
         roots
             .iter()
             .any(|root| pki::fingerprint(&root.certificate) == *hash)
     };
-    if !shown.roots_sha256.iter().any(ours) {
-        return Err(TokenError::Roots(shown.id.clone()));
+    if !join_token.roots_sha256.iter().any(is_mesh_root) {
+        return Err(TokenError::RootMismatch(join_token.id.clone()));
     }
-    Ok(known.spiffe_id.clone())
+    Ok(stored.spiffe_id.clone())
 }
 
 /// The newest certificate of the key that has used this workload's token up. The answer may have been lost, so until the
 /// token's end that key, and no other, may have another in its place.
 pub(super) fn certificate_for<'a>(
     state: &'a State,
-    shown: &JoinToken,
+    join_token: &JoinToken,
     key_sha256: &[u8; 32],
     now: i64,
 ) -> Option<&'a Arc<IssuanceRecord>> {
-    let known = state.shown_token(shown, TokenPurpose::Workload).ok()?;
-    if known.expires_at <= now {
+    let stored = state
+        .lookup_token(join_token, TokenPurpose::Workload)
+        .ok()?;
+    if stored.expires_at <= now {
         return None;
     }
     let records = state.issuance().records_from(1);
-    let mut of_key = records.filter(|record| record.key_sha256[..] == key_sha256[..]);
-    let first = of_key.find(|record| record.serial == known.used_by)?;
-    Some(of_key.last().unwrap_or(first))
+    let mut for_key = records.filter(|record| record.key_sha256[..] == key_sha256[..]);
+    let first = for_key.find(|record| record.serial == stored.used_by)?;
+    Some(for_key.last().unwrap_or(first))
 }

@@ -5,9 +5,11 @@ use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::issue::{issuer_names, server_dns_names};
-use super::root::OpenRoot;
+use super::root::UnsealedRoot;
 use super::{controller_identity, now};
-use crate::pki::{self, CertificateError, KeyError, Names, P256Key, Purpose, Term};
+use crate::pki::{
+    self, CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
+};
 
 /// The reason why certificates under a root would be rejected.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +30,7 @@ pub(super) enum TrialError {
     ExtendedKeyUsage,
     #[error("it is not valid yet; check its notBefore date and this host's clock")]
     NotYetValid,
-    #[error("cannot issue a trial certificate under it: {}", crate::telemetry::full_text(.0))]
+    #[error("cannot issue a trial certificate under it: {}", crate::telemetry::error_chain(.0))]
     Certificate(#[from] CertificateError),
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -39,16 +41,16 @@ pub(super) enum TrialError {
 /// A controller's certificate has every kind of name that a workload's has, and DNS names as well.
 /// `extra_dns` holds the configured ones.
 pub(super) fn verify(
-    root: &OpenRoot,
+    root: &UnsealedRoot,
     trust_domain: &str,
     extra_dns: &[String],
 ) -> Result<(), TrialError> {
     check_root_restrictions(&root.certificate)?;
-    let names = Names {
+    let names = SubjectNames {
         common_name: "maille-system/trial".to_owned(),
         uris: vec![controller_identity(trust_domain)],
         dns: server_dns_names(extra_dns),
-        ..Names::default()
+        ..SubjectNames::default()
     };
     let (leaf, issuer) = issue_chain(root, trust_domain, &names)?;
     verify_chain(&leaf, issuer, &root.certificate).map_err(|error| match error {
@@ -59,24 +61,31 @@ pub(super) fn verify(
 
 /// Returns a leaf and its issuing certificate.
 fn issue_chain(
-    root: &OpenRoot,
+    root: &UnsealedRoot,
     trust_domain: &str,
-    names: &Names,
+    names: &SubjectNames,
 ) -> Result<(CertificateDer<'static>, CertificateDer<'static>), TrialError> {
-    let term = Term {
-        not_before: now() - pki::BACKDATE,
-        not_after: now() + pki::BACKDATE,
+    let validity = Validity {
+        not_before: now() - pki::BACKDATE_SECS,
+        not_after: now() + pki::BACKDATE_SECS,
     };
     let (issuer_key, leaf_key) = (P256Key::generate()?, P256Key::generate()?);
     let issuer = pki::issue(
         &issuer_names("trial", trust_domain),
-        Purpose::Issuing,
-        term,
+        CertificatePurpose::Intermediate,
+        validity,
         &issuer_key,
         &root.certificate,
         &root.key,
     )?;
-    let leaf = pki::issue(names, Purpose::Leaf, term, &leaf_key, &issuer, &issuer_key)?;
+    let leaf = pki::issue(
+        names,
+        CertificatePurpose::Leaf,
+        validity,
+        &leaf_key,
+        &issuer,
+        &issuer_key,
+    )?;
     Ok((leaf, issuer))
 }
 
@@ -98,7 +107,7 @@ fn verify_chain(
 fn check_root_restrictions(root: &CertificateDer<'_>) -> Result<(), TrialError> {
     let (_, root) = X509Certificate::from_der(root)
         .map_err(|error| CertificateError::Parse(error.to_string()))?;
-    if root.validity().not_before.timestamp() > now() + pki::BACKDATE {
+    if root.validity().not_before.timestamp() > now() + pki::BACKDATE_SECS {
         return Err(TrialError::NotYetValid);
     }
     if let Ok(Some(usage)) = root.key_usage()

@@ -12,105 +12,105 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use tokio::sync::Semaphore;
 
-use crate::peer_ca::{Person, Question, Rules};
-use crate::telemetry::full_text;
+use crate::peer_ca::{AccessRequest, K8sRbac, K8sUser};
+use crate::telemetry::error_chain;
 
 /// The API group of all that is asked for.
 const GROUP: &str = "maille.dev";
 /// A command asks the same several times within seconds, and one that goes on showing something every second. Whoever loses a right
 /// has lost it after this, and whoever gets one has it.
-const KEEP: Duration = Duration::from_secs(10);
+const CACHE_TTL: Duration = Duration::from_secs(10);
 /// Answers that are kept: of a few people who may see some of a thousand namespaces.
-const KEPT: usize = 16_384;
+const CACHE_CAPACITY: usize = 16_384;
 /// A person waits meanwhile.
-const LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Questions under way; others wait for their turn within the same limit. The API server answers the watches, too.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
-type Answers = HashMap<(Arc<Person>, Question), (bool, Instant)>;
+type DecisionCache = HashMap<(Arc<K8sUser>, AccessRequest), (bool, Instant)>;
 
 /// Asks the API server, and keeps its answers for some seconds.
 #[derive(Clone)]
-pub struct ClusterRules {
+pub struct AccessReviewer {
     reviews: Api<SubjectAccessReview>,
-    turns: Arc<Semaphore>,
-    answers: Arc<Mutex<Answers>>,
+    permits: Arc<Semaphore>,
+    cache: Arc<Mutex<DecisionCache>>,
 }
 
-impl ClusterRules {
+impl AccessReviewer {
     /// Asks by this client.
     pub fn new(client: Client) -> Self {
         Self {
             reviews: Api::all(client),
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
-            answers: Arc::default(),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
+            cache: Arc::default(),
         }
     }
 
-    fn known(&self, asked: &(Arc<Person>, Question)) -> Option<bool> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let (allowed, at) = answers.get(asked)?;
-        (at.elapsed() < KEEP).then_some(*allowed)
+    fn cached(&self, key: &(Arc<K8sUser>, AccessRequest)) -> Option<bool> {
+        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let (allowed, cached_at) = cache.get(key)?;
+        (cached_at.elapsed() < CACHE_TTL).then_some(*allowed)
     }
 
-    fn keep(&self, asked: (Arc<Person>, Question), allowed: bool) {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        if answers.len() >= KEPT {
-            answers.retain(|_, (_, at)| at.elapsed() < KEEP);
+    fn insert(&self, key: (Arc<K8sUser>, AccessRequest), allowed: bool) {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= CACHE_CAPACITY {
+            cache.retain(|_, (_, cached_at)| cached_at.elapsed() < CACHE_TTL);
         }
-        if answers.len() < KEPT {
-            answers.insert(asked, (allowed, Instant::now()));
+        if cache.len() < CACHE_CAPACITY {
+            cache.insert(key, (allowed, Instant::now()));
         }
     }
 }
 
-impl std::fmt::Debug for ClusterRules {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("ClusterRules").finish_non_exhaustive()
+impl std::fmt::Debug for AccessReviewer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterRules").finish_non_exhaustive()
     }
 }
 
-impl Rules for ClusterRules {
-    fn permit(
+impl K8sRbac for AccessReviewer {
+    fn is_allowed(
         &self,
-        person: &Arc<Person>,
-        question: Question,
+        user: &Arc<K8sUser>,
+        access: AccessRequest,
     ) -> BoxFuture<'static, Result<bool, String>> {
-        let (rules, asked) = (self.clone(), (Arc::clone(person), question));
+        let (reviewer, key) = (self.clone(), (Arc::clone(user), access));
         Box::pin(async move {
-            if let Some(allowed) = rules.known(&asked) {
+            if let Some(allowed) = reviewer.cached(&key) {
                 return Ok(allowed);
             }
-            let (create, review) = (PostParams::default(), review(&asked.0, &asked.1));
-            let answer = tokio::time::timeout(LIMIT, async {
-                let _turn = rules.turns.acquire().await;
-                rules.reviews.create(&create, &review).await
+            let (create, review) = (PostParams::default(), build_review(&key.0, &key.1));
+            let response = tokio::time::timeout(REQUEST_TIMEOUT, async {
+                let _permit = reviewer.permits.acquire().await;
+                reviewer.reviews.create(&create, &review).await
             });
-            let answer = answer.await;
-            let answer = answer
-                .map_err(|_| format!("no response within {LIMIT:?}"))?
-                .map_err(|error| full_text(&error))?;
-            let allowed = answer.status.is_some_and(|status| status.allowed);
-            rules.keep(asked, allowed);
+            let response = response.await;
+            let response = response
+                .map_err(|_| format!("no response within {REQUEST_TIMEOUT:?}"))?
+                .map_err(|error| error_chain(&error))?;
+            let allowed = response.status.is_some_and(|status| status.allowed);
+            reviewer.insert(key, allowed);
             Ok(allowed)
         })
     }
 }
 
-fn review(person: &Person, question: &Question) -> SubjectAccessReview {
+fn build_review(user: &K8sUser, access: &AccessRequest) -> SubjectAccessReview {
     let attributes = ResourceAttributes {
         group: Some(GROUP.to_owned()),
-        resource: Some(question.resource.to_owned()),
-        verb: Some(question.verb.to_owned()),
-        namespace: Some(question.namespace.clone()),
+        resource: Some(access.resource.to_owned()),
+        verb: Some(access.verb.to_owned()),
+        namespace: Some(access.namespace.clone()),
         ..ResourceAttributes::default()
     };
     SubjectAccessReview {
         spec: SubjectAccessReviewSpec {
-            user: Some(person.name.clone()),
-            uid: Some(person.uid.clone()),
-            groups: Some(person.groups.clone()),
-            extra: Some(person.extra.clone()),
+            user: Some(user.name.clone()),
+            uid: Some(user.uid.clone()),
+            groups: Some(user.groups.clone()),
+            extra: Some(user.extra.clone()),
             resource_attributes: Some(attributes),
             ..SubjectAccessReviewSpec::default()
         },
@@ -127,31 +127,31 @@ mod tests {
     use super::*;
     use crate::k8s::stub;
 
-    type Asked = Arc<Mutex<Vec<Value>>>;
+    type RequestLog = Arc<Mutex<Vec<Value>>>;
 
     /// The rules of an API server that permits only to look, and what it has been asked.
-    fn rules(answers: StatusCode) -> (ClusterRules, Asked) {
-        let asked = Asked::default();
-        let notes = Arc::clone(&asked);
+    fn stub_reviewer(status: StatusCode) -> (AccessReviewer, RequestLog) {
+        let requests = RequestLog::default();
+        let recorded = Arc::clone(&requests);
         let client = stub::client(move |_, mut review| {
             let verb = &review["spec"]["resourceAttributes"]["verb"];
             review["status"] = json!({"allowed": verb == "get"});
-            notes.lock().unwrap().push(review["spec"].clone());
-            (answers, review)
+            recorded.lock().unwrap().push(review["spec"].clone());
+            (status, review)
         });
-        (ClusterRules::new(client), asked)
+        (AccessReviewer::new(client), requests)
     }
 
-    fn ann() -> Arc<Person> {
-        Arc::new(Person {
+    fn ann() -> Arc<K8sUser> {
+        Arc::new(K8sUser {
             name: "ann".to_owned(),
             groups: vec!["shop".to_owned()],
-            ..Person::default()
+            ..K8sUser::default()
         })
     }
 
-    fn question(verb: &'static str) -> Question {
-        Question {
+    fn access_request(verb: &'static str) -> AccessRequest {
+        AccessRequest {
             verb,
             resource: "proxies",
             namespace: "shop".to_owned(),
@@ -159,27 +159,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_api_server_is_asked_about_the_whole_person_and_once_for_the_same() {
-        let (rules, asked) = rules(StatusCode::CREATED);
+    async fn review_includes_the_full_user_and_is_cached() {
+        let (reviewer, requests) = stub_reviewer(StatusCode::CREATED);
         for _ in 0..2 {
             for (verb, expected) in [("get", true), ("delete", false)] {
-                let answer = rules.permit(&ann(), question(verb)).await;
-                assert_eq!(answer, Ok(expected), "{verb}");
+                let response = reviewer.is_allowed(&ann(), access_request(verb)).await;
+                assert_eq!(response, Ok(expected), "{verb}");
             }
         }
         let expected = ["get", "delete"].map(|verb| {
             let attributes = json!({"group": GROUP, "resource": "proxies", "verb": verb, "namespace": "shop"});
             json!({"user": "ann", "uid": "", "groups": ["shop"], "extra": {}, "resourceAttributes": attributes})
         });
-        assert_eq!(*asked.lock().unwrap(), expected);
+        assert_eq!(*requests.lock().unwrap(), expected);
     }
 
     #[tokio::test]
-    async fn an_api_server_that_is_away_permits_nothing_and_is_asked_again() {
-        let (rules, asked) = rules(StatusCode::SERVICE_UNAVAILABLE);
+    async fn api_server_failure_denies_and_is_not_cached() {
+        let (reviewer, requests) = stub_reviewer(StatusCode::SERVICE_UNAVAILABLE);
         for _ in 0..2 {
-            assert!(rules.permit(&ann(), question("get")).await.is_err());
+            assert!(
+                reviewer
+                    .is_allowed(&ann(), access_request("get"))
+                    .await
+                    .is_err()
+            );
         }
-        assert_eq!(asked.lock().unwrap().len(), 2);
+        assert_eq!(requests.lock().unwrap().len(), 2);
     }
 }

@@ -16,51 +16,51 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tracing::{info, warn};
 
-use super::watch::watching;
-use crate::manifest::format::Format;
+use super::watch::list_and_watch;
+use crate::manifest::format::StringFormat;
 use crate::supervise::Stage;
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 
 /// A pod waits for it.
-const LOOK_UP_LIMIT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Objects by the key that the watch derives from each.
-pub(super) type Objects<K> = OrdMap<String, Arc<K>>;
+pub(super) type CachedObjects<K> = OrdMap<String, Arc<K>>;
 
 /// Objects of one kind.
 #[derive(Debug)]
-pub(super) struct Known<K: Clone>(watch::Receiver<Objects<K>>);
+pub(super) struct WatchCache<K: Clone>(watch::Receiver<CachedObjects<K>>);
 
-impl<K: Clone> Clone for Known<K> {
+impl<K: Clone> Clone for WatchCache<K> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<K> Known<K>
+impl<K> WatchCache<K>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
     /// Watches until the stage stops. Each object is known `by` something of its own; one without that is left out.
-    pub(super) fn follow(
+    pub(super) fn start(
         stage: &Stage,
         client: Client,
         config: watcher::Config,
-        by: fn(&K) -> Option<String>,
+        key_fn: fn(&K) -> Option<String>,
     ) -> Self {
-        let (known, seen) = watch::channel(Objects::new());
+        let (sender, receiver) = watch::channel(CachedObjects::new());
         let stopping = stage.stopping();
-        stage.vital(&format!("kubernetes: {}", K::plural(&())), async move {
+        stage.spawn_critical(&format!("kubernetes: {}", K::plural(&())), async move {
             tokio::select! {
                 () = stopping.cancelled() => {}
-                () = follow(Api::all(client), config, by, known) => {}
+                () = reflect(Api::all(client), config, key_fn, sender) => {}
             }
         });
-        Self(seen)
+        Self(receiver)
     }
 
     /// What there is by now.
-    pub(super) fn now(&self) -> Objects<K> {
+    pub(super) fn snapshot(&self) -> CachedObjects<K> {
         self.0.borrow().clone()
     }
 
@@ -70,47 +70,47 @@ where
     }
 }
 
-async fn follow<K>(
+async fn reflect<K>(
     api: Api<K>,
     config: watcher::Config,
-    by: fn(&K) -> Option<String>,
-    known: watch::Sender<Objects<K>>,
+    key_fn: fn(&K) -> Option<String>,
+    sender: watch::Sender<CachedObjects<K>>,
 ) where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let mut events = std::pin::pin!(watching(api, config));
-    let mut listed = Objects::new();
-    let mut is_broken = false;
+    let mut events = std::pin::pin!(list_and_watch(api, config));
+    let mut listed = CachedObjects::new();
+    let mut is_failing = false;
     while let Some(event) = events.next().await {
         let event = match event {
             Ok(event) => event,
             Err(error) => {
-                if !std::mem::replace(&mut is_broken, true) {
-                    let error = full_text(&error);
+                if !std::mem::replace(&mut is_failing, true) {
+                    let error = error_chain(&error);
                     warn!(kind = &*K::plural(&()), %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
                 }
                 continue;
             }
         };
-        if std::mem::take(&mut is_broken) {
+        if std::mem::take(&mut is_failing) {
             info!(kind = &*K::plural(&()), "watch resumed");
         }
         match event {
-            Event::Init => listed = Objects::new(),
+            Event::Init => listed = CachedObjects::new(),
             Event::InitApply(object) => {
-                if let Some(key) = by(&object) {
+                if let Some(key) = key_fn(&object) {
                     listed.insert(key, Arc::new(object));
                 }
             }
-            Event::InitDone => drop(known.send_replace(std::mem::take(&mut listed))),
+            Event::InitDone => drop(sender.send_replace(std::mem::take(&mut listed))),
             Event::Apply(object) => {
-                if let Some(key) = by(&object) {
-                    known.send_modify(|known| drop(known.insert(key, Arc::new(object))));
+                if let Some(key) = key_fn(&object) {
+                    sender.send_modify(|sender| drop(sender.insert(key, Arc::new(object))));
                 }
             }
             Event::Delete(object) => {
-                if let Some(key) = by(&object) {
-                    known.send_modify(|known| drop(known.remove(&key)));
+                if let Some(key) = key_fn(&object) {
+                    sender.send_modify(|sender| drop(sender.remove(&key)));
                 }
             }
         }
@@ -119,24 +119,27 @@ async fn follow<K>(
 
 /// The cluster's namespaces. Cheap to clone.
 #[derive(Clone)]
-pub struct Namespaces {
+pub struct NamespaceCache {
     client: Client,
-    pub(super) known: Known<Namespace>,
+    pub(super) cache: WatchCache<Namespace>,
 }
 
-impl std::fmt::Debug for Namespaces {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("Namespaces")
+impl std::fmt::Debug for NamespaceCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Namespaces")
     }
 }
 
-impl Namespaces {
+impl NamespaceCache {
     /// Watches them until the stage stops.
-    pub fn follow(stage: &Stage, client: Client) -> Self {
+    pub fn start(stage: &Stage, client: Client) -> Self {
         let config = watcher::Config::default();
-        let by = |namespace: &Namespace| Some(namespace.name_any());
-        let known = Known::follow(stage, client.clone(), config, by);
-        Self { client, known }
+        let key_fn = |namespace: &Namespace| Some(namespace.name_any());
+        let sender = WatchCache::start(stage, client.clone(), config, key_fn);
+        Self {
+            client,
+            cache: sender,
+        }
     }
 
     /// The metadata of one. One that is not known yet, or no longer, is asked for.
@@ -144,10 +147,10 @@ impl Namespaces {
     /// # Errors
     /// There is none of the name, or the API server does not answer.
     pub async fn metadata(&self, name: &str) -> Result<Value, String> {
-        let known = self.known.now().get(name).cloned();
-        match known {
-            Some(known) => written(&known),
-            None => self.metadata_now(name).await,
+        let cached = self.cache.snapshot().get(name).cloned();
+        match cached {
+            Some(cached) => metadata_json(&cached),
+            None => self.fetch_metadata(name).await,
         }
     }
 
@@ -155,18 +158,18 @@ impl Namespaces {
     ///
     /// # Errors
     /// As above.
-    pub async fn metadata_now(&self, name: &str) -> Result<Value, String> {
+    pub async fn fetch_metadata(&self, name: &str) -> Result<Value, String> {
         // It becomes a part of the path that is asked for, and whoever reaches the webhook chooses it: `maille-system/secrets/…` is one that controllers may read.
         // Of one that is too long for a path kube makes no error where the server's own address has a path: it panics.
-        Format::Label.check(name)?;
-        let all: Api<Namespace> = Api::all(self.client.clone());
-        let asked = tokio::time::timeout(LOOK_UP_LIMIT, all.get(name)).await;
-        let asked = asked.map_err(|_| "the request to the API server timed out".to_owned())?;
-        written(&asked.map_err(|error| full_text(&error))?)
+        StringFormat::Label.check(name)?;
+        let api: Api<Namespace> = Api::all(self.client.clone());
+        let result = tokio::time::timeout(LOOKUP_TIMEOUT, api.get(name)).await;
+        let result = result.map_err(|_| "the request to the API server timed out".to_owned())?;
+        metadata_json(&result.map_err(|error| error_chain(&error))?)
     }
 }
 
-fn written(namespace: &Namespace) -> Result<Value, String> {
+fn metadata_json(namespace: &Namespace) -> Result<Value, String> {
     let metadata = ObjectMeta {
         managed_fields: None,
         ..namespace.metadata.clone()
@@ -183,16 +186,16 @@ mod tests {
     use crate::k8s::stub;
 
     #[tokio::test]
-    async fn nothing_else_is_looked_up_than_a_namespace() {
+    async fn only_valid_namespace_names_are_looked_up() {
         let client = stub::client(|path, _| {
             assert_eq!(path, "/api/v1/namespaces/shop");
             let metadata = json!({"name": "shop"});
             let shop = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
             (StatusCode::OK, shop)
         });
-        let (_, seen) = watch::channel(Objects::new());
-        let known = Known(seen);
-        let namespaces = Namespaces { client, known };
+        let (_, receiver) = watch::channel(CachedObjects::new());
+        let cache = WatchCache(receiver);
+        let namespaces = NamespaceCache { client, cache };
         assert!(namespaces.metadata("shop").await.is_ok());
         for other in [
             "maille-system/secrets/maille-secrets",

@@ -11,21 +11,24 @@ use tracing::warn;
 use crate::model::State;
 
 /// Between two looks. A restore is rare, and the versions take longer to catch up.
-const LOOK: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The newest version of anything that was observed.
-pub(super) fn newest(state: &State) -> u64 {
+pub(super) fn newest_version(state: &State) -> u64 {
     let instances = state.mesh().instances().values();
     let pods = instances.filter_map(|entry| entry.instance.source.as_ref());
-    let all = state.observed().values().chain(pods);
-    all.map(|source| source.version).max().unwrap_or_default()
+    let sources = state.observed().values().chain(pods);
+    sources
+        .map(|source| source.version)
+        .max()
+        .unwrap_or_default()
 }
 
 /// Waits until the storage is older than this version, or than it was at a later look; answers its version then.
-pub(super) async fn restored(client: &Client, mut version: u64) -> u64 {
+pub(super) async fn wait_for_restore(client: &Client, mut version: u64) -> u64 {
     loop {
-        let asked = tokio::time::timeout(LOOK, storage_version(client)).await;
-        if let Ok(Some(now)) = asked {
+        let result = tokio::time::timeout(POLL_INTERVAL, storage_version(client)).await;
+        if let Ok(Some(now)) = result {
             if now < version {
                 warn!(
                     before = version,
@@ -36,7 +39,7 @@ pub(super) async fn restored(client: &Client, mut version: u64) -> u64 {
             }
             version = now;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

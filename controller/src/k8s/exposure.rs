@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1 as core;
 
 use crate::model::endpoint::is_host_local;
 use crate::model::kinds::{Exposure, ServicePort};
-use crate::model::limits::INSTANCE_ADDRESSES;
+use crate::model::limits::MAX_INSTANCE_ADDRESSES;
 
 /// External addresses of one Service. Kubernetes has no limit, and every Envoy gets a listener for
 /// each address and port. Connections to further addresses are passed through.
-const EXTERNAL_ADDRESSES: usize = 32;
+const MAX_EXTERNAL_ADDRESSES: usize = 32;
 
 /// Returns the addresses at which kube-proxy serves `ports` besides the cluster IPs.
 pub(super) fn exposure(service: &core::Service, ports: &[ServicePort]) -> Exposure {
@@ -25,13 +25,15 @@ pub(super) fn exposure(service: &core::Service, ports: &[ServicePort]) -> Exposu
     let addresses = external_ips.chain(load_balancer_ips(service));
     let addresses = addresses.filter_map(|address| routable(address));
     let node_ports = spec.ports.iter().flatten().filter_map(|port| {
-        let is_tcp = port.protocol.as_deref().is_none_or(|one| one == "TCP");
-        let carried = ports.iter().find(|one| i32::from(one.port) == port.port)?;
+        let is_tcp = port.protocol.as_deref().is_none_or(|entry| entry == "TCP");
+        let service_port = ports
+            .iter()
+            .find(|entry| i32::from(entry.port) == port.port)?;
         let node_port = u16::try_from(port.node_port?).ok()?;
-        is_tcp.then_some((node_port, carried.port))
+        is_tcp.then_some((node_port, service_port.port))
     });
     Exposure {
-        addresses: addresses.take(EXTERNAL_ADDRESSES).collect(),
+        addresses: addresses.take(MAX_EXTERNAL_ADDRESSES).collect(),
         node_ports: node_ports.collect(),
     }
 }
@@ -42,18 +44,20 @@ fn load_balancer_ips(service: &core::Service) -> impl Iterator<Item = &String> {
     let status = service.status.as_ref();
     let ingress = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
     let ingress = ingress.into_iter().flatten();
-    let direct = ingress.filter(|one| one.ip_mode.as_deref() != Some("Proxy"));
-    direct.filter_map(|one| one.ip.as_ref())
+    let direct = ingress.filter(|entry| entry.ip_mode.as_deref() != Some("Proxy"));
+    direct.filter_map(|entry| entry.ip.as_ref())
 }
 
 /// Returns the addresses of the node that a pod runs on.
 pub(super) fn node_addresses(status: &core::PodStatus) -> Vec<String> {
-    let all = status.host_ips.iter().flatten().map(|one| &one.ip);
-    let all = all.chain(&status.host_ip).filter_map(|one| routable(one));
-    let mut all: Vec<IpAddr> = all.take(INSTANCE_ADDRESSES).collect();
-    all.sort_unstable();
-    all.dedup();
-    all.iter().map(ToString::to_string).collect()
+    let addresses = status.host_ips.iter().flatten().map(|entry| &entry.ip);
+    let addresses = addresses
+        .chain(&status.host_ip)
+        .filter_map(|entry| routable(entry));
+    let mut addresses: Vec<IpAddr> = addresses.take(MAX_INSTANCE_ADDRESSES).collect();
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses.iter().map(ToString::to_string).collect()
 }
 
 fn routable(address: &str) -> Option<IpAddr> {
@@ -88,8 +92,8 @@ mod tests {
             ]}},
         });
         change(&mut service);
-        let seen = translate::service(&serde_json::from_value(service).unwrap()).unwrap();
-        let stored: Value = serde_json::from_str(&seen.json).unwrap();
+        let observed = translate::service(&serde_json::from_value(service).unwrap()).unwrap();
+        let stored: Value = serde_json::from_str(&observed.json).unwrap();
         assert_eq!(stored["spec"]["exposure"], expected);
     }
 

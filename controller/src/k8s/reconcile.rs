@@ -25,31 +25,31 @@ use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::cache::{Known, Namespaces};
-use super::timeout::bounded;
-use crate::config::Injection;
-use crate::consensus::Agreement;
+use super::cache::{NamespaceCache, WatchCache};
+use super::timeout::with_request_timeout;
+use crate::config::InjectionConfig;
+use crate::consensus::Consensus;
 use crate::model::State;
 use crate::peer_ca::InitError;
 use crate::pki;
 use crate::supervise::Stage;
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 
-use backoff::Refusals;
-pub use roots::ROOTS;
+use backoff::NamespaceBackoff;
+pub use roots::ROOTS_CONFIG_MAP;
 
 /// Under this name the API server keeps what is ours of an object.
-const MANAGER: &str = "maille-controller";
+const FIELD_MANAGER: &str = "maille-controller";
 /// How often everything is looked at without a reason. Webhooks that come anew are useless until they have been seen.
-const LOOK: Duration = Duration::from_secs(5);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// After a write that did not come through.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// What happens together is looked at together.
-const GATHER: Duration = Duration::from_millis(10);
+const DEBOUNCE: Duration = Duration::from_millis(10);
 
 /// Something is not as it should be.
 #[derive(Debug, thiserror::Error)]
-enum KeepError {
+enum K8sReconcileError {
     /// The API server refuses, or is away.
     #[error(transparent)]
     Kubernetes(#[from] kube::Error),
@@ -59,154 +59,165 @@ enum KeepError {
 }
 
 /// One thing that is kept.
-struct Kept {
+struct Reconciler {
     name: &'static str,
     /// Says that something may have changed.
-    signals: BoxStream<'static, ()>,
+    triggers: BoxStream<'static, ()>,
     /// Looks, and writes what differs.
-    look: Box<dyn Fn() -> BoxFuture<'static, Result<(), KeepError>> + Send + Sync>,
+    reconcile: Box<dyn Fn() -> BoxFuture<'static, Result<(), K8sReconcileError>> + Send + Sync>,
 }
 
 /// Keeps everything until the stage stops, while this controller leads. `secrets` is the directory of the cluster's own.
-pub fn keep(
+pub fn start_reconcilers(
     stage: &Stage,
     client: &Client,
-    agreement: &Arc<dyn Agreement>,
-    namespaces: &Namespaces,
+    consensus: &Arc<dyn Consensus>,
+    namespaces: &NamespaceCache,
     secrets: &Path,
-    injection: Option<&Injection>,
+    injection: Option<&InjectionConfig>,
 ) {
     let linkerd = injection.is_some_and(|injection| injection.linkerd_compat);
-    let has_plugins = injection.is_some_and(|injection| injection.cni);
-    let named = watcher::Config::default().fields(&format!("metadata.name={ROOTS}"));
-    let written = Known::follow(stage, client.clone(), named, ConfigMap::namespace);
-    let asked =
+    let has_cni = injection.is_some_and(|injection| injection.cni);
+    let by_name = watcher::Config::default().fields(&format!("metadata.name={ROOTS_CONFIG_MAP}"));
+    let config_maps = WatchCache::start(stage, client.clone(), by_name, ConfigMap::namespace);
+    let csrs =
         watcher::Config::default().fields(&format!("spec.signerName={}", csr_signer::SIGNER));
-    let asked: Known<CertificateSigningRequest> =
-        Known::follow(stage, client.clone(), asked, |one| {
-            one.metadata.name.clone()
-        });
-    let waiting = has_plugins.then(|| {
-        let config = cni_repair::waiting();
-        Known::follow(stage, client.clone(), config, cni_repair::key)
+    let csrs: WatchCache<CertificateSigningRequest> =
+        WatchCache::start(stage, client.clone(), csrs, |csr| csr.metadata.name.clone());
+    let waiting = has_cni.then(|| {
+        let config = cni_repair::pending_pods();
+        WatchCache::start(stage, client.clone(), config, cni_repair::cache_key)
     });
-    let (state, known) = (agreement.state(), namespaces.known.clone());
+    let (state, namespace_cache) = (consensus.state(), namespaces.cache.clone());
     let secrets: Arc<Path> = secrets.into();
-    let client = bounded(client);
-    let all = [
-        administrators_certificate(client.clone(), Arc::clone(&secrets)),
-        peoples_certificates(client.clone(), secrets, asked),
-        webhooks_bundle(client.clone(), state.clone()),
-        roots_everywhere(client.clone(), state, known.clone(), written),
-        namespaces_labels(client.clone(), known, linkerd),
+    let client = with_request_timeout(client);
+    let reconcilers = [
+        admin_certificate(client.clone(), Arc::clone(&secrets)),
+        user_certificates(client.clone(), secrets, csrs),
+        webhook_ca_bundle(client.clone(), state.clone()),
+        root_config_maps(client.clone(), state, namespace_cache.clone(), config_maps),
+        namespace_labels(client.clone(), namespace_cache, linkerd),
     ];
-    let redirected = waiting.map(|waiting| pods_redirection(client, waiting));
-    for kept in all.into_iter().chain(redirected) {
-        stage.vital(kept.name, kept.run(agreement.leads(), stage.stopping()));
+    let cni_repair = waiting.map(|waiting| pod_repair(client, waiting));
+    for reconciler in reconcilers.into_iter().chain(cni_repair) {
+        stage.spawn_critical(
+            reconciler.name,
+            reconciler.run(consensus.leader_watch(), stage.stopping()),
+        );
     }
 }
 
-fn administrators_certificate(client: Client, secrets: Arc<Path>) -> Kept {
+fn admin_certificate(client: Client, secrets: Arc<Path>) -> Reconciler {
     let name = "administrator certificate";
-    Kept::new(name, stream::pending(), move || {
+    Reconciler::new(name, stream::pending(), move || {
         let (client, secrets) = (client.clone(), Arc::clone(&secrets));
-        async move { administrator::keep(client, &secrets).await }
+        async move { administrator::reconcile(client, &secrets).await }
     })
 }
 
-fn peoples_certificates(
+fn user_certificates(
     client: Client,
     secrets: Arc<Path>,
-    asked: Known<CertificateSigningRequest>,
-) -> Kept {
-    Kept::new("user certificates", asked.changes(), move || {
+    csrs: WatchCache<CertificateSigningRequest>,
+) -> Reconciler {
+    Reconciler::new("user certificates", csrs.changes(), move || {
         let (client, secrets) = (client.clone(), Arc::clone(&secrets));
-        let asked = asked.now();
-        async move { csr_signer::keep(client, &secrets, asked).await }
+        let csrs = csrs.snapshot();
+        async move { csr_signer::reconcile(client, &secrets, csrs).await }
     })
 }
 
-fn webhooks_bundle(client: Client, state: watch::Receiver<Arc<State>>) -> Kept {
-    Kept::new("webhook caBundle", root_changes(&state), move || {
-        webhooks::keep(client.clone(), bundle(&state))
+fn webhook_ca_bundle(client: Client, state: watch::Receiver<Arc<State>>) -> Reconciler {
+    Reconciler::new("webhook caBundle", root_changes(&state), move || {
+        webhooks::reconcile(client.clone(), bundle(&state))
     })
 }
 
-fn roots_everywhere(
+fn root_config_maps(
     client: Client,
     state: watch::Receiver<Arc<State>>,
-    known: Known<Namespace>,
-    written: Known<ConfigMap>,
-) -> Kept {
-    let signals = stream::select_all([
+    namespace_cache: WatchCache<Namespace>,
+    config_maps: WatchCache<ConfigMap>,
+) -> Reconciler {
+    let triggers = stream::select_all([
         root_changes(&state).boxed(),
-        known.changes().boxed(),
-        written.changes().boxed(),
+        namespace_cache.changes().boxed(),
+        config_maps.changes().boxed(),
     ]);
-    let refusals = Arc::new(Refusals::default());
-    Kept::new("root certificate ConfigMaps", signals, move || {
-        let (known, written) = (known.now(), written.now());
-        let refusals = Arc::clone(&refusals);
-        roots::keep(client.clone(), bundle(&state), known, written, refusals)
+    let backoff = Arc::new(NamespaceBackoff::default());
+    Reconciler::new("root certificate ConfigMaps", triggers, move || {
+        let (namespace_cache, config_maps) = (namespace_cache.snapshot(), config_maps.snapshot());
+        let backoff = Arc::clone(&backoff);
+        roots::reconcile(
+            client.clone(),
+            bundle(&state),
+            namespace_cache,
+            config_maps,
+            backoff,
+        )
     })
 }
 
-fn namespaces_labels(client: Client, known: Known<Namespace>, linkerd: bool) -> Kept {
-    let refusals = Arc::new(Refusals::default());
-    Kept::new("namespace labels", known.changes(), move || {
-        let refusals = Arc::clone(&refusals);
-        labels::keep(client.clone(), known.now(), linkerd, refusals)
+fn namespace_labels(
+    client: Client,
+    namespace_cache: WatchCache<Namespace>,
+    linkerd: bool,
+) -> Reconciler {
+    let backoff = Arc::new(NamespaceBackoff::default());
+    Reconciler::new("namespace labels", namespace_cache.changes(), move || {
+        let backoff = Arc::clone(&backoff);
+        labels::reconcile(client.clone(), namespace_cache.snapshot(), linkerd, backoff)
     })
 }
 
-fn pods_redirection(client: Client, waiting: Known<Pod>) -> Kept {
-    let evictions = Arc::new(cni_repair::Evictions::default());
-    Kept::new(
+fn pod_repair(client: Client, waiting: WatchCache<Pod>) -> Reconciler {
+    let evictions = Arc::new(cni_repair::EvictionBackoff::default());
+    Reconciler::new(
         "eviction of pods without redirection",
         waiting.changes(),
-        move || cni_repair::keep(client.clone(), waiting.now(), Arc::clone(&evictions)),
+        move || cni_repair::reconcile(client.clone(), waiting.snapshot(), Arc::clone(&evictions)),
     )
 }
 
-impl Kept {
+impl Reconciler {
     fn new<L, E>(
         name: &'static str,
-        signals: impl Stream<Item = ()> + Send + 'static,
-        look: impl Fn() -> L + Send + Sync + 'static,
+        triggers: impl Stream<Item = ()> + Send + 'static,
+        reconcile: impl Fn() -> L + Send + Sync + 'static,
     ) -> Self
     where
         L: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<KeepError>,
+        E: Into<K8sReconcileError>,
     {
         Self {
             name,
-            signals: signals.boxed(),
-            look: Box::new(move || Box::pin(look().err_into::<KeepError>())),
+            triggers: triggers.boxed(),
+            reconcile: Box::new(move || Box::pin(reconcile().err_into::<K8sReconcileError>())),
         }
     }
 
-    async fn run(mut self, mut leads: watch::Receiver<bool>, stopping: CancellationToken) {
+    async fn run(mut self, mut is_leader: watch::Receiver<bool>, stopping: CancellationToken) {
         let work = async {
-            let mut is_broken = false;
-            while leads.wait_for(|leads| *leads).await.is_ok() {
-                let pause = match (self.look)().await {
+            let mut is_failing = false;
+            while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
+                let delay = match (self.reconcile)().await {
                     Ok(()) => {
-                        if std::mem::take(&mut is_broken) {
+                        if std::mem::take(&mut is_failing) {
                             info!(what = self.name, "reconciliation recovered");
                         }
-                        LOOK
+                        RESYNC_INTERVAL
                     }
                     Err(error) => {
-                        if !std::mem::replace(&mut is_broken, true) {
-                            let error = full_text(&error);
+                        if !std::mem::replace(&mut is_failing, true) {
+                            let error = error_chain(&error);
                             warn!(what = self.name, %error, "cannot reconcile with Kubernetes; retrying");
                         }
-                        RETRY
+                        RETRY_INTERVAL
                     }
                 };
                 tokio::select! {
-                    () = tokio::time::sleep(pause) => {}
-                    Some(()) = self.signals.next() => tokio::time::sleep(GATHER).await,
+                    () = tokio::time::sleep(delay) => {}
+                    Some(()) = self.triggers.next() => tokio::time::sleep(DEBOUNCE).await,
                 }
             }
         };
@@ -221,13 +232,13 @@ fn root_changes(state: &watch::Receiver<Arc<State>>) -> impl Stream<Item = ()> +
     let mut last = 0;
     let changes = WatchStream::new(state.clone());
     changes.filter_map(move |state| {
-        let at = state.mesh().roots_changed_at();
-        let is_new = std::mem::replace(&mut last, at) != at;
+        let changed_at = state.mesh().roots_changed_at();
+        let is_new = std::mem::replace(&mut last, changed_at) != changed_at;
         std::future::ready(is_new.then_some(()))
     })
 }
 
 /// The mesh's trust bundle as PEM; empty where it has none yet.
 fn bundle(state: &watch::Receiver<Arc<State>>) -> String {
-    pki::bundle(state.borrow().mesh())
+    pki::trust_bundle(state.borrow().mesh())
 }

@@ -6,47 +6,47 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::{Api, Client};
 use tracing::warn;
 
-use crate::config::numbered;
-use crate::telemetry::full_text;
+use crate::config::split_ordinal;
+use crate::telemetry::error_chain;
 
 /// Whoever is told to stop has not long.
-const LIMIT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The StatefulSet whose pods the controllers are.
 #[derive(Clone)]
-pub struct Replicas {
+pub struct ControllerStatefulSet {
     client: Client,
     set: String,
 }
 
 /// Its pods that stay: the first so many.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Staying {
+pub struct DesiredReplicas {
     set: String,
     count: u32,
 }
 
-impl std::fmt::Debug for Replicas {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut out = out.debug_struct("Replicas");
-        out.field("set", &self.set).finish_non_exhaustive()
+impl std::fmt::Debug for ControllerStatefulSet {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut f = f.debug_struct("Replicas");
+        f.field("set", &self.set).finish_non_exhaustive()
     }
 }
 
-impl Replicas {
+impl ControllerStatefulSet {
     /// Those beside the controller of this name; none where it is not numbered.
-    pub fn beside(client: Client, controller: &str) -> Option<Self> {
-        let set = numbered(controller)?.0.to_owned();
+    pub fn for_controller(client: Client, controller: &str) -> Option<Self> {
+        let set = split_ordinal(controller)?.0.to_owned();
         Some(Self { client, set })
     }
 
     /// Who stays; none where nobody is known to go for good.
-    pub async fn staying(&self) -> Option<Staying> {
+    pub async fn desired_replicas(&self) -> Option<DesiredReplicas> {
         let sets: Api<StatefulSet> = Api::default_namespaced(self.client.clone());
-        let why = match tokio::time::timeout(LIMIT, sets.get_opt(&self.set)).await {
-            Ok(Ok(set)) => return staying(&set?),
-            Ok(Err(error)) => full_text(&error),
-            Err(_) => format!("no response within {LIMIT:?}"),
+        let why = match tokio::time::timeout(REQUEST_TIMEOUT, sets.get_opt(&self.set)).await {
+            Ok(Ok(set)) => return desired_replicas(&set?),
+            Ok(Err(error)) => error_chain(&error),
+            Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),
         };
         warn!(
             why,
@@ -57,7 +57,7 @@ impl Replicas {
 }
 
 /// A set that is deleted, or has no pods for a while, comes back to what was agreed on.
-fn staying(set: &StatefulSet) -> Option<Staying> {
+fn desired_replicas(set: &StatefulSet) -> Option<DesiredReplicas> {
     // As the API server does where nothing is said.
     let count = set.spec.as_ref()?.replicas.unwrap_or(1);
     let count = u32::try_from(count).ok().filter(|count| *count > 0)?;
@@ -65,13 +65,13 @@ fn staying(set: &StatefulSet) -> Option<Staying> {
         None => set.metadata.name.clone()?,
         Some(_) => return None,
     };
-    Some(Staying { set, count })
+    Some(DesiredReplicas { set, count })
 }
 
-impl Staying {
+impl DesiredReplicas {
     /// Whether a controller stays. One that is no pod of the set does.
     pub fn includes(&self, controller: &str) -> bool {
-        numbered(controller).is_none_or(|(set, number)| set != self.set || number < self.count)
+        split_ordinal(controller).is_none_or(|(set, number)| set != self.set || number < self.count)
     }
 }
 
@@ -83,15 +83,15 @@ mod tests {
 
     use super::*;
 
-    fn read(spec: Value, deleted: Value) -> Option<Staying> {
+    fn read(spec: Value, deleted: Value) -> Option<DesiredReplicas> {
         let metadata = json!({"name": "maille-controller", "deletionTimestamp": deleted});
         let set = json!({"metadata": metadata, "spec": spec});
-        staying(&serde_json::from_value(set).unwrap())
+        desired_replicas(&serde_json::from_value(set).unwrap())
     }
 
     #[test]
-    fn those_above_the_count_go_for_good() {
-        let staying = read(json!({"replicas": 3}), Value::Null).unwrap();
+    fn ordinals_beyond_the_replica_count_are_removed() {
+        let desired_replicas = read(json!({"replicas": 3}), Value::Null).unwrap();
         for (controller, stays) in [
             ("maille-controller-0", true),
             ("maille-controller-2", true),
@@ -100,14 +100,14 @@ mod tests {
             ("another-3", true),
             ("host", true),
         ] {
-            assert_eq!(staying.includes(controller), stays, "{controller}");
+            assert_eq!(desired_replicas.includes(controller), stays, "{controller}");
         }
-        let only = read(json!({}), Value::Null).unwrap();
-        assert!(!only.includes("maille-controller-1"));
+        let single = read(json!({}), Value::Null).unwrap();
+        assert!(!single.includes("maille-controller-1"));
     }
 
     #[test]
-    fn nobody_goes_for_good_with_all_the_others() {
+    fn deletion_and_scale_to_zero_remove_no_member() {
         assert_eq!(read(json!({"replicas": 0}), Value::Null), None);
         let deleted = json!("2026-01-01T00:00:00Z");
         assert_eq!(read(json!({"replicas": 1}), deleted), None);

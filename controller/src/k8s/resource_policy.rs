@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota};
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
-use super::cache::{Known, Objects};
+use super::cache::{CachedObjects, WatchCache};
 use crate::supervise::Stage;
 
 /// The rules that a namespace sets for the requests and limits of its pods.
@@ -21,32 +21,34 @@ pub struct ResourcePolicy {
 
 /// The resource policies of all namespaces, kept current by watches.
 pub struct ResourcePolicies {
-    limit_ranges: Known<LimitRange>,
-    quotas: Known<ResourceQuota>,
+    limit_ranges: WatchCache<LimitRange>,
+    quotas: WatchCache<ResourceQuota>,
 }
 
 impl fmt::Debug for ResourcePolicies {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("ResourcePolicies")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ResourcePolicies")
     }
 }
 
 impl ResourcePolicies {
     /// Watches both kinds until the stage stops.
-    pub fn follow(stage: &Stage, client: &Client) -> Self {
-        let all = watcher::Config::default;
+    pub fn start(stage: &Stage, client: &Client) -> Self {
+        let config = watcher::Config::default;
         Self {
-            limit_ranges: Known::follow(stage, client.clone(), all(), key),
-            quotas: Known::follow(stage, client.clone(), all(), key),
+            limit_ranges: WatchCache::start(stage, client.clone(), config(), key),
+            quotas: WatchCache::start(stage, client.clone(), config(), key),
         }
     }
 
     /// Returns the policy of `namespace`. It is empty until the first lists have arrived; the API
     /// server enforces the real one regardless.
-    pub fn of(&self, namespace: &str) -> ResourcePolicy {
-        let (limit_ranges, quotas) = (self.limit_ranges.now(), self.quotas.now());
-        let limit_ranges = within(&limit_ranges, namespace).filter_map(|one| one.spec.as_ref());
-        let quotas = within(&quotas, namespace).filter_map(|one| one.spec.as_ref()?.hard.as_ref());
+    pub fn for_namespace(&self, namespace: &str) -> ResourcePolicy {
+        let (limit_ranges, quotas) = (self.limit_ranges.snapshot(), self.quotas.snapshot());
+        let limit_ranges =
+            in_namespace(&limit_ranges, namespace).filter_map(|object| object.spec.as_ref());
+        let quotas = in_namespace(&quotas, namespace)
+            .filter_map(|object| object.spec.as_ref()?.hard.as_ref());
         ResourcePolicy {
             limit_ranges: limit_ranges.flat_map(|spec| spec.limits.clone()).collect(),
             quota_resources: quotas.flat_map(|hard| hard.keys().cloned()).collect(),
@@ -58,7 +60,10 @@ fn key(object: &impl ResourceExt) -> Option<String> {
     Some(format!("{}/{}", object.namespace()?, object.name_any()))
 }
 
-fn within<'a, K>(objects: &'a Objects<K>, namespace: &str) -> impl Iterator<Item = &'a K> {
+fn in_namespace<'a, K>(
+    objects: &'a CachedObjects<K>,
+    namespace: &str,
+) -> impl Iterator<Item = &'a K> {
     let prefix = format!("{namespace}/");
     let following = objects.range(prefix.clone()..);
     let inside = following.take_while(move |(key, _)| key.starts_with(&prefix));
@@ -75,8 +80,8 @@ mod tests {
     fn a_namespace_has_only_its_own_objects() {
         let keys = ["sho/a", "shop-2/a", "shop/a", "shop/b", "shops/a"];
         let entries = keys.map(|key| (key.to_owned(), Arc::new(key)));
-        let objects: Objects<&str> = entries.into_iter().collect();
-        let found: Vec<&str> = within(&objects, "shop").copied().collect();
+        let objects: CachedObjects<&str> = entries.into_iter().collect();
+        let found: Vec<&str> = in_namespace(&objects, "shop").copied().collect();
         assert_eq!(found, ["shop/a", "shop/b"]);
     }
 }

@@ -9,18 +9,18 @@ use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use xds_api::maille::v1::Proxy;
 
-use super::resource_index::{Entry, Verdict, written_elsewhere};
-use super::routes::{self, CONTROLLER};
+use super::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere};
+use super::routes::{self, CONTROLLER_NAME};
 use crate::capabilities::Audience;
-use crate::manifest::Problem;
+use crate::manifest::ManifestProblem;
 use crate::model::references::{self, conditions};
-use crate::model::{AnyObject, Kind, ObjectKey, State, Writer};
+use crate::model::{AnyObject, Kind, ManagedBy, ObjectKey, State};
 
 /// What the API takes.
-const MESSAGE_CHARS: usize = 32_768;
+const MAX_MESSAGE_CHARS: usize = 32_768;
 
 /// The conditions that a route may have of the mesh.
-const OF_ROUTES: [&str; 4] = [
+const ROUTE_CONDITIONS: [&str; 4] = [
     "Accepted",
     "ResolvedRefs",
     "PartiallyInvalid",
@@ -28,7 +28,7 @@ const OF_ROUTES: [&str; 4] = [
 ];
 
 /// What is known beside the state.
-pub(super) struct Moment<'a> {
+pub(super) struct StatusContext<'a> {
     pub(super) state: &'a State,
     /// RFC 3339, whole seconds.
     pub(super) now: &'a str,
@@ -39,163 +39,192 @@ pub(super) struct Moment<'a> {
 }
 
 /// A condition before it is compared with what stands there.
-struct Condition {
+struct DesiredCondition {
     kind: &'static str,
-    holds: bool,
+    is_true: bool,
     reason: &'static str,
     message: String,
 }
 
-impl Condition {
-    fn bad(kind: &'static str, reason: &'static str, message: String) -> Self {
+impl DesiredCondition {
+    fn failed(kind: &'static str, reason: &'static str, message: String) -> Self {
         Self {
             kind,
-            holds: false,
+            is_true: false,
             reason,
             message,
         }
     }
 }
 
-impl From<conditions::Condition> for Condition {
-    fn from(one: conditions::Condition) -> Self {
+impl From<conditions::RouteCondition> for DesiredCondition {
+    fn from(item: conditions::RouteCondition) -> Self {
         Self {
-            kind: one.kind,
-            holds: one.holds,
-            reason: one.reason,
-            message: one.message,
+            kind: item.kind,
+            is_true: item.is_true,
+            reason: item.reason,
+            message: item.message,
         }
     }
 }
 
 /// The `status` that an object shall have; none where it has it, or where nothing can be said yet.
-pub(super) fn wanted(key: &ObjectKey, entry: &Entry, moment: &Moment<'_>) -> Option<Value> {
+pub(super) fn desired_status(
+    key: &ObjectKey,
+    entry: &ResourceEntry,
+    context: &StatusContext<'_>,
+) -> Option<Value> {
     match key.kind() {
-        kind if kind.is_route() => route(key, entry, moment),
-        _ => own(key, entry, moment),
+        kind if kind.is_route() => route_status(key, entry, context),
+        _ => resource_status(key, entry, context),
     }
 }
 
 /// Whether it is worth asking who has acknowledged what: the mesh has the object, and it has not been live yet as it is.
-pub(super) fn awaits_clients(key: &ObjectKey, entry: &Entry, state: &State) -> bool {
+pub(super) fn awaits_acks(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
     !key.kind().is_route()
         && !has_been_live(entry)
-        && matches!(standing(key, entry, state), Some(Standing::Agreed))
+        && matches!(
+            object_status(key, entry, state),
+            Some(ObjectStatus::Committed)
+        )
 }
 
-fn has_been_live(entry: &Entry) -> bool {
-    known_live(entry).is_some_and(|one| {
-        one["status"] == "True" && one["observedGeneration"].as_i64() == entry.metadata.generation
+fn has_been_live(entry: &ResourceEntry) -> bool {
+    live_condition(entry).is_some_and(|item| {
+        item["status"] == "True" && item["observedGeneration"].as_i64() == entry.metadata.generation
     })
 }
 
-fn known_live(entry: &Entry) -> Option<&Value> {
-    let known = entry.data["status"]["conditions"].as_array()?;
-    known.iter().find(|one| one["type"] == "Live")
+fn live_condition(entry: &ResourceEntry) -> Option<&Value> {
+    let conditions = entry.data["status"]["conditions"].as_array()?;
+    conditions.iter().find(|item| item["type"] == "Live")
 }
 
-fn route(key: &ObjectKey, entry: &Entry, moment: &Moment<'_>) -> Option<Value> {
-    let parents: Vec<&Value> = routes::services(&entry.data["spec"]).collect();
-    let by_parent: Vec<Vec<Condition>> = match standing(key, entry, moment.state)? {
-        Standing::Agreed => {
-            let all = conditions::conditions(moment.state.mesh(), key).into_iter();
-            let partly = partly_kept(key, moment);
-            all.map(|one| one.into_iter().chain(partly.clone()))
-                .map(|one| one.map(Condition::from).collect())
+fn route_status(
+    key: &ObjectKey,
+    entry: &ResourceEntry,
+    context: &StatusContext<'_>,
+) -> Option<Value> {
+    let parents: Vec<&Value> = routes::service_parents(&entry.data["spec"]).collect();
+    let by_parent: Vec<Vec<DesiredCondition>> = match object_status(key, entry, context.state)? {
+        ObjectStatus::Committed => {
+            let all = conditions::route_conditions(context.state.mesh(), key).into_iter();
+            let partial = partial_support(key, context);
+            all.map(|item| item.into_iter().chain(partial.clone()))
+                .map(|item| item.map(DesiredCondition::from).collect())
                 .collect()
         }
-        Standing::Not(reason, message) => {
-            let accepted = || vec![Condition::bad("Accepted", reason, message.clone())];
+        ObjectStatus::Rejected(reason, message) => {
+            let accepted = || {
+                vec![DesiredCondition::failed(
+                    "Accepted",
+                    reason,
+                    message.clone(),
+                )]
+            };
             parents.iter().map(|_| accepted()).collect()
         }
     };
-    let (own, others) = routes::told(&entry.data);
-    let told = parents.iter().zip(by_parent).map(|(parent, conditions)| {
-        let before = own.iter().find(|one| one["parentRef"] == **parent);
-        let before = before.map_or(&Value::Null, |one| &one["conditions"]);
-        let mut conditions = written(conditions, before, &entry.metadata, moment.now);
+    let (ours, others) = routes::partition_parent_statuses(&entry.data);
+    let desired = parents.iter().zip(by_parent).map(|(parent, conditions)| {
+        let before = ours.iter().find(|item| item["parentRef"] == **parent);
+        let before = before.map_or(&Value::Null, |item| &item["conditions"]);
+        let mut conditions = to_json(conditions, before, &entry.metadata, context.now);
         // The API server takes the list as one value: what others have noted there would be gone.
-        let noted = before.as_array().into_iter().flatten();
-        let noted = noted.filter(|one| !OF_ROUTES.iter().any(|own| one["type"] == *own));
-        conditions.extend(noted.cloned());
+        let foreign = before.as_array().into_iter().flatten();
+        let foreign =
+            foreign.filter(|item| !ROUTE_CONDITIONS.iter().any(|ours| item["type"] == *ours));
+        conditions.extend(foreign.cloned());
         json!({
             "parentRef": parent,
-            "controllerName": CONTROLLER,
+            "controllerName": CONTROLLER_NAME,
             "conditions": conditions,
         })
     });
-    let told: Vec<Value> = told.collect();
-    let differs = own.len() != told.len() || own.iter().zip(&told).any(|(had, told)| *had != told);
+    let desired: Vec<Value> = desired.collect();
+    let differs = ours.len() != desired.len()
+        || ours
+            .iter()
+            .zip(&desired)
+            .any(|(current, desired)| *current != desired);
     differs.then(|| {
-        let all = others.into_iter().cloned().chain(told);
+        let all = others.into_iter().cloned().chain(desired);
         json!({"parents": all.collect::<Vec<_>>()})
     })
 }
 
-fn own(key: &ObjectKey, entry: &Entry, moment: &Moment<'_>) -> Option<Value> {
-    let (mut conditions, mut kept) = (Vec::new(), None);
-    match standing(key, entry, moment.state)? {
-        Standing::Agreed => {
-            conditions.push(fitting(key, moment.state));
-            conditions.extend(partly_kept(key, moment).map(Condition::from));
-            let changed_at = moment.state.mesh().stored(key)?.changed_at;
+fn resource_status(
+    key: &ObjectKey,
+    entry: &ResourceEntry,
+    context: &StatusContext<'_>,
+) -> Option<Value> {
+    let (mut conditions, mut retained) = (Vec::new(), None);
+    match object_status(key, entry, context.state)? {
+        ObjectStatus::Committed => {
+            conditions.push(accepted_condition(key, context.state));
+            conditions.extend(partial_support(key, context).map(DesiredCondition::from));
+            let changed_at = context.state.mesh().stored(key)?.changed_at;
             // Others may be awaited, and some client is always just starting.
-            match moment.clients.filter(|_| !has_been_live(entry)) {
+            match context.clients.filter(|_| !has_been_live(entry)) {
                 Some(clients) => {
-                    let taken = clients.iter().all(|one| one.has_taken(changed_at));
-                    conditions.push(live(taken));
+                    let acked = clients.iter().all(|item| item.has_taken(changed_at));
+                    conditions.push(live(acked));
                 }
                 // It has been live.
-                None => kept = known_live(entry).cloned(),
+                None => retained = live_condition(entry).cloned(),
             }
         }
-        Standing::Not(reason, message) => {
-            conditions.push(Condition::bad("Accepted", reason, message));
+        ObjectStatus::Rejected(reason, message) => {
+            conditions.push(DesiredCondition::failed("Accepted", reason, message));
         }
     }
     let before = &entry.data["status"]["conditions"];
-    let mut told = written(conditions, before, &entry.metadata, moment.now);
-    told.extend(kept);
-    let told = Value::from(told);
-    (*before != told).then(|| json!({"conditions": told}))
+    let mut desired = to_json(conditions, before, &entry.metadata, context.now);
+    desired.extend(retained);
+    let desired = Value::from(desired);
+    (*before != desired).then(|| json!({"conditions": desired}))
 }
 
 /// Whether an object that the mesh has fits to the others.
-fn fitting(key: &ObjectKey, state: &State) -> Condition {
+fn accepted_condition(key: &ObjectKey, state: &State) -> DesiredCondition {
     let mesh = state.mesh();
     let problems = references::check(mesh, mesh, std::slice::from_ref(key));
-    let told = problems.iter();
-    let told = told.map(|problem| format!("{}: {}", problem.path, problem.message));
+    let messages = problems.iter();
+    let messages = messages.map(|problem| format!("{}: {}", problem.path, problem.message));
     match problems.is_empty() {
-        true => Condition {
+        true => DesiredCondition {
             kind: "Accepted",
-            holds: true,
+            is_true: true,
             reason: "Accepted",
             message: String::new(),
         },
         false => {
-            let message = told.collect::<Vec<_>>().join("; ");
-            Condition::bad("Accepted", "Unfitting", message)
+            let message = messages.collect::<Vec<_>>().join("; ");
+            DesiredCondition::failed("Accepted", "Unfitting", message)
         }
     }
 }
 
 /// What clients that are there do otherwise than an object of the mesh says; nothing where they all keep it.
-fn partly_kept(key: &ObjectKey, moment: &Moment<'_>) -> Option<conditions::Condition> {
-    let stored = moment.state.mesh().stored(key)?;
+fn partial_support(
+    key: &ObjectKey,
+    context: &StatusContext<'_>,
+) -> Option<conditions::RouteCondition> {
+    let stored = context.state.mesh().stored(key)?;
     let object = AnyObject::from_json(key.kind(), stored.json).ok()?;
-    moment.audience.condition(&object)
+    context.audience.condition(&object)
 }
 
-fn live(is_live: bool) -> Condition {
+fn live(is_live: bool) -> DesiredCondition {
     match is_live {
-        true => Condition {
+        true => DesiredCondition {
             kind: "Live",
-            holds: true,
+            is_true: true,
             reason: "Acknowledged",
             message: String::new(),
         },
-        false => Condition::bad(
+        false => DesiredCondition::failed(
             "Live",
             "Behind",
             "some proxies have not acknowledged this change; run `maille proxies` to see which"
@@ -205,79 +234,81 @@ fn live(is_live: bool) -> Condition {
 }
 
 /// What became of an object.
-enum Standing {
+enum ObjectStatus {
     /// The mesh has of it what it shall.
-    Agreed,
+    Committed,
     /// It has not, for a reason with a message.
-    Not(&'static str, String),
+    Rejected(&'static str, String),
 }
 
 /// None: that is not known yet.
-fn standing(key: &ObjectKey, entry: &Entry, state: &State) -> Option<Standing> {
-    if state.writer(key.kind(), &key.name.namespace) == Some(Writer::People) {
-        let message = written_elsewhere(key.kind());
-        return Some(Standing::Not("WrittenElsewhere", message));
+fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Option<ObjectStatus> {
+    if state.managed_by(key.kind(), &key.name.namespace) == Some(ManagedBy::Cli) {
+        let message = managed_elsewhere(key.kind());
+        return Some(ObjectStatus::Rejected("WrittenElsewhere", message));
     }
-    let refused = |reason, message: String| {
-        let before = match state.observed().contains_key(key) {
+    let rejected = |reason, message: String| {
+        let suffix = match state.observed().contains_key(key) {
             true => "; the last accepted version remains in effect",
             false => "",
         };
-        Some(Standing::Not(reason, format!("{message}{before}")))
+        Some(ObjectStatus::Rejected(reason, format!("{message}{suffix}")))
     };
-    match &entry.verdict {
-        Verdict::Unknown => None,
-        Verdict::Foreign => Some(Standing::Agreed),
-        Verdict::Taken(json) => {
+    match &entry.outcome {
+        ParseOutcome::AwaitingGrants => None,
+        ParseOutcome::Foreign => Some(ObjectStatus::Committed),
+        ParseOutcome::Accepted(json) => {
             let stored = state.mesh().stored(key);
             if stored.is_some_and(|stored| **stored.json == **json) {
-                return Some(Standing::Agreed);
+                return Some(ObjectStatus::Committed);
             }
             if let Some((path, message)) = state.too_new(key.kind(), json) {
-                return refused("UnsupportedValue", format!("{path}: {message}"));
+                return rejected("UnsupportedValue", format!("{path}: {message}"));
             }
-            if key.kind() != Kind::MeshSettings || state.has_addresses(json) {
+            if key.kind() != Kind::MeshSettings || state.has_enough_vips(json) {
                 return None;
             }
             let message =
                 "spec.vipRange: the range has too few free addresses for all services; widen it";
-            refused("AddressesExhausted", message.to_owned())
+            rejected("AddressesExhausted", message.to_owned())
         }
-        Verdict::Refused(problems) => refused("UnsupportedValue", listed(problems)),
+        ParseOutcome::Rejected(problems) => rejected("UnsupportedValue", join_problems(problems)),
     }
 }
 
-fn listed(problems: &[Problem]) -> String {
-    let told = problems.iter();
-    let told = told.map(|problem| format!("{}: {}", problem.path, problem.message));
-    told.collect::<Vec<_>>().join("; ")
+fn join_problems(problems: &[ManifestProblem]) -> String {
+    let messages = problems.iter();
+    let messages = messages.map(|problem| format!("{}: {}", problem.path, problem.message));
+    messages.collect::<Vec<_>>().join("; ")
 }
 
 /// Conditions as the API has them. One that was the same before keeps its time.
-fn written(
-    conditions: Vec<Condition>,
+fn to_json(
+    conditions: Vec<DesiredCondition>,
     before: &Value,
     metadata: &ObjectMeta,
     now: &str,
 ) -> Vec<Value> {
     let before = before.as_array().into_iter().flatten();
     let before: BTreeMap<&str, &Value> = before
-        .filter_map(|one| Some((one["type"].as_str()?, one)))
+        .filter_map(|item| Some((item["type"].as_str()?, item)))
         .collect();
-    let written = conditions.into_iter().map(|one| {
-        let status = if one.holds { "True" } else { "False" };
-        let same = before.get(one.kind).filter(|had| had["status"] == status);
-        let since = same.and_then(|had| had["lastTransitionTime"].as_str());
+    let values = conditions.into_iter().map(|item| {
+        let status = if item.is_true { "True" } else { "False" };
+        let same = before
+            .get(item.kind)
+            .filter(|current| current["status"] == status);
+        let since = same.and_then(|current| current["lastTransitionTime"].as_str());
         json!({
-            "type": one.kind,
+            "type": item.kind,
             "status": status,
-            "reason": one.reason,
-            "message": one.message.chars().take(MESSAGE_CHARS).collect::<String>(),
+            "reason": item.reason,
+            "message": item.message.chars().take(MAX_MESSAGE_CHARS).collect::<String>(),
             "observedGeneration": metadata.generation,
             "lastTransitionTime": since.unwrap_or(now),
         })
     });
-    written.collect()
+    values.collect()
 }
 
 #[cfg(test)]

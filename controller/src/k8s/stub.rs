@@ -12,26 +12,26 @@ use serde_json::Value;
 use tower_service::Service;
 
 /// By the path and what was sent there. A watch has its list's path and `?watch`, and sends how many seconds it is to last. None: the caller waits for ever.
-type Answer = dyn Fn(&str, Value) -> Option<(StatusCode, Value)> + Send + Sync;
+type StubHandler = dyn Fn(&str, Value) -> Option<(StatusCode, Value)> + Send + Sync;
 
 #[derive(Clone)]
-struct Stub(Arc<Answer>);
+struct StubApiServer(Arc<StubHandler>);
 
 /// A client of such a server.
 pub(crate) fn client(
-    answer: impl Fn(&str, Value) -> (StatusCode, Value) + Send + Sync + 'static,
+    handler: impl Fn(&str, Value) -> (StatusCode, Value) + Send + Sync + 'static,
 ) -> Client {
-    silent_client(move |path, sent| Some(answer(path, sent)))
+    stalling_client(move |path, body| Some(handler(path, body)))
 }
 
 /// A client of a server that does not answer everything.
-pub(super) fn silent_client(
-    answer: impl Fn(&str, Value) -> Option<(StatusCode, Value)> + Send + Sync + 'static,
+pub(super) fn stalling_client(
+    handler: impl Fn(&str, Value) -> Option<(StatusCode, Value)> + Send + Sync + 'static,
 ) -> Client {
-    Client::new(Stub(Arc::new(answer)), "default")
+    Client::new(StubApiServer(Arc::new(handler)), "default")
 }
 
-impl Service<Request<Body>> for Stub {
+impl Service<Request<Body>> for StubApiServer {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -41,7 +41,7 @@ impl Service<Request<Body>> for Stub {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let answer = Arc::clone(&self.0);
+        let handler = Arc::clone(&self.0);
         Box::pin(async move {
             let mut path = request.uri().path().to_owned();
             let query = request.uri().query().unwrap_or_default();
@@ -49,14 +49,14 @@ impl Service<Request<Body>> for Stub {
                 path += "?watch";
             }
             let mut query = query.split('&');
-            let lasts = query.find_map(|one| one.strip_prefix("timeoutSeconds="));
-            let lasts = lasts.map_or(Value::Null, Value::from);
-            let sent = request.into_body().collect_bytes().await;
-            let sent = match &*sent.expect("it is all there") {
-                [] => lasts,
+            let timeout = query.find_map(|param| param.strip_prefix("timeoutSeconds="));
+            let timeout = timeout.map_or(Value::Null, Value::from);
+            let body = request.into_body().collect_bytes().await;
+            let body = match &*body.expect("it is all there") {
+                [] => timeout,
                 json => serde_json::from_slice(json).expect("JSON"),
             };
-            let Some((status, object)) = answer(&path, sent) else {
+            let Some((status, object)) = handler(&path, body) else {
                 return std::future::pending().await;
             };
             let mut response = Response::new(Body::from(object.to_string().into_bytes()));

@@ -18,81 +18,82 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use super::etcd_restore;
-use super::pending::{Book, Listed, Seen, Watched};
-use super::reference_grant::Grants;
-use super::resource_index::{Catalogue, Entries};
-use super::versions::Versions;
+use super::pending::{ListOutcome, ObservedItem, PendingChanges, WatchedKind};
+use super::reference_grant::ReferenceGrants;
+use super::resource_index::{ResourceEntries, ResourceIndex};
+use super::versions::ApiVersions;
 use super::watch::{
-    Localities, Sight, described, namespaces, nodes, pods, served, services, slices,
+    Localities, WatchEvent, custom_resources, namespaces, nodes, pods, poll_versions, services,
+    slices,
 };
-use super::writer::{Acknowledgements, Reporter};
-use crate::consensus::Leading;
-use crate::model::{Applied, Command, Kind, Name, Observe, Proposal, State};
+use super::writer::{AckSource, StatusWriter};
+use crate::consensus::LeaderConsensus;
+use crate::model::{ApplyResult, Command, Kind, Name, Observe, Proposal, State};
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
-use watches::Watches;
+use watches::WatchSet;
 
 /// The pause after what was agreed on: a first change goes at once, and those of the next moment go together. A rollout is dozens of them within milliseconds.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// After an observation that did not come through.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a list was of.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Labels {
+struct KindLabels {
     kind: &'static str,
 }
 
 /// What is counted.
 #[derive(Debug, Clone, Default)]
-pub struct ObserverMetrics {
-    observations: Counter,
-    parts: Counter,
+pub struct K8sSyncMetrics {
+    batches: Counter,
+    objects: Counter,
     skipped: Counter,
     unaddressed: Gauge,
-    doubted: Family<Labels, Gauge>,
+    unconfirmed: Family<KindLabels, Gauge>,
     observing: Gauge,
 }
 
-impl ObserverMetrics {
+impl K8sSyncMetrics {
     /// Registers them.
     pub fn new(metrics: &Metrics) -> Self {
-        let own = Self::default();
+        let this = Self::default();
         metrics.register(|registry| {
             let counters = [
-                ("kubernetes_observations", "Batches of changes from Kubernetes that were committed to the Raft log", &own.observations),
-                ("kubernetes_observed", "Objects in the committed batches of changes from Kubernetes", &own.parts),
-                ("kubernetes_skipped", "Objects from Kubernetes that were skipped, because `maille apply` manages them or a newer version is stored", &own.skipped),
+                ("kubernetes_observations", "Batches of changes from Kubernetes that were committed to the Raft log", &this.batches),
+                ("kubernetes_observed", "Objects in the committed batches of changes from Kubernetes", &this.objects),
+                ("kubernetes_skipped", "Objects from Kubernetes that were skipped, because `maille apply` manages them or a newer version is stored", &this.skipped),
             ];
-            for (name, text, counter) in counters {
-                registry.register(name, text, counter.clone());
+            for (name, help, counter) in counters {
+                registry.register(name, help, counter.clone());
             }
             let gauges = [
-                ("kubernetes_unaddressed", "Services without a virtual IP, because the vipRange of MeshSettings is exhausted", &own.unaddressed),
-                ("kubernetes_observing", "1 if this controller is watching Kubernetes, otherwise 0", &own.observing),
+                ("kubernetes_unaddressed", "Services without a virtual IP, because the vipRange of MeshSettings is exhausted", &this.unaddressed),
+                ("kubernetes_observing", "1 if this controller is watching Kubernetes, otherwise 0", &this.observing),
             ];
-            for (name, text, gauge) in gauges {
-                registry.register(name, text, gauge.clone());
+            for (name, help, gauge) in gauges {
+                registry.register(name, help, gauge.clone());
             }
             registry.register(
                 "kubernetes_doubted",
                 "Objects that were missing from a Kubernetes list and are retained until a second list confirms their deletion, by kind",
-                own.doubted.clone(),
+                this.unconfirmed.clone(),
             );
         });
-        own
+        this
     }
 
     /// Notes how many of a kind are doubted since its newest list.
-    fn doubt(&self, kind: Watched, missing: usize) {
-        let labels = Labels { kind: kind.name() };
-        set(&self.doubted.get_or_create(&labels), missing);
+    fn set_unconfirmed(&self, kind: WatchedKind, missing: usize) {
+        let labels = KindLabels { kind: kind.name() };
+        swap_gauge(&self.unconfirmed.get_or_create(&labels), missing);
     }
 
     /// Notes how many services have no address.
-    fn lack(&self, unaddressed: usize) {
-        if set(&self.unaddressed, unaddressed) < unaddressed {
+    fn set_unaddressed(&self, unaddressed: usize) {
+        if swap_gauge(&self.unaddressed, unaddressed) < unaddressed {
             error!(
                 services = unaddressed,
                 "some services have no virtual IP, because the vipRange of MeshSettings is exhausted; widen the range"
@@ -102,41 +103,41 @@ impl ObserverMetrics {
 }
 
 /// Answers what it was before.
-fn set(gauge: &Gauge, count: usize) -> usize {
+fn swap_gauge(gauge: &Gauge, count: usize) -> usize {
     let before = gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     usize::try_from(before).unwrap_or_default()
 }
 
 /// Watches Kubernetes while this controller leads.
-pub struct Observer {
+pub struct K8sSyncer {
     client: Client,
-    log: Arc<dyn Leading>,
-    acknowledgements: Arc<dyn Acknowledgements>,
+    log: Arc<dyn LeaderConsensus>,
+    acks: Arc<dyn AckSource>,
     author: String,
-    metrics: ObserverMetrics,
+    metrics: K8sSyncMetrics,
 }
 
-impl std::fmt::Debug for Observer {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Observer")
+impl std::fmt::Debug for K8sSyncer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Observer")
             .field("author", &self.author)
             .finish_non_exhaustive()
     }
 }
 
-impl Observer {
+impl K8sSyncer {
     /// One that has not begun.
     pub fn new(
         client: Client,
-        log: Arc<dyn Leading>,
-        acknowledgements: Arc<dyn Acknowledgements>,
+        log: Arc<dyn LeaderConsensus>,
+        acks: Arc<dyn AckSource>,
         controller: &str,
-        metrics: ObserverMetrics,
+        metrics: K8sSyncMetrics,
     ) -> Self {
         Self {
             client,
             log,
-            acknowledgements,
+            acks,
             author: format!("controller {controller}"),
             metrics,
         }
@@ -145,18 +146,18 @@ impl Observer {
     /// Observes until the stage stops.
     pub fn start(self, stage: &Stage) {
         let stopping = stage.stopping();
-        stage.vital("kubernetes", self.run(stopping));
+        stage.spawn_critical("kubernetes", self.run(stopping));
     }
 
     async fn run(self, stopping: CancellationToken) {
         let mut terms = self.log.term();
         loop {
             self.metrics.observing.set(0);
-            self.metrics.doubted.clear();
-            self.metrics.lack(0);
+            self.metrics.unconfirmed.clear();
+            self.metrics.set_unaddressed(0);
             let term = tokio::select! {
                 () = stopping.cancelled() => return,
-                led = terms.wait_for(Option::is_some) => match led {
+                result = terms.wait_for(Option::is_some) => match result {
                     Ok(term) => *term,
                     Err(_) => return,
                 },
@@ -167,51 +168,53 @@ impl Observer {
             tokio::select! {
                 () = stopping.cancelled() => return,
                 lost = terms.wait_for(|now| *now != Some(term)) => if lost.is_err() { return },
-                () = self.lead(term) => {}
+                () = self.run_term(term) => {}
             }
         }
     }
 
     /// Observes in one term, from a fresh list of everything on, and again from one where Kubernetes' storage was restored.
-    async fn lead(&self, term: u64) {
+    async fn run_term(&self, term: u64) {
         let mut states = self.log.state();
         // What the leaders before have written must be here: a list is compared with it.
-        while let Err(failure) = self.log.read().await {
-            debug!(term, %failure, "waiting for the entries of earlier terms to be applied");
-            tokio::time::sleep(RETRY).await;
+        while let Err(error) = self.log.read().await {
+            debug!(term, failure = %error, "waiting for the entries of earlier terms to be applied");
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         // Names of accounts are known by it only; it is there from the cluster's first entry on.
-        let known = states.wait_for(|state| !state.mesh().trust_domain().is_empty());
-        let Ok(trust_domain) = known
+        let ready = states.wait_for(|state| !state.mesh().trust_domain().is_empty());
+        let Ok(trust_domain) = ready
             .await
             .map(|state| state.mesh().trust_domain().to_owned())
         else {
             return;
         };
-        let mut version = etcd_restore::newest(&agreed_on(&states));
-        let mut book = Book::default();
+        let mut version = etcd_restore::newest_version(&committed_state(&states));
+        let mut pending = PendingChanges::default();
         loop {
-            let mut turn = Turn::new(self, term, trust_domain.clone());
-            turn.book = book;
-            let reporter = Reporter {
+            let mut session = SyncSession::new(self, term, trust_domain.clone());
+            session.pending = pending;
+            let status_writer = StatusWriter {
                 client: self.client.clone(),
-                acknowledgements: Arc::clone(&self.acknowledgements),
-                entries: turn.entries.subscribe(),
+                acks: Arc::clone(&self.acks),
+                entries: session.entries.subscribe(),
                 states: self.log.state(),
             };
-            let restored = etcd_restore::restored(&self.client, version);
+            let restored = etcd_restore::wait_for_restore(&self.client, version);
             let restored = tokio::select! {
-                restored = turn.observe(&mut states, restored) => restored,
-                () = reporter.run() => None,
+                restored = session.run(&mut states, restored) => restored,
+                () = status_writer.run() => None,
             };
             let Some(restored) = restored else { return };
             version = restored;
-            book = Book::of_restored(etcd_restore::newest(&agreed_on(&states)));
+            pending = PendingChanges::after_restore(etcd_restore::newest_version(
+                &committed_state(&states),
+            ));
         }
     }
 
     /// Answers what became of it.
-    async fn propose(&self, observe: Observe) -> Result<Applied, String> {
+    async fn propose(&self, observe: Observe) -> Result<ApplyResult, String> {
         let (count, term) = (observe.len() as u64, observe.term);
         let proposal = Proposal {
             author: self.author.clone(),
@@ -220,11 +223,13 @@ impl Observer {
             time_millis: 0,
             command: Command::Observe(observe),
         };
-        let applied = self.log.propose_leading(proposal).await;
-        let applied = applied.map_err(|failure| failure.to_string())?;
-        let applied = applied.accepted().map_err(|refusal| refusal.message)?;
-        self.metrics.observations.inc();
-        self.metrics.parts.inc_by(count);
+        let applied = self.log.propose_as_leader(proposal).await;
+        let applied = applied.map_err(|error| error.to_string())?;
+        let applied = applied
+            .into_result()
+            .map_err(|rejection| rejection.message)?;
+        self.metrics.batches.inc();
+        self.metrics.objects.inc_by(count);
         self.metrics.skipped.inc_by(applied.skipped.into());
         debug!(term, count, skipped = applied.skipped, "observed");
         Ok(applied)
@@ -232,167 +237,177 @@ impl Observer {
 }
 
 /// One term of observing.
-struct Turn<'a> {
-    observer: &'a Observer,
+struct SyncSession<'a> {
+    syncer: &'a K8sSyncer,
     term: u64,
     trust_domain: String,
     localities: Localities,
-    catalogue: Catalogue,
+    index: ResourceIndex,
     /// What the statuses are written by.
-    entries: watch::Sender<Entries>,
-    book: Book,
+    entries: watch::Sender<ResourceEntries>,
+    pending: PendingChanges,
     /// The nodes that pods run on.
-    places: BTreeMap<Name, String>,
-    versions: Versions,
+    pod_nodes: BTreeMap<Name, String>,
+    versions: ApiVersions,
     /// What is to be listed and watched from its beginning.
-    anew: BTreeSet<Watched>,
+    to_relist: BTreeSet<WatchedKind>,
     /// After an observation that failed: when the next is made.
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
-impl<'a> Turn<'a> {
-    fn new(observer: &'a Observer, term: u64, trust_domain: String) -> Self {
+impl<'a> SyncSession<'a> {
+    fn new(syncer: &'a K8sSyncer, term: u64, trust_domain: String) -> Self {
         Self {
-            observer,
+            syncer,
             term,
             trust_domain,
             localities: Localities::default(),
-            catalogue: Catalogue::default(),
+            index: ResourceIndex::default(),
             entries: watch::Sender::default(),
-            book: Book::default(),
-            places: BTreeMap::new(),
-            versions: Versions::default(),
-            anew: BTreeSet::new(),
-            again: None,
+            pending: PendingChanges::default(),
+            pod_nodes: BTreeMap::new(),
+            versions: ApiVersions::default(),
+            to_relist: BTreeSet::new(),
+            retry_at: None,
         }
     }
 
     /// Answers what `restored` does, between two proposals: none may come after what is seen next. None where there is nothing left to observe.
-    async fn observe(
+    async fn run(
         &mut self,
         states: &mut watch::Receiver<Arc<State>>,
         restored: impl Future<Output = u64>,
     ) -> Option<u64> {
-        let mut watches = Watches::default();
+        let mut watches = WatchSet::default();
         let kinds = [
-            Watched::Nodes,
-            Watched::Namespaces,
-            Watched::Pods,
-            Watched::Slices,
-            Watched::Versions,
+            WatchedKind::Nodes,
+            WatchedKind::Namespaces,
+            WatchedKind::Pods,
+            WatchedKind::Slices,
+            WatchedKind::Versions,
         ];
         // Gateway API's follow as soon as their versions are known.
         let objects = Kind::ALL.into_iter().filter(|kind| !kind.is_route());
-        let objects = objects.map(Watched::Objects);
+        let objects = objects.map(WatchedKind::Objects);
         for kind in kinds.into_iter().chain(objects) {
             watches.insert(kind, self.watch(kind));
         }
-        self.follow(watches, states, restored).await
+        self.process_events(watches, states, restored).await
     }
 
     /// The same by what these watches say.
-    async fn follow(
+    async fn process_events(
         &mut self,
-        mut watches: Watches,
+        mut watches: WatchSet,
         states: &mut watch::Receiver<Arc<State>>,
         restored: impl Future<Output = u64>,
     ) -> Option<u64> {
         let mut restored = std::pin::pin!(restored);
         loop {
-            let unaddressed = states.borrow().mesh().unaddressed();
-            self.observer.metrics.lack(unaddressed);
+            let unaddressed = states.borrow().mesh().unaddressed_count();
+            self.syncer.metrics.set_unaddressed(unaddressed);
             tokio::select! {
                 next = watches.next() => match next {
-                    Some(sights) => self.take(sights, &agreed_on(states)),
+                    Some(events) => self.handle_events(events, &committed_state(states)),
                     None => return None,
                 },
                 // What people have written may have been in the way of what is pending.
                 changed = states.changed() => match changed {
-                    Ok(()) if self.book.is_empty() => continue,
+                    Ok(()) if self.pending.is_empty() => continue,
                     Ok(()) => {}
                     Err(_) => return None,
                 },
                 version = &mut restored => return Some(version),
-                () = reached(self.again) => self.again = None,
+                () = sleep_until_some(self.retry_at) => self.retry_at = None,
             }
             // Who may name what has changed, and with it some routes.
-            for seen in self.catalogue.granted() {
-                self.book.saw(seen);
+            for seen in self.index.reevaluate_routes() {
+                self.pending.upsert(seen);
             }
-            let entries = self.catalogue.entries();
-            self.entries.send_if_modified(|told| {
-                let differs = !told.ptr_eq(entries);
-                told.clone_from(entries);
+            let entries = self.index.entries();
+            self.entries.send_if_modified(|published| {
+                let differs = !published.ptr_eq(entries);
+                published.clone_from(entries);
                 differs
             });
-            for kind in std::mem::take(&mut self.anew) {
+            for kind in std::mem::take(&mut self.to_relist) {
                 watches.insert(kind, self.watch(kind));
             }
-            if watches.during(self.agree(states)).await {
-                watches.during(tokio::time::sleep(GATHER)).await;
+            if watches.read_during(self.commit_pending(states)).await {
+                watches.read_during(tokio::time::sleep(BATCH_DELAY)).await;
             }
         }
     }
 
-    fn watch(&self, kind: Watched) -> BoxStream<'static, Vec<Sight>> {
-        let client = self.observer.client.clone();
+    fn watch(&self, kind: WatchedKind) -> BoxStream<'static, Vec<WatchEvent>> {
+        let client = self.syncer.client.clone();
         match kind {
-            Watched::Namespaces => namespaces(client),
-            Watched::Objects(Kind::Service) => services(client),
-            Watched::Objects(_) | Watched::Grants => {
-                described(client, kind, &self.versions.of(kind))
+            WatchedKind::Namespaces => namespaces(client),
+            WatchedKind::Objects(Kind::Service) => services(client),
+            WatchedKind::Objects(_) | WatchedKind::Grants => {
+                custom_resources(client, kind, &self.versions.api_version(kind))
             }
-            Watched::Versions => served(client),
-            Watched::Pods => pods(client, self.trust_domain.clone(), self.localities.clone()),
-            Watched::Slices => slices(client),
-            Watched::Nodes => nodes(client, self.localities.clone()),
+            WatchedKind::Versions => poll_versions(client),
+            WatchedKind::Pods => pods(client, self.trust_domain.clone(), self.localities.clone()),
+            WatchedKind::Slices => slices(client),
+            WatchedKind::Nodes => nodes(client, self.localities.clone()),
         }
     }
 
-    fn take(&mut self, sights: Vec<Sight>, state: &State) {
-        for sight in sights {
-            match sight {
-                Sight::Saw(seen) => self.book.saw(seen),
-                Sight::Lost(key) => self.book.lost(key),
-                Sight::List(kind, mut seen) => {
-                    if kind == Watched::Pods {
-                        self.place(&mut seen, state);
+    fn handle_events(&mut self, events: Vec<WatchEvent>, state: &State) {
+        for event in events {
+            match event {
+                WatchEvent::Upserted(seen) => self.pending.upsert(seen),
+                WatchEvent::Deleted(key) => self.pending.delete(key),
+                WatchEvent::List(kind, mut seen) => {
+                    if kind == WatchedKind::Pods {
+                        self.assign_localities(&mut seen, state);
                     }
-                    self.list(kind, seen, state);
+                    self.apply_list(kind, seen, state);
                 }
-                Sight::PodAt(name, Some(node)) => drop(self.places.insert(name, node)),
-                Sight::PodAt(name, None) => drop(self.places.remove(&name)),
-                Sight::NodeAt(node, locality) => self.move_node(&node, &locality, state),
-                Sight::Zones(zones) => self.book.know(zones),
-                Sight::Found(Watched::Objects(kind), objects) => {
-                    let seen = self.catalogue.list(kind, objects);
-                    self.list(Watched::Objects(kind), seen, state);
+                WatchEvent::PodNode(name, Some(node)) => drop(self.pod_nodes.insert(name, node)),
+                WatchEvent::PodNode(name, None) => drop(self.pod_nodes.remove(&name)),
+                WatchEvent::NodeLocality(node, locality) => {
+                    self.set_node_locality(&node, &locality, state)
                 }
-                Sight::Put(Watched::Objects(kind), object) => {
-                    match self.catalogue.put(kind, *object) {
-                        Ok(seen) => self.book.saw(seen),
-                        Err(key) => self.book.lost(key),
+                WatchEvent::Zones(zones) => self.pending.set_zones(zones),
+                WatchEvent::ResourceList(WatchedKind::Objects(kind), objects) => {
+                    let seen = self.index.apply_list(kind, objects);
+                    self.apply_list(WatchedKind::Objects(kind), seen, state);
+                }
+                WatchEvent::ResourceUpserted(WatchedKind::Objects(kind), object) => {
+                    match self.index.put(kind, *object) {
+                        Ok(seen) => self.pending.upsert(seen),
+                        Err(key) => self.pending.delete(key),
                     }
                 }
-                Sight::Gone(Watched::Objects(kind), object) => {
-                    self.book.lost(self.catalogue.remove(kind, &object));
+                WatchEvent::ResourceDeleted(WatchedKind::Objects(kind), object) => {
+                    self.pending.delete(self.index.remove(kind, &object));
                 }
-                Sight::Found(_, grants) => self.catalogue.grant(|all| all.list(grants)),
-                Sight::Put(_, grant) => self.catalogue.grant(|all| all.put(*grant)),
-                Sight::Gone(_, grant) => self.catalogue.grant(|all| all.remove(&grant)),
-                Sight::NoKind(Watched::Grants) => self.catalogue.grant(Grants::none),
-                Sight::NoKind(_) => {}
-                Sight::Served(served) => {
+                WatchEvent::ResourceList(_, grants) => {
+                    self.index.update_grants(|all| all.apply_list(grants))
+                }
+                WatchEvent::ResourceUpserted(_, grant) => {
+                    self.index.update_grants(|grants| grants.put(*grant))
+                }
+                WatchEvent::ResourceDeleted(_, grant) => {
+                    self.index.update_grants(|grants| grants.remove(&grant))
+                }
+                WatchEvent::KindNotServed(WatchedKind::Grants) => {
+                    self.index.update_grants(ReferenceGrants::mark_unavailable)
+                }
+                WatchEvent::KindNotServed(_) => {}
+                WatchEvent::ServedVersions(served) => {
                     for kind in self.versions.choose(&served) {
                         info!(
                             ?kind,
-                            version = self.versions.of(kind),
+                            version = self.versions.api_version(kind),
                             "watching this API version"
                         );
-                        self.anew.insert(kind);
+                        self.to_relist.insert(kind);
                     }
-                    for kind in self.versions.gone(&served) {
-                        self.forget(kind, state);
+                    for kind in self.versions.removed_kinds(&served) {
+                        self.remove_kind(kind, state);
                     }
                 }
             }
@@ -400,23 +415,23 @@ impl<'a> Turn<'a> {
     }
 
     /// Nothing is left of a kind that is gone.
-    fn forget(&mut self, kind: Kind, state: &State) {
+    fn remove_kind(&mut self, kind: Kind, state: &State) {
         if state.observed().keys().any(|key| key.kind() == kind) {
-            let none = self.catalogue.list(kind, Vec::new());
-            self.list(Watched::Objects(kind), none, state);
+            let empty = self.index.apply_list(kind, Vec::new());
+            self.apply_list(WatchedKind::Objects(kind), empty, state);
         }
     }
 
-    fn list(&mut self, kind: Watched, seen: Vec<Seen>, state: &State) {
+    fn apply_list(&mut self, kind: WatchedKind, seen: Vec<ObservedItem>, state: &State) {
         let count = seen.len();
-        match self.book.list(kind, seen, state) {
-            Listed::Taken => {
-                self.observer.metrics.doubt(kind, 0);
+        match self.pending.apply_list(kind, seen, state) {
+            ListOutcome::Accepted => {
+                self.syncer.metrics.set_unconfirmed(kind, 0);
                 info!(?kind, count, "listed");
             }
-            Listed::Doubted { missing, of } => {
-                self.observer.metrics.doubt(kind, missing);
-                self.anew.insert(kind);
+            ListOutcome::Unconfirmed { missing, total: of } => {
+                self.syncer.metrics.set_unconfirmed(kind, missing);
+                self.to_relist.insert(kind);
                 error!(
                     ?kind,
                     missing,
@@ -429,76 +444,81 @@ impl<'a> Turn<'a> {
 
     /// The pods of a complete list stand where their nodes do by now: a node may have come, or moved, while the list was read. Those of a node that is not
     /// known yet stay where they were.
-    fn place(&mut self, seen: &mut [Seen], state: &State) {
-        let known = self.localities.lock();
-        let known = known.unwrap_or_else(PoisonError::into_inner);
-        self.places.clear();
-        for one in seen {
-            let Seen::Pod(pod) = one else { continue };
-            let before = state.mesh().instances().get(&pod.name);
-            let before = before.map(|entry| &entry.instance);
-            let before = before.filter(|before| before.node == pod.node);
-            let locality = known.get(&pod.node);
-            let locality = locality.or(before.map(|before| &before.locality));
+    fn assign_localities(&mut self, seen: &mut [ObservedItem], state: &State) {
+        let localities = self.localities.lock();
+        let localities = localities.unwrap_or_else(PoisonError::into_inner);
+        self.pod_nodes.clear();
+        for item in seen {
+            let ObservedItem::Pod(pod) = item else {
+                continue;
+            };
+            let committed = state.mesh().instances().get(&pod.name);
+            let committed = committed.map(|entry| &entry.instance);
+            let committed = committed.filter(|committed| committed.node == pod.node);
+            let locality = localities.get(&pod.node);
+            let locality = locality.or(committed.map(|committed| &committed.locality));
             pod.locality = locality.cloned().unwrap_or_default();
-            self.places.insert(pod.name.clone(), pod.node.clone());
+            self.pod_nodes.insert(pod.name.clone(), pod.node.clone());
         }
     }
 
     /// The pods on a node stand where it stands.
-    fn move_node(&mut self, node: &str, locality: &str, state: &State) {
-        let here = self.places.iter().filter(|(_, at)| at.as_str() == node);
-        for name in here.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            if let Some(mut pod) = self.book.pod(&name, state)
+    fn set_node_locality(&mut self, node: &str, locality: &str, state: &State) {
+        let on_node = self
+            .pod_nodes
+            .iter()
+            .filter(|(_, pod_node)| pod_node.as_str() == node);
+        for name in on_node.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            if let Some(mut pod) = self.pending.pod(&name, state)
                 && pod.locality != locality
             {
                 pod.locality = locality.to_owned();
-                self.book.saw(Seen::Pod(Box::new(pod)));
+                self.pending.upsert(ObservedItem::Pod(Box::new(pod)));
             }
         }
     }
 
     /// Proposes until nothing differs from what is agreed on, or something fails: what the watches say meanwhile may be the remedy. Answers whether anything
     /// was agreed on.
-    async fn agree(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
-        let mut has_agreed = false;
-        while self.again.is_none() {
+    async fn commit_pending(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
+        let mut committed_any = false;
+        while self.retry_at.is_none() {
             let state = states.borrow().clone();
-            let observe = self.book.observation(self.term, &state);
+            let observe = self.pending.next_batch(self.term, &state);
             if observe.is_empty() {
                 break;
             }
-            match self.observer.propose(observe.clone()).await {
+            match self.syncer.propose(observe.clone()).await {
                 Ok(applied) => {
-                    has_agreed = true;
-                    self.book.agreed(&observe);
+                    committed_any = true;
+                    self.pending.mark_committed(&observe);
                     if applied.skipped as usize == observe.len() {
-                        self.book.skipped(&observe);
+                        self.pending.mark_skipped(&observe);
                     }
                     // The next difference is one from what it has become.
-                    let here = states.wait_for(|state| state.mesh().index() >= applied.index);
-                    if here.await.is_err() {
+                    let caught_up = states.wait_for(|state| state.mesh().index() >= applied.index);
+                    if caught_up.await.is_err() {
                         break;
                     }
                 }
-                Err(failure) => {
-                    warn!(term = self.term, %failure, "cannot commit changes from Kubernetes; retrying");
-                    self.again = Some(Instant::now() + RETRY);
+                Err(error) => {
+                    warn!(term = self.term, failure = %error, "cannot commit changes from Kubernetes; retrying");
+                    self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
                 }
             }
         }
-        has_agreed
+        committed_any
     }
 }
 
 /// What is agreed on by now, and no longer borrowed: while it is, no entry can be applied, and soon all of Raft waits. A list that takes long would cost an
 /// election, and the next leader begins with the same list.
-fn agreed_on(states: &watch::Receiver<Arc<State>>) -> Arc<State> {
+fn committed_state(states: &watch::Receiver<Arc<State>>) -> Arc<State> {
     states.borrow().clone()
 }
 
 /// Waits for a time; for ever where there is none.
-async fn reached(time: Option<Instant>) {
+async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,
         None => std::future::pending().await,
@@ -518,158 +538,172 @@ mod tests {
     use xds_api::maille::v1::Proxy;
 
     use super::*;
-    use crate::consensus::alone::Alone;
-    use crate::consensus::{Agreement, AgreementError};
+    use crate::consensus::alone::FakeConsensus;
+    use crate::consensus::{Consensus, ConsensusError};
     use crate::k8s::stub;
-    use crate::model::tests::observe::{observed, pod, source};
+    use crate::model::tests::observe::{k8s_service, pod, source};
     use crate::model::{Instance, ObjectKey, ObservedObject};
 
-    struct Nobody;
+    struct NoClients;
 
-    impl Acknowledgements for Nobody {
-        fn all(&self) -> BoxFuture<'_, Vec<Proxy>> {
+    impl AckSource for NoClients {
+        fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
             Box::pin(async { Vec::new() })
         }
     }
 
     /// Such a cluster's observer, which is asked nothing of Kubernetes.
-    fn observer(log: &Arc<Alone>) -> Observer {
-        observer_of(stub::client(|path, _| unreachable!("{path}")), log)
+    fn new_syncer(log: &Arc<FakeConsensus>) -> K8sSyncer {
+        syncer_with(stub::client(|path, _| unreachable!("{path}")), log)
     }
 
-    fn observer_of(client: Client, log: &Arc<Alone>) -> Observer {
-        let metrics = ObserverMetrics::default();
-        Observer::new(client, log.clone(), Arc::new(Nobody), "c1", metrics)
+    fn syncer_with(client: Client, log: &Arc<FakeConsensus>) -> K8sSyncer {
+        let metrics = K8sSyncMetrics::default();
+        K8sSyncer::new(client, log.clone(), Arc::new(NoClients), "c1", metrics)
     }
 
     /// One look at what is to be agreed on. It ends, whatever comes of it: the watches are read next.
-    async fn agree(turn: &mut Turn<'_>, log: &Alone) {
+    async fn commit_pending(session: &mut SyncSession<'_>, log: &FakeConsensus) {
         let mut states = log.state();
-        let ends = tokio::time::timeout(Duration::from_secs(10), turn.agree(&mut states));
-        ends.await.unwrap();
+        let result =
+            tokio::time::timeout(Duration::from_secs(10), session.commit_pending(&mut states));
+        result.await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_first_change_is_agreed_on_at_once() {
-        let log = Alone::new();
-        let observer = observer(&log);
-        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
-        let seen = vec![Sight::Saw(Seen::Namespace("shop".to_owned()))];
-        let says = stream::iter([seen]).chain(stream::pending());
-        let mut watches = Watches::default();
-        watches.insert(Watched::Namespaces, says.boxed());
+    async fn first_change_is_committed_without_delay() {
+        let log = FakeConsensus::new();
+        let syncer = new_syncer(&log);
+        let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
+        let seen = vec![WatchEvent::Upserted(ObservedItem::Namespace(
+            "shop".to_owned(),
+        ))];
+        let source = stream::iter([seen]).chain(stream::pending());
+        let mut watches = WatchSet::default();
+        watches.insert(WatchedKind::Namespaces, source.boxed());
         let mut states = log.state();
-        let following = turn.follow(watches, &mut states, std::future::pending());
-        let mut following = std::pin::pin!(following);
+        let running = session.process_events(watches, &mut states, std::future::pending());
+        let mut running = std::pin::pin!(running);
         // No timer can end between these: the runtime has no turn.
         for _ in 0..5 {
-            assert!(futures_util::poll!(&mut following).is_pending());
+            assert!(futures_util::poll!(&mut running).is_pending());
         }
-        assert!(log.now().mesh().is_of_kubernetes("shop"));
+        assert!(log.current().mesh().is_k8s_namespace("shop"));
     }
 
     #[tokio::test]
-    async fn changes_that_a_connection_hands_over_one_by_one_are_agreed_on_together() {
+    async fn changes_delivered_one_by_one_are_batched() {
         const CHANGES: usize = 1_000;
-        let log = Alone::new();
-        let observer = observer(&log);
-        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
+        let log = FakeConsensus::new();
+        let syncer = new_syncer(&log);
+        let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
         let (connection, watch) = mpsc::channel(1);
-        let mut watches = Watches::default();
-        watches.insert(Watched::Namespaces, ReceiverStream::new(watch).boxed());
-        let (mut states, mut agreed) = (log.state(), log.state());
+        let mut watches = WatchSet::default();
+        watches.insert(WatchedKind::Namespaces, ReceiverStream::new(watch).boxed());
+        let (mut states, mut committed) = (log.state(), log.state());
         let changing = async {
             for number in 0..CHANGES {
-                let seen = Sight::Saw(Seen::Namespace(format!("shop-{number}")));
+                let seen = WatchEvent::Upserted(ObservedItem::Namespace(format!("shop-{number}")));
                 connection.send(vec![seen]).await.unwrap();
             }
-            let all = agreed.wait_for(|state| state.mesh().kubernetes().len() == CHANGES);
+            let all = committed.wait_for(|state| state.mesh().k8s_namespaces().len() == CHANGES);
             all.await.unwrap();
         };
         tokio::select! {
-            _ = turn.follow(watches, &mut states, std::future::pending()) => panic!("it observes no longer"),
+            _ = session.process_events(watches, &mut states, std::future::pending()) => panic!("it observes no longer"),
             known = tokio::time::timeout(Duration::from_secs(60), changing) => known.unwrap(),
         }
-        let entries = usize::try_from(observer.metrics.observations.get()).unwrap();
+        let entries = usize::try_from(syncer.metrics.batches.get()).unwrap();
         assert!(entries < CHANGES / 4, "{entries} entries of the log");
     }
 
     #[tokio::test]
-    async fn a_list_that_takes_long_holds_up_no_write() {
-        let log = Alone::new();
-        let observer = observer(&log);
+    async fn slow_list_does_not_block_writes() {
+        let log = FakeConsensus::new();
+        let syncer = new_syncer(&log);
         let localities = Localities::default();
-        let (written, heard) = std::sync::mpsc::channel();
+        let (written, write_done) = std::sync::mpsc::channel();
         let limit = Duration::from_secs(10);
         std::thread::scope(|scope| {
             // Without it no list of pods can be taken.
             let held = localities.lock().unwrap();
             scope.spawn(|| {
-                let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
-                turn.localities = Arc::clone(&localities);
-                let kinds = [Watched::Slices, Watched::Pods];
-                let lists = kinds.map(|kind| Sight::List(kind, Vec::new()));
-                let says = stream::iter([Vec::from(lists)]).chain(stream::pending());
-                let mut watches = Watches::default();
-                watches.insert(Watched::Pods, says.boxed());
+                let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
+                session.localities = Arc::clone(&localities);
+                let kinds = [WatchedKind::Slices, WatchedKind::Pods];
+                let lists = kinds.map(|kind| WatchEvent::List(kind, Vec::new()));
+                let source = stream::iter([Vec::from(lists)]).chain(stream::pending());
+                let mut watches = WatchSet::default();
+                watches.insert(WatchedKind::Pods, source.boxed());
                 let mut states = log.state();
-                let following = turn.follow(watches, &mut states, std::future::pending());
-                assert!(following.now_or_never().is_none());
+                let running = session.process_events(watches, &mut states, std::future::pending());
+                assert!(running.now_or_never().is_none());
             });
             // The list before it is told as soon as it is taken.
-            let kind = Watched::Slices.name();
-            let begun = Instant::now();
-            while observer.metrics.doubted.get(&Labels { kind }).is_none() {
-                assert!(begun.elapsed() < limit, "no list is taken");
+            let kind = WatchedKind::Slices.name();
+            let start = Instant::now();
+            while syncer
+                .metrics
+                .unconfirmed
+                .get(&KindLabels { kind })
+                .is_none()
+            {
+                assert!(start.elapsed() < limit, "no list is taken");
                 std::thread::yield_now();
             }
             scope.spawn(|| {
                 log.write(Command::Tick);
                 written.send(()).unwrap();
             });
-            let in_time = heard.recv_timeout(limit);
+            let in_time = write_done.recv_timeout(limit);
             drop(held);
             in_time.expect("the write waits for the list");
         });
     }
 
     #[tokio::test]
-    async fn an_outage_is_waited_out_while_the_watches_are_read() {
-        let log = Alone::new();
-        let observer = observer(&log);
-        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
-        turn.book.saw(Seen::Namespace("shop".to_owned()));
-        let is_known = || log.now().mesh().is_of_kubernetes("shop");
-        log.refuse(Some(AgreementError::Unavailable("no majority".to_owned())));
-        agree(&mut turn, &log).await;
-        log.refuse(None);
+    async fn failed_proposal_is_retried_without_blocking_the_watches() {
+        let log = FakeConsensus::new();
+        let syncer = new_syncer(&log);
+        let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
+        session
+            .pending
+            .upsert(ObservedItem::Namespace("shop".to_owned()));
+        let is_known = || log.current().mesh().is_k8s_namespace("shop");
+        log.fail_with(Some(ConsensusError::Unavailable("no majority".to_owned())));
+        commit_pending(&mut session, &log).await;
+        log.fail_with(None);
         // Not before the pause is over.
-        agree(&mut turn, &log).await;
+        commit_pending(&mut session, &log).await;
         assert!(!is_known());
-        assert!(turn.again.take().is_some());
-        agree(&mut turn, &log).await;
+        assert!(session.retry_at.take().is_some());
+        commit_pending(&mut session, &log).await;
         assert!(is_known());
     }
 
     #[tokio::test]
-    async fn a_service_that_may_be_another_and_is_skipped_holds_up_nothing() {
-        let log = Alone::new();
-        let observer = observer(&log);
-        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
-        turn.book.saw(Seen::Namespace("shop".to_owned()));
-        let newer = observed("web", "10.96.0.1", source("web", 2));
-        turn.book.saw(Seen::Object(newer));
-        agree(&mut turn, &log).await;
-        assert_eq!(log.now().mesh().services().len(), 1);
-        let older = observed("web", "10.96.0.2", source("web", 1));
-        turn.book.saw(Seen::Auto(Box::new([older.clone(), older])));
-        agree(&mut turn, &log).await;
-        assert!(turn.book.is_empty());
+    async fn skipped_auto_service_does_not_block_the_loop() {
+        let log = FakeConsensus::new();
+        let syncer = new_syncer(&log);
+        let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
+        session
+            .pending
+            .upsert(ObservedItem::Namespace("shop".to_owned()));
+        let newer = k8s_service("web", "10.96.0.1", source("web", 2));
+        session.pending.upsert(ObservedItem::Object(newer));
+        commit_pending(&mut session, &log).await;
+        assert_eq!(log.current().mesh().services().len(), 1);
+        let older = k8s_service("web", "10.96.0.2", source("web", 1));
+        session
+            .pending
+            .upsert(ObservedItem::Auto(Box::new([older.clone(), older])));
+        commit_pending(&mut session, &log).await;
+        assert!(session.pending.is_empty());
     }
 
     #[tokio::test]
-    async fn routes_that_went_with_their_kind_while_nobody_watched_go_once_that_is_sure() {
-        let log = Alone::new();
+    async fn routes_of_a_removed_kind_are_deleted_after_confirmation() {
+        let log = FakeConsensus::new();
         let key = ObjectKey::new(Kind::HttpRoute, Name::new("shop", "web"));
         let json = r#"{"apiVersion":"gateway.networking.k8s.io/v1","kind":"HTTPRoute","metadata":{"name":"web","namespace":"shop"},"spec":{"parentRefs":[{"kind":"Service","name":"web"}],"rules":[]}}"#;
         let route = ObservedObject {
@@ -683,27 +717,32 @@ mod tests {
             objects: vec![route],
             ..Observe::default()
         }));
-        let observer = observer(&log);
-        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
-        let mut looks = 0;
-        while log.now().mesh().stored(&key).is_some() {
-            assert!(looks < 100, "it stays for ever");
-            turn.take(vec![Sight::Served(BTreeMap::new())], &log.now());
-            agree(&mut turn, &log).await;
-            looks += 1;
+        let syncer = new_syncer(&log);
+        let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
+        let mut polls = 0;
+        while log.current().mesh().stored(&key).is_some() {
+            assert!(polls < 100, "it stays for ever");
+            session.handle_events(
+                vec![WatchEvent::ServedVersions(BTreeMap::new())],
+                &log.current(),
+            );
+            commit_pending(&mut session, &log).await;
+            polls += 1;
         }
-        assert!(looks > 1, "{looks}");
+        assert!(polls > 1, "{polls}");
     }
 
     #[tokio::test]
-    async fn listed_pods_stand_where_their_nodes_do_however_the_lists_overlap() {
-        let log = Alone::new();
-        let observer = observer(&log);
-        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
-        turn.book.saw(Seen::Namespace("shop".to_owned()));
+    async fn listed_pods_get_the_current_locality_of_their_node() {
+        let log = FakeConsensus::new();
+        let syncer = new_syncer(&log);
+        let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
+        session
+            .pending
+            .upsert(ObservedItem::Namespace("shop".to_owned()));
         // It went while nobody watched.
         let (gone, here) = (Name::new("shop", "web-0"), Name::new("shop", "web-1"));
-        turn.places.insert(gone, "n1".to_owned());
+        session.pod_nodes.insert(gone, "n1".to_owned());
         // The node is known at the list's end, has moved by then, and is not known yet.
         for (node, expected) in [
             (Some("eu/a"), "eu/a"),
@@ -711,32 +750,32 @@ mod tests {
             (None, "eu/b"),
         ] {
             let node = node.map(|at| ("n1".to_owned(), at.to_owned()));
-            *turn.localities.lock().unwrap() = node.into_iter().collect();
+            *session.localities.lock().unwrap() = node.into_iter().collect();
             let read = Instance {
                 node: "n1".to_owned(),
                 locality: String::new(),
                 ..pod("web-1", source("p1", 1))
             };
-            let list = Sight::List(Watched::Pods, vec![Seen::Pod(Box::new(read))]);
-            turn.take(vec![list], &log.now());
-            agree(&mut turn, &log).await;
-            let now = log.now();
+            let list = WatchEvent::List(WatchedKind::Pods, vec![ObservedItem::Pod(Box::new(read))]);
+            session.handle_events(vec![list], &log.current());
+            commit_pending(&mut session, &log).await;
+            let now = log.current();
             let locality = &now.mesh().instances().get(&here).unwrap().instance.locality;
             assert_eq!(locality, expected);
-            assert!(turn.places.keys().eq([&here]));
+            assert!(session.pod_nodes.keys().eq([&here]));
         }
     }
 
     #[tokio::test]
-    async fn what_kubernetes_has_after_a_restore_holds_though_its_versions_are_lower() {
-        let log = Alone::new();
+    async fn lower_versions_take_effect_after_an_etcd_restore() {
+        let log = FakeConsensus::new();
         log.write(Command::Observe(Observe {
             term: 1,
             namespaces: vec!["shop".to_owned()],
-            objects: vec![observed("web", "10.96.0.1", source("web", 900))],
+            objects: vec![k8s_service("web", "10.96.0.1", source("web", 900))],
             ..Observe::default()
         }));
-        let client = stub::silent_client(|path, _| {
+        let client = stub::stalling_client(|path, _| {
             let (kind, item) = match path {
                 "/api/v1/namespaces" => ("NamespaceList", json!({"metadata": {"name": "shop"}})),
                 "/api/v1/services" => {
@@ -754,7 +793,7 @@ mod tests {
             });
             Some((StatusCode::OK, list))
         });
-        let observer = observer_of(client, &log);
+        let syncer = syncer_with(client, &log);
         let key = ObjectKey::new(Kind::Service, Name::new("shop", "web"));
         let mut states = log.state();
         let moved = states.wait_for(|state| {
@@ -762,17 +801,22 @@ mod tests {
             stored.is_some_and(|stored| stored.json.contains("10.96.0.2"))
         });
         tokio::select! {
-            () = observer.lead(1) => panic!("it observes no longer"),
+            () = syncer.run_term(1) => panic!("it observes no longer"),
             seen = tokio::time::timeout(Duration::from_secs(30), moved) => drop(seen.unwrap().unwrap()),
         }
     }
 
     #[test]
-    fn a_good_list_of_one_kind_says_nothing_of_another_that_is_doubted() {
-        let metrics = ObserverMetrics::default();
-        metrics.doubt(Watched::Pods, 20);
-        metrics.doubt(Watched::Objects(Kind::Service), 0);
-        let doubted = |kind| metrics.doubted.get_or_create(&Labels { kind }).get();
-        assert_eq!((doubted("pods"), doubted("services")), (20, 0));
+    fn unconfirmed_deletions_are_tracked_per_kind() {
+        let metrics = K8sSyncMetrics::default();
+        metrics.set_unconfirmed(WatchedKind::Pods, 20);
+        metrics.set_unconfirmed(WatchedKind::Objects(Kind::Service), 0);
+        let unconfirmed = |kind| {
+            metrics
+                .unconfirmed
+                .get_or_create(&KindLabels { kind })
+                .get()
+        };
+        assert_eq!((unconfirmed("pods"), unconfirmed("services")), (20, 0));
     }
 }

@@ -9,52 +9,55 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use tokio::sync::Semaphore;
 
-use crate::identity::{AUDIENCE, Account, AccountError, Accounts};
-use crate::telemetry::full_text;
+use crate::identity::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
+use crate::telemetry::error_chain;
 
 /// How the API server names a service account, before its namespace and name.
-const USER: &str = "system:serviceaccount:";
+const USERNAME_PREFIX: &str = "system:serviceaccount:";
 /// Where it names the pod that a token is bound to.
-const POD: &str = "authentication.kubernetes.io/pod-name";
+const POD_NAME_KEY: &str = "authentication.kubernetes.io/pod-name";
 /// And its UID, always beside it.
-const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
+const POD_UID_KEY: &str = "authentication.kubernetes.io/pod-uid";
 /// For one answer. A pod waits for its certificate meanwhile; it asks again.
-const LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// For one's turn before. Both together are over before a pod gives this controller up, after ten seconds.
-const PATIENCE: Duration = Duration::from_secs(4);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Reviews under way; others wait for their turn. Whoever reaches the port can ask, and the API server answers the watches, too.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
 /// Asks the API server.
 #[derive(Clone)]
-pub struct Reviewer {
+pub struct K8sTokenReviewer {
     client: Client,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-impl Reviewer {
+impl K8sTokenReviewer {
     /// Asks by this client.
     pub fn new(client: Client) -> Self {
         Self {
             client,
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
         }
     }
 }
 
-impl std::fmt::Debug for Reviewer {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Reviewer").finish_non_exhaustive()
+impl std::fmt::Debug for K8sTokenReviewer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reviewer").finish_non_exhaustive()
     }
 }
 
-impl Accounts for Reviewer {
-    fn review(&self, token: String) -> BoxFuture<'static, Result<Account, AccountError>> {
+impl TokenReviewer for K8sTokenReviewer {
+    fn review(
+        &self,
+        token: String,
+    ) -> BoxFuture<'static, Result<ServiceAccount, TokenReviewError>> {
         let reviews: Api<TokenReview> = Api::all(self.client.clone());
-        let turns = Arc::clone(&self.turns);
+        let permits = Arc::clone(&self.permits);
         Box::pin(async move {
-            let asked = TokenReview {
+            let review = TokenReview {
                 spec: TokenReviewSpec {
                     audiences: Some(vec![AUDIENCE.to_owned()]),
                     token: Some(token),
@@ -62,62 +65,64 @@ impl Accounts for Reviewer {
                 ..TokenReview::default()
             };
             let create = PostParams::default();
-            let question = reviews.create(&create, &asked);
-            let answer = in_turn(&turns, PATIENCE, question).await?;
-            let status = answer.status.unwrap_or_default();
+            let request = reviews.create(&create, &review);
+            let response = with_permit(&permits, QUEUE_TIMEOUT, request).await?;
+            let status = response.status.unwrap_or_default();
             if status.authenticated != Some(true) {
-                let why = status.error.filter(|error| !error.is_empty());
-                let why =
-                    why.unwrap_or_else(|| "the API server did not authenticate it".to_owned());
-                return Err(AccountError::Refused(why));
+                let reason = status.error.filter(|error| !error.is_empty());
+                let reason =
+                    reason.unwrap_or_else(|| "the API server did not authenticate it".to_owned());
+                return Err(TokenReviewError::Rejected(reason));
             }
             // An API server without audiences answers without them; it has not looked at whom the token is for.
             let audiences = status.audiences.unwrap_or_default();
-            if !audiences.iter().any(|one| one == AUDIENCE) {
-                let why = format!("it was not issued for the audience `{AUDIENCE}`");
-                return Err(AccountError::Refused(why));
+            if !audiences.iter().any(|audience| audience == AUDIENCE) {
+                let reason = format!("it was not issued for the audience `{AUDIENCE}`");
+                return Err(TokenReviewError::Rejected(reason));
             }
-            account(&status.user.unwrap_or_default())
+            service_account(&status.user.unwrap_or_default())
         })
     }
 }
 
 /// The answer to a question, whose time begins with its turn. If the wait counted, too, nobody would get an answer where more ask than the API server can take:
 /// each would have its turn just before its time is up. So it is where a whole cluster starts at once.
-async fn in_turn<T>(
-    turns: &Semaphore,
-    patience: Duration,
-    question: impl Future<Output = Result<T, kube::Error>>,
-) -> Result<T, AccountError> {
-    let turn = tokio::time::timeout(patience, turns.acquire()).await;
-    let _turn = turn.map_err(|_| {
-        AccountError::Unavailable(format!(
-            "too many concurrent token reviews: timed out after {patience:?} in the queue"
+async fn with_permit<T>(
+    permits: &Semaphore,
+    queue_timeout: Duration,
+    request: impl Future<Output = Result<T, kube::Error>>,
+) -> Result<T, TokenReviewError> {
+    let permit = tokio::time::timeout(queue_timeout, permits.acquire()).await;
+    let _permit = permit.map_err(|_| {
+        TokenReviewError::Unavailable(format!(
+            "too many concurrent token reviews: timed out after {queue_timeout:?} in the queue"
         ))
     })?;
-    let answer = tokio::time::timeout(LIMIT, question).await;
-    answer
-        .map_err(|_| AccountError::Unavailable(format!("no response within {LIMIT:?}")))?
-        .map_err(|error| AccountError::Unavailable(full_text(&error)))
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+    response
+        .map_err(|_| {
+            TokenReviewError::Unavailable(format!("no response within {REQUEST_TIMEOUT:?}"))
+        })?
+        .map_err(|error| TokenReviewError::Unavailable(error_chain(&error)))
 }
 
-fn account(user: &UserInfo) -> Result<Account, AccountError> {
+fn service_account(user: &UserInfo) -> Result<ServiceAccount, TokenReviewError> {
     let name = user.username.as_deref().unwrap_or_default();
     let parts = name
-        .strip_prefix(USER)
+        .strip_prefix(USERNAME_PREFIX)
         .and_then(|rest| rest.split_once(':'));
     let Some((namespace, account)) = parts else {
-        let why = format!("`{name}` is not a service account");
-        return Err(AccountError::Refused(why));
+        let reason = format!("`{name}` is not a service account");
+        return Err(TokenReviewError::Rejected(reason));
     };
     let extra = |key: &str| user.extra.as_ref()?.get(key)?.first();
-    let (Some(pod), Some(uid)) = (extra(POD), extra(POD_UID)) else {
-        let why =
+    let (Some(pod), Some(uid)) = (extra(POD_NAME_KEY), extra(POD_UID_KEY)) else {
+        let reason =
             "it is not bound to a pod; mount a token with a projected `serviceAccountToken` volume"
                 .to_owned();
-        return Err(AccountError::Refused(why));
+        return Err(TokenReviewError::Rejected(reason));
     };
-    Ok(Account {
+    Ok(ServiceAccount {
         namespace: namespace.to_owned(),
         name: account.to_owned(),
         pod: pod.clone(),
@@ -141,16 +146,16 @@ mod tests {
 
     /// An API server that takes its time, and notes how many ask at once.
     #[derive(Clone, Default)]
-    struct Slow(Arc<Mutex<Load>>);
+    struct SlowServer(Arc<Mutex<RequestCounts>>);
 
     #[derive(Debug, Default, PartialEq, Eq)]
-    struct Load {
-        now: usize,
-        most: usize,
-        all: usize,
+    struct RequestCounts {
+        in_flight: usize,
+        peak: usize,
+        total: usize,
     }
 
-    impl Service<Request<Body>> for Slow {
+    impl Service<Request<Body>> for SlowServer {
         type Response = Response<Body>;
         type Error = Infallible;
         type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -160,18 +165,19 @@ mod tests {
         }
 
         fn call(&mut self, _: Request<Body>) -> Self::Future {
-            let load = Arc::clone(&self.0);
+            let counts = Arc::clone(&self.0);
             Box::pin(async move {
-                let change = |change: fn(&mut Load)| change(&mut load.lock().expect("whole"));
-                change(|load| {
-                    load.now += 1;
-                    load.all += 1;
-                    load.most = load.most.max(load.now);
+                let change =
+                    |change: fn(&mut RequestCounts)| change(&mut counts.lock().expect("whole"));
+                change(|counts| {
+                    counts.in_flight += 1;
+                    counts.total += 1;
+                    counts.peak = counts.peak.max(counts.in_flight);
                 });
                 for _ in 0..100 {
                     tokio::task::yield_now().await;
                 }
-                change(|load| load.now -= 1);
+                change(|counts| counts.in_flight -= 1);
                 let mut response = Response::new(Body::empty());
                 *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
                 Ok(response)
@@ -180,35 +186,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn however_many_ask_the_api_server_is_asked_by_a_few_at_once() {
-        let server = Slow::default();
-        let reviewer = Reviewer::new(Client::new(server.clone(), "default"));
-        let all = (0..3 * AT_ONCE).map(|_| reviewer.review("a token".to_owned()));
-        let answers = join_all(all).await;
-        let unavailable = |answer: &Result<Account, AccountError>| {
-            matches!(answer, Err(AccountError::Unavailable(_)))
+    async fn concurrent_reviews_are_limited() {
+        let server = SlowServer::default();
+        let reviewer = K8sTokenReviewer::new(Client::new(server.clone(), "default"));
+        let reviews = (0..3 * MAX_CONCURRENT).map(|_| reviewer.review("a token".to_owned()));
+        let results = join_all(reviews).await;
+        let unavailable = |response: &Result<ServiceAccount, TokenReviewError>| {
+            matches!(response, Err(TokenReviewError::Unavailable(_)))
         };
-        assert!(answers.iter().all(unavailable), "{answers:?}");
-        let expected = Load {
-            now: 0,
-            most: AT_ONCE,
-            all: 3 * AT_ONCE,
+        assert!(results.iter().all(unavailable), "{results:?}");
+        let expected = RequestCounts {
+            in_flight: 0,
+            peak: MAX_CONCURRENT,
+            total: 3 * MAX_CONCURRENT,
         };
         assert_eq!(*server.0.lock().expect("whole"), expected);
     }
 
     #[tokio::test]
-    async fn an_answer_may_take_longer_than_anybody_waits_for_a_turn() {
-        let (turns, patience) = (Semaphore::new(1), Duration::from_millis(5));
-        let (answer, answered) = oneshot::channel();
-        let first = in_turn(&turns, patience, async {
-            answered.await.expect("the API server answers");
+    async fn request_may_outlast_the_queue_timeout() {
+        let (permits, queue_timeout) = (Semaphore::new(1), Duration::from_millis(5));
+        let (response, received) = oneshot::channel();
+        let first = with_permit(&permits, queue_timeout, async {
+            received.await.expect("the API server answers");
             Ok(())
         });
         // When this one has lost patience, the first would have long before.
         let second = async {
-            let late = in_turn(&turns, 10 * patience, async { Ok(()) }).await;
-            answer.send(()).expect("the first still waits");
+            let late = with_permit(&permits, 10 * queue_timeout, async { Ok(()) }).await;
+            response.send(()).expect("the first still waits");
             late
         };
         let (first, second) = tokio::join!(first, second);

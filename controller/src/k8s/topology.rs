@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
 
 use super::translate::{self, ZONE};
-use crate::model::{Endpoint, Health, Mesh, ObservedObject};
+use crate::model::{Health, Mesh, ObservedObject, ServiceEndpoint};
 
 /// The older name holds where both are there, as in Kubernetes.
 const ANNOTATIONS: [&str; 2] = [
@@ -22,28 +22,29 @@ const ANNOTATIONS: [&str; 2] = [
 /// mesh.
 const COUNTED_PORTS: usize = 4;
 /// How much more than its share an endpoint may get, in percent.
-const OVERLOAD: u64 = 20;
+const MAX_OVERLOAD_PERCENT: u64 = 20;
 /// Nodes with one of these labels take no part.
-const APART: [&str; 2] = [
+const EXCLUDED_NODE_LABELS: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
 ];
 
 /// The processors of the nodes in each zone, in thousandths. None at all: some node does not say what it has, or where it stands.
-pub(super) type Zones = BTreeMap<String, u64>;
+pub(super) type ZoneCapacity = BTreeMap<String, u64>;
 
 /// Whether a service lets the cluster say it; it says nothing itself then.
 pub(super) fn is_auto(metadata: &ObjectMeta) -> bool {
     let annotations = metadata.annotations.as_ref();
-    let mut said = ANNOTATIONS
+    let mut values = ANNOTATIONS
         .iter()
         .filter_map(|name| annotations?.get(*name));
-    said.next()
-        .is_some_and(|said| said == "Auto" || said == "auto")
+    values
+        .next()
+        .is_some_and(|values| values == "Auto" || values == "auto")
 }
 
 /// Such a service as it is where everybody calls all endpoints, and where zones keep to themselves.
-pub(super) fn both(service: &core::Service) -> Option<Box<[ObservedObject; 2]>> {
+pub(super) fn variants(service: &core::Service) -> Option<Box<[ObservedObject; 2]>> {
     let with = |distribution: Option<&str>| {
         let mut service = service.clone();
         service.spec.as_mut()?.traffic_distribution = distribution.map(str::to_owned);
@@ -53,63 +54,66 @@ pub(super) fn both(service: &core::Service) -> Option<Box<[ObservedObject; 2]>> 
 }
 
 /// Which of both it is now. Before the nodes are known it stays what it was.
-pub(super) fn chosen<'a>(
-    [all, near]: &'a [ObservedObject; 2],
-    zones: Option<&Zones>,
+pub(super) fn select_variant<'a>(
+    [any_zone, same_zone]: &'a [ObservedObject; 2],
+    zones: Option<&ZoneCapacity>,
     mesh: &Mesh,
 ) -> &'a ObservedObject {
-    let name = &all.key.name;
-    let keep = mesh.services().get(name).is_some_and(|entry| {
+    let name = &any_zone.key.name;
+    let prefer_zone = mesh.services().get(name).is_some_and(|entry| {
         let spec = &entry.object.spec;
         let mut ports = spec.ports.iter().take(COUNTED_PORTS);
         match zones {
-            Some(zones) => ports.all(|port| can_keep(zones, &mesh.endpoints(name, port.port))),
+            Some(zones) => ports.all(|port| is_balanced(zones, &mesh.endpoints(name, port.port))),
             None => spec.traffic_distribution.is_some(),
         }
     });
-    if keep { near } else { all }
+    if prefer_zone { same_zone } else { any_zone }
 }
 
 /// Whether each zone has as large a part of the endpoints as of the processors, less what the others of the zone can take.
-fn can_keep(zones: &Zones, endpoints: &[Endpoint]) -> bool {
-    let mut here = BTreeMap::<&str, u64>::new();
-    for endpoint in endpoints.iter().filter(|one| one.health == Health::Healthy) {
-        *here.entry(&endpoint.locality).or_default() += 1;
+fn is_balanced(zones: &ZoneCapacity, endpoints: &[ServiceEndpoint]) -> bool {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for endpoint in endpoints
+        .iter()
+        .filter(|item| item.health == Health::Healthy)
+    {
+        *counts.entry(&endpoint.locality).or_default() += 1;
     }
-    let (endpoints, processors) = (here.values().sum::<u64>(), zones.values().sum::<u64>());
-    let has_enough = |(zone, own): (&String, &u64)| {
-        let here = here.get(zone.as_str()).copied().unwrap_or_default();
-        here * processors * (100 + OVERLOAD) >= endpoints * own * 100
+    let (endpoints, millicores) = (counts.values().sum::<u64>(), zones.values().sum::<u64>());
+    let has_enough = |(zone, zone_millicores): (&String, &u64)| {
+        let counts = counts.get(zone.as_str()).copied().unwrap_or_default();
+        counts * millicores * (100 + MAX_OVERLOAD_PERCENT) >= endpoints * zone_millicores * 100
     };
     // Nobody knows who calls from where there is no node.
     zones.len() > 1
         && endpoints > 0
-        && here.keys().all(|zone| zones.contains_key(*zone))
+        && counts.keys().all(|zone| zones.contains_key(*zone))
         && zones.iter().all(has_enough)
 }
 
 /// The nodes that take part: where each stands, and its processors.
 #[derive(Debug, Default)]
-pub(super) struct Nodes {
-    all: BTreeMap<String, (String, u64)>,
-    told: Option<Zones>,
+pub(super) struct NodeCapacities {
+    by_name: BTreeMap<String, (String, u64)>,
+    reported: Option<ZoneCapacity>,
 }
 
-impl Nodes {
+impl NodeCapacities {
     /// Takes what a watch says; answers what there is in each zone where that is known and has changed.
-    pub(super) fn take(&mut self, event: &Event<core::Node>) -> Option<Zones> {
+    pub(super) fn handle_event(&mut self, event: &Event<core::Node>) -> Option<ZoneCapacity> {
         match event {
-            Event::Init => self.all.clear(),
+            Event::Init => self.by_name.clear(),
             Event::Apply(node) | Event::InitApply(node) => self.put(node),
-            Event::Delete(node) => drop(self.all.remove(node.metadata.name.as_deref()?)),
+            Event::Delete(node) => drop(self.by_name.remove(node.metadata.name.as_deref()?)),
             Event::InitDone => {}
         }
         if matches!(event, Event::Init | Event::InitApply(_)) {
             return None;
         }
         let zones = self.zones();
-        let is_new = self.told.as_ref() != Some(&zones);
-        is_new.then(|| self.told.insert(zones).clone())
+        let is_new = self.reported.as_ref() != Some(&zones);
+        is_new.then(|| self.reported.insert(zones).clone())
     }
 
     fn put(&mut self, node: &core::Node) {
@@ -120,35 +124,35 @@ impl Nodes {
         let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
         let status = node.status.as_ref();
         let mut conditions = status
-            .and_then(|one| one.conditions.as_ref())
+            .and_then(|item| item.conditions.as_ref())
             .into_iter()
             .flatten();
-        let is_ready = conditions.any(|one| one.type_ == "Ready" && one.status == "True");
-        if !is_ready || APART.into_iter().any(has) {
-            self.all.remove(&name);
+        let is_ready = conditions.any(|item| item.type_ == "Ready" && item.status == "True");
+        if !is_ready || EXCLUDED_NODE_LABELS.into_iter().any(has) {
+            self.by_name.remove(&name);
             return;
         }
-        let room = status.and_then(|one| one.allocatable.as_ref()?.get("cpu"));
-        let processors = room.map_or(0, |one| thousandths(&one.0));
+        let capacity = status.and_then(|item| item.allocatable.as_ref()?.get("cpu"));
+        let millicores = capacity.map_or(0, |item| parse_millicores(&item.0));
         let zone = has(ZONE).then(|| translate::locality(node));
-        self.all
-            .insert(name, (zone.unwrap_or_default(), processors));
+        self.by_name
+            .insert(name, (zone.unwrap_or_default(), millicores));
     }
 
-    fn zones(&self) -> Zones {
-        let mut zones = Zones::new();
-        for (zone, processors) in self.all.values() {
-            if zone.is_empty() || *processors == 0 {
-                return Zones::new();
+    fn zones(&self) -> ZoneCapacity {
+        let mut zones = ZoneCapacity::new();
+        for (zone, millicores) in self.by_name.values() {
+            if zone.is_empty() || *millicores == 0 {
+                return ZoneCapacity::new();
             }
-            *zones.entry(zone.clone()).or_default() += processors;
+            *zones.entry(zone.clone()).or_default() += millicores;
         }
         zones
     }
 }
 
 /// As the API server writes it: `4` or `3920m`. 0: nobody knows.
-fn thousandths(quantity: &str) -> u64 {
+fn parse_millicores(quantity: &str) -> u64 {
     let (number, unit) = match quantity.strip_suffix('m') {
         Some(number) => (number, 1),
         None => (quantity, 1000),
@@ -171,7 +175,7 @@ mod tests {
         let mut labels = json!({"topology.kubernetes.io/region": "eu"});
         match zone {
             "" => {}
-            "control" => labels[APART[0]] = json!(""),
+            "control" => labels[EXCLUDED_NODE_LABELS[0]] = json!(""),
             zone => labels[ZONE] = json!(zone),
         }
         let node = json!({
@@ -181,15 +185,15 @@ mod tests {
         serde_json::from_value(node).unwrap()
     }
 
-    fn zones(all: &[(&str, u64)]) -> Zones {
+    fn zones(all: &[(&str, u64)]) -> ZoneCapacity {
         let all = all.iter();
-        all.map(|(zone, processors)| ((*zone).to_owned(), *processors))
+        all.map(|(zone, millicores)| ((*zone).to_owned(), *millicores))
             .collect()
     }
 
     #[test]
-    fn a_zone_has_the_processors_of_its_ready_nodes() {
-        let mut nodes = Nodes::default();
+    fn zone_capacity_is_the_cpu_of_its_ready_nodes() {
+        let mut nodes = NodeCapacities::default();
         let list = [
             node("one", "a", "3920m", "True"),
             node("two", "a", "4", "True"),
@@ -197,26 +201,26 @@ mod tests {
             node("four", "b", "64", "False"),
             node("five", "control", "8", "True"),
         ];
-        assert_eq!(nodes.take(&Event::Init), None);
+        assert_eq!(nodes.handle_event(&Event::Init), None);
         for node in list {
-            assert_eq!(nodes.take(&Event::InitApply(node)), None);
+            assert_eq!(nodes.handle_event(&Event::InitApply(node)), None);
         }
         let all = zones(&[("eu/a", 7920), ("eu/b", 2000)]);
-        assert_eq!(nodes.take(&Event::InitDone), Some(all));
+        assert_eq!(nodes.handle_event(&Event::InitDone), Some(all));
         let same = node("two", "a", "4", "True");
-        assert_eq!(nodes.take(&Event::Apply(same.clone())), None);
+        assert_eq!(nodes.handle_event(&Event::Apply(same.clone())), None);
         let rest = zones(&[("eu/a", 3920), ("eu/b", 2000)]);
-        assert_eq!(nodes.take(&Event::Delete(same)), Some(rest));
+        assert_eq!(nodes.handle_event(&Event::Delete(same)), Some(rest));
         for unclear in [node("six", "", "4", "True"), node("six", "b", "", "True")] {
-            nodes.take(&Event::Apply(unclear));
-            assert_eq!(nodes.told, Some(Zones::new()));
+            nodes.handle_event(&Event::Apply(unclear));
+            assert_eq!(nodes.reported, Some(ZoneCapacity::new()));
         }
     }
 
     #[test]
-    fn zones_keep_to_themselves_while_no_endpoint_gets_a_fifth_more() {
-        let check = |room: &[(&str, u64)], endpoints: &[(&str, usize)], expected: bool| {
-            let at = |zone: &str, health| Endpoint {
+    fn traffic_stays_in_zone_up_to_20_percent_overload() {
+        let check = |capacity: &[(&str, u64)], endpoints: &[(&str, usize)], expected: bool| {
+            let at = |zone: &str, health| ServiceEndpoint {
                 name: Name::new("shop", "web"),
                 addresses: Vec::new(),
                 port: 80,
@@ -233,8 +237,8 @@ mod tests {
             let all = all.flat_map(|(zone, count)| vec![at(zone, Health::Healthy); *count]);
             // One that gets nothing helps nobody.
             let all: Vec<_> = all.chain([at("a", Health::Unhealthy)]).collect();
-            let found = can_keep(&zones(room), &all);
-            assert_eq!(found, expected, "{room:?}: {endpoints:?}");
+            let found = is_balanced(&zones(capacity), &all);
+            assert_eq!(found, expected, "{capacity:?}: {endpoints:?}");
         };
         let even = [("a", 4000), ("b", 4000), ("c", 4000)];
         check(&even, &[("a", 1), ("b", 1), ("c", 1)], true);
@@ -252,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_name_holds_where_both_are_there() {
+    fn older_annotation_takes_precedence() {
         let check = |annotations: serde_json::Value, expected: bool| {
             let metadata = serde_json::from_value(json!({"annotations": annotations}));
             assert_eq!(is_auto(&metadata.unwrap()), expected, "{annotations}");

@@ -12,13 +12,13 @@ use serde::de::value::{Error as ValueError, StrDeserializer};
 
 use super::exposure::{exposure, node_addresses};
 use crate::model::kinds::{
-    AccessLog, Metadata, Object, PortRef, ServicePort, ServiceSpec, ServiceType, Transport,
+    AccessLog, Metadata, Object, PortRef, ServicePort, ServiceSpec, ServiceType, TransportProtocol,
 };
-use crate::model::limits::{INSTANCE_LABELS, INSTANCE_PORTS};
+use crate::model::limits::{MAX_INSTANCE_LABELS, MAX_INSTANCE_PORTS};
 use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{
-    EnvoyListeners, Health, Instance, InstancePort, Kind, MeshMode, Name, ObjectKey,
-    ObservedObject, Protocol, Source,
+    EnvoyListeners, Health, Instance, InstancePort, K8sSource, Kind, MeshMode, Name, ObjectKey,
+    ObservedObject, Protocol,
 };
 
 /// What the injector writes on a pod that has a sidecar, with its kind.
@@ -34,13 +34,13 @@ const REGION: &str = "topology.kubernetes.io/region";
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
 /// Ports of a service; Kubernetes takes as many as there are. Every Envoy has a listener for each, at each of the service's addresses, and a hundred KiB of
 /// memory with it: one service must not take all of them. What is left out is called in plain text.
-const SERVICE_PORTS: usize = 256;
+const MAX_SERVICE_PORTS: usize = 256;
 /// `spec.clusterIP` of a headless service.
 const HEADLESS: &str = "None";
 
 /// What an object is and as which of its versions; none where the API server did not say.
-pub(super) fn source(metadata: &ObjectMeta) -> Option<Source> {
-    Some(Source {
+pub(super) fn source(metadata: &ObjectMeta) -> Option<K8sSource> {
+    Some(K8sSource {
         uid: metadata.uid.clone()?,
         version: metadata.resource_version.as_ref()?.parse().ok()?,
     })
@@ -60,7 +60,7 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
     }
     let name = name(&service.metadata)?;
     let ports = spec.ports.iter().flatten().filter_map(port);
-    let mut ports: Vec<ServicePort> = ports.take(SERVICE_PORTS).collect();
+    let mut ports: Vec<ServicePort> = ports.take(MAX_SERVICE_PORTS).collect();
     if ports.is_empty() {
         return None;
     }
@@ -86,11 +86,11 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
             selector,
             exposure: exposure(service, &ports),
             ports,
-            cluster_ips: addresses.filter_map(|one| one.parse().ok()).collect(),
+            cluster_ips: addresses.filter_map(|item| item.parse().ok()).collect(),
             publish_not_ready_addresses: spec.publish_not_ready_addresses.unwrap_or(false),
-            session_affinity: known(spec.session_affinity.as_deref()).unwrap_or_default(),
-            traffic_distribution: known(spec.traffic_distribution.as_deref()),
-            internal_traffic_policy: known(spec.internal_traffic_policy.as_deref())
+            session_affinity: parse_enum(spec.session_affinity.as_deref()).unwrap_or_default(),
+            traffic_distribution: parse_enum(spec.traffic_distribution.as_deref()),
+            internal_traffic_policy: parse_enum(spec.internal_traffic_policy.as_deref())
                 .unwrap_or_default(),
         },
     };
@@ -102,15 +102,15 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
 }
 
 /// How many ports of a service are left out because it has too many.
-pub(super) fn ports_left_out(service: &core::Service) -> usize {
+pub(super) fn dropped_ports(service: &core::Service) -> usize {
     let spec = service.spec.iter();
     let ports = spec.flat_map(|spec| spec.ports.iter().flatten());
-    let carried = ports.filter_map(port).count();
-    carried.saturating_sub(SERVICE_PORTS)
+    let tcp_ports = ports.filter_map(port).count();
+    tcp_ports.saturating_sub(MAX_SERVICE_PORTS)
 }
 
 fn port(port: &core::ServicePort) -> Option<ServicePort> {
-    if port.protocol.as_deref().is_some_and(|one| one != "TCP") {
+    if port.protocol.as_deref().is_some_and(|item| item != "TCP") {
         return None;
     }
     let target = match &port.target_port {
@@ -122,14 +122,14 @@ fn port(port: &core::ServicePort) -> Option<ServicePort> {
         name: port.name.clone().unwrap_or_default(),
         port: u16::try_from(port.port).ok()?,
         target_port: target,
-        app_protocol: known(port.app_protocol.as_deref()),
-        protocol: Transport::Tcp,
+        app_protocol: parse_enum(port.app_protocol.as_deref()),
+        protocol: TransportProtocol::Tcp,
     })
 }
 
 /// A word of Kubernetes', where the mesh knows it. Of a protocol that it does not know it looks at the bytes.
-fn known<'a, T: Deserialize<'a>>(word: Option<&'a str>) -> Option<T> {
-    let text: StrDeserializer<'a, ValueError> = word?.into_deserializer();
+fn parse_enum<'a, T: Deserialize<'a>>(value: Option<&'a str>) -> Option<T> {
+    let text: StrDeserializer<'a, ValueError> = value?.into_deserializer();
     T::deserialize(text).ok()
 }
 
@@ -156,23 +156,23 @@ pub(super) fn node(pod: &core::Pod) -> Option<&str> {
 /// policy as soon as it runs: what the kubelet says of the pod may come later.
 pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option<Instance> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    if has_ended {
+    let has_terminated = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    if has_terminated {
         return None;
     }
     let addresses: Vec<IpAddr> = status
         .pod_ips
         .iter()
         .flatten()
-        .filter_map(|one| one.ip.parse().ok())
+        .filter_map(|item| item.ip.parse().ok())
         .collect();
     let annotations = pod.metadata.annotations.as_ref();
     let injected = annotations.and_then(|all| all.get(INJECTED));
     // In the node's own network there is no sidecar, whatever is written on the pod.
-    let is_of_node = spec.host_network.unwrap_or(false);
+    let is_host_network = spec.host_network.unwrap_or(false);
     let mesh = match injected.map(String::as_str) {
-        Some("native") if !is_of_node => MeshMode::Native,
-        Some("envoy") if !is_of_node => MeshMode::Envoy,
+        Some("native") if !is_host_network => MeshMode::Native,
+        Some("envoy") if !is_host_network => MeshMode::Envoy,
         _ => MeshMode::None,
     };
     let is_meshed = mesh != MeshMode::None;
@@ -181,7 +181,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
     }
     let name = name(&pod.metadata)?;
     let mut conditions = status.conditions.iter().flatten();
-    let is_serving = conditions.any(|one| one.type_ == "Ready" && one.status == "True");
+    let is_serving = conditions.any(|item| item.type_ == "Ready" && item.status == "True");
     let is_terminating = pod.metadata.deletion_timestamp.is_some();
     let health = if is_serving && !is_terminating {
         Health::Healthy
@@ -199,13 +199,13 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         locality: locality.to_owned(),
         identity: if is_meshed { identity } else { String::new() },
         generation: 0,
-        envoy: (mesh == MeshMode::Envoy).then(|| envoy(&addresses)),
+        envoy: (mesh == MeshMode::Envoy).then(|| envoy_listeners(&addresses)),
         other_ports: Some(health as i32),
         source: Some(source(&pod.metadata)?),
         access_log: annotations
             .and_then(|all| all.get(ACCESS_LOG))
-            .and_then(|name| AccessLog::named(name))
-            .map(|form| form as i32),
+            .and_then(|name| AccessLog::from_name(name))
+            .map(|format| format as i32),
         node: spec.node_name.clone().unwrap_or_default(),
         draining: is_serving && is_terminating,
         node_addresses: node_addresses(status),
@@ -214,45 +214,48 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
 }
 
 /// What an injected Envoy binds. It refuses a whole listener for one address that is not there, and IPv6 is there where the pod has such an address.
-fn envoy(addresses: &[IpAddr]) -> EnvoyListeners {
+fn envoy_listeners(addresses: &[IpAddr]) -> EnvoyListeners {
     let has_v6 = addresses.iter().any(IpAddr::is_ipv6);
-    let listed = |v4: &str, v6: &str, port: u32| {
+    let binds = |v4: &str, v6: &str, port: u32| {
         let v6 = has_v6.then(|| format!("{v6}:{port}"));
         [format!("{v4}:{port}")].into_iter().chain(v6).collect()
     };
     EnvoyListeners {
-        mesh: listed("0.0.0.0", "[::]", MESH_PORT),
-        outbound: listed("127.0.0.1", "[::1]", OUTBOUND_PORT),
+        mesh: binds("0.0.0.0", "[::]", MESH_PORT),
+        outbound: binds("127.0.0.1", "[::1]", OUTBOUND_PORT),
     }
 }
 
 /// The first so many, in order: no selector asks for more. One is for endpoints that are written down.
 fn labels(metadata: &ObjectMeta) -> BTreeMap<String, String> {
     let all = metadata.labels.iter().flatten();
-    let kept = all.filter(|(key, _)| *key != SERVICE).take(INSTANCE_LABELS);
-    kept.map(|(key, value)| (key.clone(), value.clone()))
+    let retained = all
+        .filter(|(key, _)| *key != SERVICE)
+        .take(MAX_INSTANCE_LABELS);
+    retained
+        .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
 /// The ports that containers name, native sidecars' among them: a service may ask for them by name. An Envoy takes in only what it is told of, so it
 /// needs those without a name, too (`unnamed`).
-fn ports(spec: &core::PodSpec, health: Health, unnamed: bool) -> Vec<InstancePort> {
+fn ports(spec: &core::PodSpec, health: Health, include_unnamed: bool) -> Vec<InstancePort> {
     let sidecars = spec.init_containers.iter().flatten();
-    let sidecars = sidecars.filter(|one| one.restart_policy.as_deref() == Some("Always"));
+    let sidecars = sidecars.filter(|item| item.restart_policy.as_deref() == Some("Always"));
     let ports = spec.containers.iter().chain(sidecars);
     let ports = ports.flat_map(|container| container.ports.iter().flatten());
     let named = ports.filter_map(|port| {
-        let tcp = port.protocol.as_deref().is_none_or(|one| one == "TCP");
+        let tcp = port.protocol.as_deref().is_none_or(|item| item == "TCP");
         let number = u16::try_from(port.container_port).ok().filter(|_| tcp)?;
         Some(InstancePort {
-            name: port.name.clone().or(unnamed.then(String::new))?,
+            name: port.name.clone().or(include_unnamed.then(String::new))?,
             port: number.into(),
             protocol: Protocol::Detect as i32,
             health: health as i32,
-            application: String::new(),
+            app_address: String::new(),
         })
     });
-    named.take(INSTANCE_PORTS).collect()
+    named.take(MAX_INSTANCE_PORTS).collect()
 }
 
 #[cfg(test)]
@@ -271,38 +274,42 @@ mod tests {
 
     fn read_pod(change: impl FnOnce(&mut Value)) -> Option<Instance> {
         let ports = json!([{"name": "web", "containerPort": 8080}, {"containerPort": 9}, {"name": "dns", "containerPort": 53, "protocol": "UDP"}]);
-        let mut whole = json!({
+        let mut object = json!({
             "metadata": {"name": "web-1", "namespace": "shop", "uid": "u2", "resourceVersion": "8", "labels": {"app": "web"}},
             "spec": {"nodeName": "n1", "serviceAccountName": "web", "containers": [{"name": "app", "ports": ports}]},
             "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.7"}, {"ip": "fd00::7"}], "conditions": [{"type": "Ready", "status": "True"}]},
         });
-        change(&mut whole);
-        pod(&serde_json::from_value(whole).unwrap(), "test.mesh", "eu/a")
+        change(&mut object);
+        pod(
+            &serde_json::from_value(object).unwrap(),
+            "test.mesh",
+            "eu/a",
+        )
     }
 
     #[test]
-    fn a_service_keeps_what_the_mesh_can_carry() {
+    fn service_retains_only_what_the_mesh_can_carry() {
         let ports = json!([
             {"name": "http", "port": 80, "targetPort": "web", "appProtocol": "http"},
             {"name": "odd", "port": 81, "targetPort": 8081, "appProtocol": "mongo"},
             {"name": "dns", "port": 53, "protocol": "UDP"},
         ]);
-        let seen = read_service(json!({
+        let observed = read_service(json!({
             "selector": {"app": "web"}, "ports": ports, "clusterIP": "10.96.0.7",
             "clusterIPs": ["10.96.0.7", "fd00:96::7"], "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
             "trafficDistribution": "PreferAnother",
         }));
-        let seen = seen.unwrap();
+        let observed = observed.unwrap();
         assert_eq!(
-            seen.source,
-            Source {
+            observed.source,
+            K8sSource {
                 uid: "u1".to_owned(),
                 version: 7
             }
         );
-        let read: Value = serde_json::from_str(&seen.json).unwrap();
+        let stored: Value = serde_json::from_str(&observed.json).unwrap();
         assert_eq!(
-            read["spec"],
+            stored["spec"],
             json!({
                 "selector": {"app": "web"},
                 "ports": [
@@ -315,34 +322,34 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_no_more_listeners_than_every_envoy_can_bear() {
+    fn service_ports_are_capped() {
         let ports = (1..=10_000).map(|port| json!({"name": format!("p{port}"), "port": port}));
         let spec = json!({"ports": ports.collect::<Vec<_>>()});
-        let whole = serde_json::from_value(json!({"spec": spec})).unwrap();
-        assert_eq!(ports_left_out(&whole), 10_000 - SERVICE_PORTS);
-        let seen = read_service(spec);
-        let read: Value = serde_json::from_str(&seen.unwrap().json).unwrap();
+        let object = serde_json::from_value(json!({"spec": spec})).unwrap();
+        assert_eq!(dropped_ports(&object), 10_000 - MAX_SERVICE_PORTS);
+        let observed = read_service(spec);
+        let stored: Value = serde_json::from_str(&observed.unwrap().json).unwrap();
         assert_eq!(
-            read["spec"]["ports"].as_array().unwrap().len(),
-            SERVICE_PORTS
+            stored["spec"]["ports"].as_array().unwrap().len(),
+            MAX_SERVICE_PORTS
         );
     }
 
     #[test]
-    fn a_service_says_who_stays_where_and_what_may_be_called() {
+    fn service_affinity_and_traffic_policies_are_translated() {
         let ports = json!([{"port": 80}]);
-        let seen = read_service(json!({
+        let observed = read_service(json!({
             "ports": ports, "sessionAffinity": "ClientIP", "trafficDistribution": "PreferSameNode", "internalTrafficPolicy": "Local",
             "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 10800}},
         }));
-        let read: Value = serde_json::from_str(&seen.unwrap().json).unwrap();
-        assert_eq!(read["spec"]["sessionAffinity"], "ClientIP");
-        assert_eq!(read["spec"]["trafficDistribution"], "PreferSameNode");
-        assert_eq!(read["spec"]["internalTrafficPolicy"], "Local");
+        let stored: Value = serde_json::from_str(&observed.unwrap().json).unwrap();
+        assert_eq!(stored["spec"]["sessionAffinity"], "ClientIP");
+        assert_eq!(stored["spec"]["trafficDistribution"], "PreferSameNode");
+        assert_eq!(stored["spec"]["internalTrafficPolicy"], "Local");
     }
 
     #[test]
-    fn a_headless_service_has_no_address_and_one_that_is_only_a_name_is_none() {
+    fn headless_service_has_no_address_and_external_name_is_omitted() {
         let ports = json!([{"port": 80}]);
         let headless =
             read_service(json!({"ports": ports, "clusterIP": "None", "clusterIPs": ["None"]}));
@@ -354,27 +361,31 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_ready_is_healthy_until_it_is_deleted() {
-        let seen = read_pod(|_| ()).unwrap();
-        assert_eq!(seen.addresses, ["10.0.0.7", "fd00::7"]);
-        assert_eq!(seen.locality, "eu/a");
+    fn ready_pod_is_healthy_until_it_is_deleted() {
+        let observed = read_pod(|_| ()).unwrap();
+        assert_eq!(observed.addresses, ["10.0.0.7", "fd00::7"]);
+        assert_eq!(observed.locality, "eu/a");
         assert_eq!(
-            (seen.mesh(), seen.mesh_port, seen.identity.as_str()),
+            (
+                observed.mesh(),
+                observed.mesh_port,
+                observed.identity.as_str()
+            ),
             (MeshMode::None, 0, "")
         );
-        assert_eq!(seen.health_of(8080), Some(Health::Healthy));
-        assert_eq!(seen.health_of(4711), Some(Health::Healthy));
-        let names: Vec<_> = seen
+        assert_eq!(observed.health_of(8080), Some(Health::Healthy));
+        assert_eq!(observed.health_of(4711), Some(Health::Healthy));
+        let names: Vec<_> = observed
             .ports
             .iter()
             .map(|port| (port.name.as_str(), port.port))
             .collect();
         assert_eq!(names, [("web", 8080)]);
-        let going =
+        let terminating =
             read_pod(|pod| pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"));
-        let going = going.unwrap();
-        assert_eq!(going.health_of(8080), Some(Health::Unhealthy));
-        assert!(going.draining && !seen.draining);
+        let terminating = terminating.unwrap();
+        assert_eq!(terminating.health_of(8080), Some(Health::Unhealthy));
+        assert!(terminating.draining && !observed.draining);
         let stopped = read_pod(|pod| {
             pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
             pod["status"]["conditions"][0]["status"] = json!("False");
@@ -385,30 +396,36 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_with_a_sidecar_is_reached_by_it_as_its_service_account() {
-        let seen = read_pod(|pod| pod["metadata"]["annotations"] = json!({INJECTED: "native"}));
-        let seen = seen.unwrap();
-        assert_eq!((seen.mesh(), seen.mesh_port), (MeshMode::Native, MESH_PORT));
-        assert_eq!(seen.identity, "spiffe://test.mesh/ns/shop/sa/web");
-        assert_eq!(seen.envoy, None);
-        let seen = read_pod(|pod| pod["metadata"]["annotations"] = json!({INJECTED: "envoy"}));
-        let seen = seen.unwrap();
-        assert_eq!((seen.mesh(), seen.mesh_port), (MeshMode::Envoy, MESH_PORT));
-        let ports: Vec<_> = seen.ports.iter().map(|one| one.port).collect();
+    fn injected_pod_is_meshed_with_its_service_account_identity() {
+        let observed = read_pod(|pod| pod["metadata"]["annotations"] = json!({INJECTED: "native"}));
+        let observed = observed.unwrap();
+        assert_eq!(
+            (observed.mesh(), observed.mesh_port),
+            (MeshMode::Native, MESH_PORT)
+        );
+        assert_eq!(observed.identity, "spiffe://test.mesh/ns/shop/sa/web");
+        assert_eq!(observed.envoy, None);
+        let observed = read_pod(|pod| pod["metadata"]["annotations"] = json!({INJECTED: "envoy"}));
+        let observed = observed.unwrap();
+        assert_eq!(
+            (observed.mesh(), observed.mesh_port),
+            (MeshMode::Envoy, MESH_PORT)
+        );
+        let ports: Vec<_> = observed.ports.iter().map(|item| item.port).collect();
         assert_eq!(ports, [8080, 9], "those without a name, too");
-        let listeners = seen.envoy.unwrap();
+        let listeners = observed.envoy.unwrap();
         assert_eq!(listeners.mesh, ["0.0.0.0:4743", "[::]:4743"]);
         assert_eq!(listeners.outbound, ["127.0.0.1:4740", "[::1]:4740"]);
     }
 
     #[test]
-    fn a_pods_access_log_is_as_its_annotation_says() {
-        let check = |said: &str, expected: Option<AccessLog>| {
-            let seen = read_pod(|pod| {
-                pod["metadata"]["annotations"] = json!({INJECTED: "native", ACCESS_LOG: said});
+    fn access_log_follows_the_pod_annotation() {
+        let check = |value: &str, expected: Option<AccessLog>| {
+            let observed = read_pod(|pod| {
+                pod["metadata"]["annotations"] = json!({INJECTED: "native", ACCESS_LOG: value});
             });
-            let expected = expected.map(|form| form as i32);
-            assert_eq!(seen.unwrap().access_log, expected, "{said}");
+            let expected = expected.map(|format| format as i32);
+            assert_eq!(observed.unwrap().access_log, expected, "{value}");
         };
         check("json", Some(AccessLog::Json));
         check("none", Some(AccessLog::None));
@@ -416,16 +433,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_in_the_nodes_network_has_no_sidecar() {
-        let seen = read_pod(|pod| {
+    fn host_network_pod_has_no_sidecar() {
+        let observed = read_pod(|pod| {
             pod["spec"]["hostNetwork"] = json!(true);
             pod["metadata"]["annotations"] = json!({INJECTED: "native"});
         });
-        assert_eq!(seen.unwrap().mesh(), MeshMode::None);
+        assert_eq!(observed.unwrap().mesh(), MeshMode::None);
     }
 
     #[test]
-    fn pods_without_an_address_are_none_unless_a_sidecar_will_ask() {
+    fn pod_without_an_address_is_omitted_unless_it_has_a_sidecar() {
         let starting = |pod: &mut Value| pod["status"]["podIPs"] = json!([]);
         assert_eq!(read_pod(starting), None);
         let meshed = |pod: &mut Value| {

@@ -7,18 +7,18 @@ use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::reference_grant::Grants;
+use super::reference_grant::ReferenceGrants;
 use super::resource_index;
-use super::routes::{self, Route};
+use super::routes::{self, RouteOutcome};
 use super::versions;
 use crate::capabilities;
-use crate::manifest::{Problem, value};
-use crate::model::limits::OBJECT_BYTES;
-use crate::model::{AnyObject, Kind, State, Writer};
+use crate::manifest::{ManifestProblem, value};
+use crate::model::limits::MAX_OBJECT_BYTES;
+use crate::model::{AnyObject, Kind, ManagedBy, State};
 
 /// What is wrong with an object; each text begins with the field's path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Validation {
+pub struct ValidationResult {
     /// Where there is one, the object is refused.
     pub errors: Vec<String>,
     /// What is told to whoever writes it.
@@ -26,68 +26,74 @@ pub struct Validation {
 }
 
 /// Looks at an object as an `AdmissionReview` has it. What is of no kind of the mesh's has nothing wrong with it.
-pub fn validate(object: &Value, state: &State) -> Validation {
+pub fn validate(object: &Value, state: &State) -> ValidationResult {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     let kind = Kind::ALL
         .into_iter()
-        .find(|kind| object["kind"] == kind.name() && versions::reads(*kind, version));
+        .find(|kind| object["kind"] == kind.name() && versions::is_supported(*kind, version));
     let Some(kind) = kind.filter(|kind| *kind != Kind::Service) else {
-        return Validation::default();
+        return ValidationResult::default();
     };
     let Ok(object) = DynamicObject::deserialize(object) else {
-        return Validation::default();
+        return ValidationResult::default();
     };
-    let key = resource_index::key(kind, &object.metadata);
-    let metadata = resource_index::metadata(&key, &object.metadata);
+    let key = resource_index::object_key(kind, &object.metadata);
+    let metadata = resource_index::mesh_metadata(&key, &object.metadata);
     let spec = &object.data["spec"];
-    let is_meant = !kind.is_route() || routes::services(spec).next().is_some();
+    let is_for_mesh = !kind.is_route() || routes::service_parents(spec).next().is_some();
     let size = spec.to_string().len();
-    if is_meant && size > OBJECT_BYTES {
-        return Validation {
+    if is_for_mesh && size > MAX_OBJECT_BYTES {
+        return ValidationResult {
             warnings: vec![format!("spec: {}", resource_index::too_large(size))],
-            ..Validation::default()
+            ..ValidationResult::default()
         };
     }
-    let mut told = match kind {
-        kind if kind.is_route() => match routes::read(kind, &metadata, spec, &Grants::default()) {
-            Route::Foreign => return Validation::default(),
-            Route::Unknown => Validation::default(),
-            Route::Taken(object) => {
-                let mut warnings = routes::refusals(&object);
-                warnings.extend(otherwise(state, &object));
-                Validation {
-                    warnings,
-                    ..Validation::default()
+    let mut result = match kind {
+        kind if kind.is_route() => {
+            match routes::parse(kind, &metadata, spec, &ReferenceGrants::default()) {
+                RouteOutcome::Foreign => return ValidationResult::default(),
+                RouteOutcome::AwaitingGrants => ValidationResult::default(),
+                RouteOutcome::Accepted(object) => {
+                    let mut warnings = routes::rejections(&object);
+                    warnings.extend(support_warnings(state, &object));
+                    ValidationResult {
+                        warnings,
+                        ..ValidationResult::default()
+                    }
                 }
+                RouteOutcome::Rejected(problems) if has_only_service_parents(spec) => {
+                    ValidationResult {
+                        errors: messages(&problems),
+                        ..ValidationResult::default()
+                    }
+                }
+                RouteOutcome::Rejected(problems) => ValidationResult {
+                    warnings: messages(&problems),
+                    ..ValidationResult::default()
+                },
             }
-            Route::Refused(problems) if is_ours_alone(spec) => Validation {
-                errors: texts(&problems),
-                ..Validation::default()
-            },
-            Route::Refused(problems) => Validation {
-                warnings: texts(&problems),
-                ..Validation::default()
-            },
-        },
+        }
         _ => {
-            let reading = value::read(kind, &metadata, spec);
-            let mut warnings = texts(&reading.warnings);
-            let objects = reading.objects.iter();
-            warnings.extend(objects.flat_map(|written| otherwise(state, &written.object)));
-            Validation {
-                errors: texts(&reading.problems),
+            let parsed = value::read(kind, &metadata, spec);
+            let mut warnings = messages(&parsed.warnings);
+            let objects = parsed.objects.iter();
+            warnings.extend(objects.flat_map(|item| support_warnings(state, &item.object)));
+            ValidationResult {
+                errors: messages(&parsed.problems),
                 warnings,
             }
         }
     };
-    if state.writer(kind, &key.name.namespace) == Some(Writer::People) {
-        told.warnings.push(resource_index::written_elsewhere(kind));
+    if state.managed_by(kind, &key.name.namespace) == Some(ManagedBy::Cli) {
+        result
+            .warnings
+            .push(resource_index::managed_elsewhere(kind));
     }
-    told
+    result
 }
 
 /// What clients that are there do otherwise than the object says, and what it has to wait for.
-fn otherwise(state: &State, object: &AnyObject) -> Vec<String> {
+fn support_warnings(state: &State, object: &AnyObject) -> Vec<String> {
     let found = capabilities::warnings(state.mesh(), object).into_iter();
     found
         .chain(state.too_new(object.kind(), &object.to_json()))
@@ -95,12 +101,12 @@ fn otherwise(state: &State, object: &AnyObject) -> Vec<String> {
         .collect()
 }
 
-fn is_ours_alone(spec: &Value) -> bool {
+fn has_only_service_parents(spec: &Value) -> bool {
     let parents = spec["parentRefs"].as_array();
-    parents.is_some_and(|all| all.len() == routes::services(spec).count())
+    parents.is_some_and(|parents| parents.len() == routes::service_parents(spec).count())
 }
 
-fn texts(problems: &[Problem]) -> Vec<String> {
+fn messages(problems: &[ManifestProblem]) -> Vec<String> {
     let texts = problems.iter();
     texts
         .map(|problem| format!("{}: {}", problem.path, problem.message))
@@ -114,12 +120,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::tests::{Log, instance};
+    use crate::model::tests::{TestLog, instance};
     use crate::model::{Command, Instance, MeshMode, Observe};
 
     /// With a namespace of Kubernetes'.
-    fn observed() -> Log {
-        let mut log = Log::new();
+    fn log_with_namespace() -> TestLog {
+        let mut log = TestLog::new();
         let observe = Observe {
             namespaces: vec!["shop".to_owned()],
             ..Default::default()
@@ -135,21 +141,23 @@ mod tests {
             "metadata": {"name": "one.of-them", "namespace": "shop", "managedFields": [{"manager": "kubectl"}]},
             "spec": spec,
         });
-        let log = observed();
-        let told = validate(&object, &log.state);
-        let begin = |texts: &[String], wanted: &[&str]| {
-            let fit = texts.iter().zip(wanted);
-            texts.len() == wanted.len()
-                && fit.into_iter().all(|(text, start)| text.starts_with(start))
+        let log = log_with_namespace();
+        let result = validate(&object, &log.state);
+        let all_start_with = |texts: &[String], prefixes: &[&str]| {
+            let pairs = texts.iter().zip(prefixes);
+            texts.len() == prefixes.len()
+                && pairs
+                    .into_iter()
+                    .all(|(text, start)| text.starts_with(start))
         };
         assert!(
-            begin(&told.errors, errors) && begin(&told.warnings, warnings),
-            "{told:?}"
+            all_start_with(&result.errors, errors) && all_start_with(&result.warnings, warnings),
+            "{result:?}"
         );
     }
 
     #[test]
-    fn our_own_kinds_are_refused_with_each_fields_path() {
+    fn invalid_maille_kinds_are_rejected_with_field_paths() {
         let (kind, target) = (Kind::TrafficPolicy, json!({"name": "web"}));
         check(
             kind,
@@ -157,10 +165,10 @@ mod tests {
             &[],
             &[],
         );
-        let wrong = json!({"targetRef": target, "retries": {"attempts": 99}, "timeout": "soon"});
+        let invalid = json!({"targetRef": target, "retries": {"attempts": 99}, "timeout": "soon"});
         check(
             kind,
-            wrong,
+            invalid,
             &["spec.retries.attempts: ", "spec.timeout: "],
             &[],
         );
@@ -173,9 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_mesh_would_not_keep_is_not_read() {
+    fn oversized_object_is_not_parsed() {
         let expression = json!({"type": "RegularExpression", "name": "a", "value": "("});
-        let headers = vec![expression; OBJECT_BYTES / 50];
+        let headers = vec![expression; MAX_OBJECT_BYTES / 50];
         let rule = json!({"matches": [{"headers": headers}]});
         let web = json!({"group": "", "kind": "Service", "name": "web"});
         let spec = json!({"parentRefs": [web], "rules": [rule]});
@@ -183,28 +191,28 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_do_otherwise_is_said() {
-        let mut log = observed();
+    fn client_differences_cause_warnings() {
+        let mut log = log_with_namespace();
         let spec = json!({"targetRef": {"name": "web"}, "connectTimeout": "2s"});
         let object = json!({
             "apiVersion": Kind::TrafficPolicy.api_version(), "kind": "TrafficPolicy",
             "metadata": {"name": "web", "namespace": "shop"}, "spec": spec,
         });
-        assert_eq!(validate(&object, &log.state), Validation::default());
-        let program = Instance {
+        assert_eq!(validate(&object, &log.state), ValidationResult::default());
+        let grpc_app = Instance {
             mesh: MeshMode::Grpc as i32,
             ..instance("web-1", 1)
         };
-        log.run(Command::Register(program)).accepted().unwrap();
-        let told = validate(&object, &log.state).warnings;
-        assert!(told[0].starts_with("spec.connectTimeout: "), "{told:?}");
+        log.run(Command::Register(grpc_app)).into_result().unwrap();
+        let result = validate(&object, &log.state).warnings;
+        assert!(result[0].starts_with("spec.connectTimeout: "), "{result:?}");
     }
 
     #[test]
-    fn older_versions_of_routes_are_looked_at_too() {
+    fn older_route_versions_are_validated() {
         let web = json!({"group": "", "kind": "Service", "name": "web"});
         let rules = json!([{"backendRefs": [{"name": "web", "port": 80}]}]);
-        let log = observed();
+        let log = log_with_namespace();
         for (version, errors) in [("v1", 1), ("v1alpha2", 1), ("v9", 0)] {
             let object = json!({
                 "apiVersion": format!("gateway.networking.k8s.io/{version}"), "kind": "TLSRoute",
@@ -212,13 +220,13 @@ mod tests {
                 // v1 asks for names.
                 "spec": {"parentRefs": [web], "rules": rules},
             });
-            let told = validate(&object, &log.state);
-            assert_eq!(told.errors.len(), errors, "{version}: {told:?}");
+            let result = validate(&object, &log.state);
+            assert_eq!(result.errors.len(), errors, "{version}: {result:?}");
         }
     }
 
     #[test]
-    fn a_route_is_refused_only_where_it_is_the_meshs_alone() {
+    fn route_is_rejected_only_if_all_parents_are_services() {
         let web = json!({"group": "", "kind": "Service", "name": "web"});
         let gateway = json!({"name": "front"});
         let other = json!({"filters": [{"type": "ExtensionRef", "extensionRef": {"group": "example.com", "kind": "Filter", "name": "one"}}]});
@@ -236,18 +244,18 @@ mod tests {
             &[],
             &["spec.rules[0].filters[0]"],
         );
-        let at = "spec.rules[0].matches[0].path.value: ";
+        let path = "spec.rules[0].matches[0].path.value: ";
         check(
             kind,
             json!({"parentRefs": [web], "rules": [broken]}),
-            &[at],
+            &[path],
             &[],
         );
         check(
             kind,
             json!({"parentRefs": [web, gateway], "rules": [broken]}),
             &[],
-            &[at],
+            &[path],
         );
     }
 }

@@ -16,110 +16,113 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::endpoint_slices::{self, Slices};
-use super::pending::{Key, Seen, Watched};
+use super::endpoint_slices::{self, SliceIndex};
+use super::pending::{ItemKey, ObservedItem, WatchedKind};
 use super::reference_grant::GATEWAY_API;
-use super::topology::{self, Zones};
+use super::topology::{self, ZoneCapacity};
 use super::translate;
-use super::versions::{Served, names};
+use super::versions::{ServedVersions, kind_and_plural};
 use crate::model::{Instance, Kind, Name, ObjectKey};
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 
 /// Objects in one page of a list.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 /// Seconds that a watch lasts; the next one goes on where it has ended. A server whose host has died is as silent as one that has nothing to say, and nobody
 /// hears of pods until the next watch.
-const LASTS: u32 = 30;
+const WATCH_TIMEOUT_SECS: u32 = 30;
 /// Between two looks at which versions there are. Definitions are upgraded under a controller that watches.
-const LOOK: Duration = Duration::from_secs(30);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// After a look that saw nothing.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 /// Between two complaints about one kind.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What a watch says.
 #[derive(Debug)]
-pub(super) enum Sight {
+pub(super) enum WatchEvent {
     /// A complete list.
-    List(Watched, Vec<Seen>),
+    List(WatchedKind, Vec<ObservedItem>),
     /// One that is new or has changed.
-    Saw(Seen),
+    Upserted(ObservedItem),
     /// One that is gone, or is nothing to the mesh any more.
-    Lost(Key),
+    Deleted(ItemKey),
     /// Where a pod runs; none: it is gone.
-    PodAt(Name, Option<String>),
+    PodNode(Name, Option<String>),
     /// Where a node stands.
-    NodeAt(String, String),
+    NodeLocality(String, String),
     /// What there is in each zone.
-    Zones(Zones),
+    Zones(ZoneCapacity),
     /// Of a kind that `catalogue` reads: a complete list.
-    Found(Watched, Vec<DynamicObject>),
+    ResourceList(WatchedKind, Vec<DynamicObject>),
     /// One that is new or has changed.
-    Put(Watched, Box<DynamicObject>),
+    ResourceUpserted(WatchedKind, Box<DynamicObject>),
     /// One that is gone.
-    Gone(Watched, Box<DynamicObject>),
+    ResourceDeleted(WatchedKind, Box<DynamicObject>),
     /// Kubernetes has no such kind.
-    NoKind(Watched),
+    KindNotServed(WatchedKind),
     /// The versions of Gateway API's kinds that there are.
-    Served(Served),
+    ServedVersions(ServedVersions),
 }
 
 /// Where nodes stand, `<region>/<zone>` by name: pods are translated by it.
 pub(super) type Localities = Arc<Mutex<BTreeMap<String, String>>>;
 
 /// Nodes. Pods may be listed before them: those that are known stay where they were, others get their locality later.
-pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static, Vec<Sight>> {
+pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static, Vec<WatchEvent>> {
     let api = Api::<core::Node>::all(client);
-    let mut nodes = topology::Nodes::default();
+    let mut nodes = topology::NodeCapacities::default();
     let mut listed = BTreeSet::<String>::new();
-    events(api, Watched::Nodes, move |event| {
-        let zones = nodes.take(&event).map(Sight::Zones);
-        let mut sights: Vec<Sight> = zones.into_iter().collect();
-        let mut known = localities.lock().unwrap_or_else(PoisonError::into_inner);
+    watch_all(api, WatchedKind::Nodes, move |event| {
+        let zones = nodes.handle_event(&event).map(WatchEvent::Zones);
+        let mut out: Vec<WatchEvent> = zones.into_iter().collect();
+        let mut by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
         match &event {
             Event::Init => listed.clear(),
             Event::InitApply(node) => listed.extend([node.name_any()]),
             // Some may have gone while nobody watched.
-            Event::InitDone => known.retain(|name, _| listed.contains(name)),
-            Event::Delete(node) => drop(known.remove(&node.name_any())),
+            Event::InitDone => by_node.retain(|name, _| listed.contains(name)),
+            Event::Delete(node) => drop(by_node.remove(&node.name_any())),
             Event::Apply(_) => {}
         }
         let (Event::Apply(node) | Event::InitApply(node)) = event else {
-            return sights;
+            return out;
         };
         if let Some(name) = node.metadata.name.clone() {
             let locality = translate::locality(&node);
-            let before = known.insert(name.clone(), locality.clone());
+            let before = by_node.insert(name.clone(), locality.clone());
             if before.as_ref() != Some(&locality) {
-                sights.push(Sight::NodeAt(name, locality));
+                out.push(WatchEvent::NodeLocality(name, locality));
             }
         }
-        sights
+        out
     })
 }
 
 /// Namespaces.
-pub(super) fn namespaces(client: Client) -> BoxStream<'static, Vec<Sight>> {
-    listed::<core::Namespace>(client, Watched::Namespaces, |namespace| {
+pub(super) fn namespaces(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+    watch_builtin::<core::Namespace>(client, WatchedKind::Namespaces, |namespace| {
         let name = namespace.metadata.name.clone()?;
-        Some((Key::Namespace(name.clone()), Some(Seen::Namespace(name))))
+        Some((
+            ItemKey::Namespace(name.clone()),
+            Some(ObservedItem::Namespace(name)),
+        ))
     })
 }
 
 /// Services.
-pub(super) fn services(client: Client) -> BoxStream<'static, Vec<Sight>> {
-    let watched = Watched::Objects(Kind::Service);
-    listed::<core::Service>(client, watched, |service| {
+pub(super) fn services(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+    let watched = WatchedKind::Objects(Kind::Service);
+    watch_builtin::<core::Service>(client, watched, |service| {
         let name = translate::name(&service.metadata)?;
-        let left_out = translate::ports_left_out(service);
-        if left_out > 0 {
-            tracing::warn!(service = %name, left_out, "a Service has more ports than the mesh supports; traffic to its last ports is sent in plaintext. Split the Service");
+        let dropped = translate::dropped_ports(service);
+        if dropped > 0 {
+            tracing::warn!(service = %name, left_out = dropped, "a Service has more ports than the mesh supports; traffic to its last ports is sent in plaintext. Split the Service");
         }
-        let seen = match topology::is_auto(&service.metadata) {
-            true => topology::both(service).map(Seen::Auto),
-            false => translate::service(service).map(Seen::Object),
+        let item = match topology::is_auto(&service.metadata) {
+            true => topology::variants(service).map(ObservedItem::Auto),
+            false => translate::service(service).map(ObservedItem::Object),
         };
-        Some((Key::Object(ObjectKey::new(Kind::Service, name)), seen))
+        Some((ItemKey::Object(ObjectKey::new(Kind::Service, name)), item))
     })
 }
 
@@ -128,108 +131,121 @@ pub(super) fn pods(
     client: Client,
     trust_domain: String,
     localities: Localities,
-) -> BoxStream<'static, Vec<Sight>> {
-    let read = move |pod: &core::Pod| {
+) -> BoxStream<'static, Vec<WatchEvent>> {
+    let convert = move |pod: &core::Pod| {
         let name = translate::name(&pod.metadata)?;
-        let known = localities.lock().unwrap_or_else(PoisonError::into_inner);
-        let locality = translate::node(pod).and_then(|node| known.get(node));
+        let by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
+        let locality = translate::node(pod).and_then(|node| by_node.get(node));
         let locality = locality.map_or("", String::as_str);
-        let seen = translate::pod(pod, &trust_domain, locality);
-        Some((Key::Pod(name), seen.map(|pod| Seen::Pod(Box::new(pod)))))
+        let item = translate::pod(pod, &trust_domain, locality);
+        Some((
+            ItemKey::Pod(name),
+            item.map(|pod| ObservedItem::Pod(Box::new(pod))),
+        ))
     };
-    let mut listing = Listing::new(Watched::Pods, read);
+    let mut collector = ListCollector::new(WatchedKind::Pods, convert);
     let api = Api::<core::Pod>::all(client);
-    events(api, Watched::Pods, move |event| {
-        let place = match &event {
+    watch_all(api, WatchedKind::Pods, move |event| {
+        let pod_node = match &event {
             Event::Apply(pod) => {
                 let name = translate::name(&pod.metadata);
-                name.map(|name| Sight::PodAt(name, translate::node(pod).map(str::to_owned)))
+                name.map(|name| WatchEvent::PodNode(name, translate::node(pod).map(str::to_owned)))
             }
             Event::Delete(pod) => {
-                translate::name(&pod.metadata).map(|name| Sight::PodAt(name, None))
+                translate::name(&pod.metadata).map(|name| WatchEvent::PodNode(name, None))
             }
             // The list says it.
             Event::Init | Event::InitApply(_) | Event::InitDone => None,
         };
-        let mut sights = listing.take(event);
-        sights.extend(place);
-        sights
+        let mut out = collector.handle_event(event);
+        out.extend(pod_node);
+        out
     })
 }
 
 /// Endpoints that are written down, not made of pods.
-pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<Sight>> {
-    let mut known = Slices::default();
+pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+    let mut index = SliceIndex::default();
     let mut list = None;
-    let seen = |pod: Instance| Seen::Pod(Box::new(pod));
+    let to_item = |pod: Instance| ObservedItem::Pod(Box::new(pod));
     let api = Api::<EndpointSlice>::all(client);
-    let config = watcher::Config::default().labels(endpoint_slices::WRITTEN);
-    let watched = Watched::Slices;
-    events_by(api, config, watched, move |event| {
-        let lost =
-            |names: BTreeSet<Name>| names.into_iter().map(|name| Sight::Lost(Key::Pod(name)));
+    let config = watcher::Config::default().labels(endpoint_slices::MANUAL_SLICES);
+    let watched = WatchedKind::Slices;
+    watch_with(api, config, watched, move |event| {
+        let deletions = |names: BTreeSet<Name>| {
+            names
+                .into_iter()
+                .map(|name| WatchEvent::Deleted(ItemKey::Pod(name)))
+        };
         match event {
             Event::Init => {
-                known = Slices::default();
+                index = SliceIndex::default();
                 list = Some(Vec::new());
                 Vec::new()
             }
             Event::InitApply(slice) => {
-                let (all, _) = known.put(&slice);
+                let (endpoints, _) = index.put(&slice);
                 list.get_or_insert_default()
-                    .extend(all.into_iter().map(seen));
+                    .extend(endpoints.into_iter().map(to_item));
                 Vec::new()
             }
-            Event::InitDone => vec![Sight::List(watched, list.take().unwrap_or_default())],
+            Event::InitDone => vec![WatchEvent::List(watched, list.take().unwrap_or_default())],
             Event::Apply(slice) => {
-                let (all, gone) = known.put(&slice);
-                let all = all.into_iter().map(|pod| Sight::Saw(seen(pod)));
-                all.chain(lost(gone)).collect()
+                let (endpoints, removed) = index.put(&slice);
+                let endpoints = endpoints
+                    .into_iter()
+                    .map(|pod| WatchEvent::Upserted(to_item(pod)));
+                endpoints.chain(deletions(removed)).collect()
             }
-            Event::Delete(slice) => lost(known.remove(&slice)).collect(),
+            Event::Delete(slice) => deletions(index.remove(&slice)).collect(),
         }
     })
 }
 
-fn listed<K>(
+fn watch_builtin<K>(
     client: Client,
-    kind: Watched,
-    read: impl FnMut(&K) -> Option<(Key, Option<Seen>)> + Send + 'static,
-) -> BoxStream<'static, Vec<Sight>>
+    kind: WatchedKind,
+    convert: impl FnMut(&K) -> Option<(ItemKey, Option<ObservedItem>)> + Send + 'static,
+) -> BoxStream<'static, Vec<WatchEvent>>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let mut listing = Listing::new(kind, read);
+    let mut collector = ListCollector::new(kind, convert);
     let api = Api::<K>::all(client);
-    events(api, kind, move |event| listing.take(event))
+    watch_all(api, kind, move |event| collector.handle_event(event))
 }
 
 /// The versions of Gateway API's kinds, again and again.
-pub(super) fn served(client: Client) -> BoxStream<'static, Vec<Sight>> {
-    let mut complaints = Complaints::default();
-    let looks = stream::unfold((client, Duration::ZERO), |(client, pause)| async move {
-        tokio::time::sleep(pause).await;
-        let asked = tokio::time::timeout(LOOK, served_now(&client)).await;
-        let seen = asked.unwrap_or_else(|late| Err(kube::Error::Service(Box::new(late))));
-        let pause = if seen.is_ok() { LOOK } else { LOOK_AGAIN };
-        Some((seen, (client, pause)))
+pub(super) fn poll_versions(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+    let mut error_log = WatchErrorLog::default();
+    let polls = stream::unfold((client, Duration::ZERO), |(client, delay)| async move {
+        tokio::time::sleep(delay).await;
+        let response = tokio::time::timeout(DISCOVERY_INTERVAL, discover_versions(&client)).await;
+        let result =
+            response.unwrap_or_else(|elapsed| Err(kube::Error::Service(Box::new(elapsed))));
+        let delay = if result.is_ok() {
+            DISCOVERY_INTERVAL
+        } else {
+            DISCOVERY_RETRY
+        };
+        Some((result, (client, delay)))
     });
-    let sights = looks.map(move |seen| match seen {
+    let out = polls.map(move |result| match result {
         Ok(served) => {
-            complaints.end(GATEWAY_API);
-            vec![Sight::Served(served)]
+            error_log.on_success(GATEWAY_API);
+            vec![WatchEvent::ServedVersions(served)]
         }
         Err(error) => {
-            complaints.complain(GATEWAY_API, &error);
+            error_log.on_error(GATEWAY_API, &error);
             Vec::new()
         }
     });
-    sights.boxed()
+    out.boxed()
 }
 
-async fn served_now(client: &Client) -> Result<Served, kube::Error> {
+async fn discover_versions(client: &Client) -> Result<ServedVersions, kube::Error> {
     let groups = client.list_api_groups().await?.groups.into_iter();
-    let mut served = Served::new();
+    let mut served = ServedVersions::new();
     for group in groups.filter(|group| group.name == GATEWAY_API) {
         for version in group.versions {
             let kinds = client.list_api_group_resources(&version.group_version);
@@ -241,14 +257,14 @@ async fn served_now(client: &Client) -> Result<Served, kube::Error> {
 }
 
 /// Objects of a kind that the cluster may have or not: what the mesh's own language describes, and what stands beside it.
-pub(super) fn described(
+pub(super) fn custom_resources(
     client: Client,
-    watched: Watched,
+    watched: WatchedKind,
     api_version: &str,
-) -> BoxStream<'static, Vec<Sight>> {
-    let objects = Api::<DynamicObject>::all_with(client, &resource(watched, api_version));
+) -> BoxStream<'static, Vec<WatchEvent>> {
+    let objects = Api::<DynamicObject>::all_with(client, &api_resource(watched, api_version));
     let mut list = Vec::new();
-    let read = move |event| match event {
+    let convert = move |event| match event {
         Event::Init => {
             list.clear();
             Vec::new()
@@ -257,88 +273,88 @@ pub(super) fn described(
             list.push(object);
             Vec::new()
         }
-        Event::InitDone => vec![Sight::Found(watched, std::mem::take(&mut list))],
-        Event::Apply(object) => vec![Sight::Put(watched, Box::new(object))],
-        Event::Delete(object) => vec![Sight::Gone(watched, Box::new(object))],
+        Event::InitDone => vec![WatchEvent::ResourceList(watched, std::mem::take(&mut list))],
+        Event::Apply(object) => vec![WatchEvent::ResourceUpserted(watched, Box::new(object))],
+        Event::Delete(object) => vec![WatchEvent::ResourceDeleted(watched, Box::new(object))],
     };
-    events(objects, watched, read)
+    watch_all(objects, watched, convert)
 }
 
 /// How the API server is asked for a kind.
-pub(super) fn resource(watched: Watched, api_version: &str) -> ApiResource {
-    let (kind, plural) = names(watched);
+pub(super) fn api_resource(watched: WatchedKind, api_version: &str) -> ApiResource {
+    let (kind, plural) = kind_and_plural(watched);
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
 }
 
 /// Every event of one kind, in all namespaces, as sights. Errors are told, and tried over.
-fn events<K>(
+fn watch_all<K>(
     api: Api<K>,
-    watched: Watched,
-    read: impl FnMut(Event<K>) -> Vec<Sight> + Send + 'static,
-) -> BoxStream<'static, Vec<Sight>>
+    watched: WatchedKind,
+    convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
+) -> BoxStream<'static, Vec<WatchEvent>>
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    events_by(api, watcher::Config::default(), watched, read)
+    watch_with(api, watcher::Config::default(), watched, convert)
 }
 
 /// The same of those that the configuration chooses.
-fn events_by<K>(
+fn watch_with<K>(
     api: Api<K>,
     config: watcher::Config,
-    watched: Watched,
-    mut read: impl FnMut(Event<K>) -> Vec<Sight> + Send + 'static,
-) -> BoxStream<'static, Vec<Sight>>
+    watched: WatchedKind,
+    mut convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
+) -> BoxStream<'static, Vec<WatchEvent>>
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let events = watching(api, config.page_size(PAGE));
-    let mut complaints = Complaints::default();
+    let events = list_and_watch(api, config.page_size(PAGE_SIZE));
+    let mut error_log = WatchErrorLog::default();
     let plural = watched.name();
-    let sights = events.map(move |event| match event {
+    let out = events.map(move |event| match event {
         Ok(event) => {
-            complaints.end(plural);
-            read(event)
+            error_log.on_success(plural);
+            convert(event)
         }
         // Its definition is not installed, or not any more.
         Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
-            complaints.miss(plural);
-            vec![Sight::NoKind(watched)]
+            error_log.on_missing(plural);
+            vec![WatchEvent::KindNotServed(watched)]
         }
         Err(error) => {
-            complaints.complain(plural, &error);
+            error_log.on_error(plural, &error);
             Vec::new()
         }
     });
-    sights.boxed()
+    out.boxed()
 }
 
 /// Lists and watches without an end, and pauses after errors. The API server may have forgotten what a watch is to go on from: where an event says so,
 /// kube's own watcher lists anew; where the answer's status does, it would ask for the same for ever, and is begun again.
-pub(super) fn watching<K>(
+pub(super) fn list_and_watch<K>(
     api: Api<K>,
     config: watcher::Config,
 ) -> impl Stream<Item = watcher::Result<Event<K>>> + Send
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    type Begun<K> = BoxStream<'static, watcher::Result<Event<K>>>;
-    let config = config.timeout(LASTS);
-    let events = stream::unfold(None, move |begun: Option<Begun<K>>| {
-        let begin = || watcher::watcher(api.clone(), config.clone()).boxed();
-        let mut events = begun.unwrap_or_else(begin);
+    type EventStream<K> = BoxStream<'static, watcher::Result<Event<K>>>;
+    let config = config.timeout(WATCH_TIMEOUT_SECS);
+    let events = stream::unfold(None, move |current: Option<EventStream<K>>| {
+        let start = || watcher::watcher(api.clone(), config.clone()).boxed();
+        let mut events = current.unwrap_or_else(start);
         async move {
             let event = events.next().await?;
             let is_gone = |error| has_status(error, StatusCode::GONE);
-            let is_over = event.as_ref().is_err_and(is_gone);
-            Some((event, (!is_over).then_some(events)))
+            let must_restart = event.as_ref().is_err_and(is_gone);
+            Some((event, (!must_restart).then_some(events)))
         }
     });
     // kube says that a list begins before it has asked for one. Here it begins with the first answer: a refused one is no sign that all is well again.
-    let mut begins = false;
+    let mut init_pending = false;
     events.default_backoff().flat_map(move |event| {
-        let is_first = std::mem::replace(&mut begins, matches!(event, Ok(Event::Init)));
+        let is_first = std::mem::replace(&mut init_pending, matches!(event, Ok(Event::Init)));
         let first = (is_first && event.is_ok()).then_some(Ok(Event::Init));
         let event = Some(event).filter(|event| !matches!(event, Ok(Event::Init)));
         stream::iter(first.into_iter().chain(event))
@@ -355,24 +371,24 @@ fn has_status(error: &watcher::Error, code: StatusCode) -> bool {
 }
 
 /// Gathers a list until it is complete.
-struct Listing<F> {
-    kind: Watched,
-    read: F,
-    list: Option<Vec<Seen>>,
+struct ListCollector<F> {
+    kind: WatchedKind,
+    convert: F,
+    list: Option<Vec<ObservedItem>>,
 }
 
-impl<F> Listing<F> {
-    const fn new(kind: Watched, read: F) -> Self {
+impl<F> ListCollector<F> {
+    const fn new(kind: WatchedKind, convert: F) -> Self {
         Self {
             kind,
-            read,
+            convert,
             list: None,
         }
     }
 
-    fn take<K>(&mut self, event: Event<K>) -> Vec<Sight>
+    fn handle_event<K>(&mut self, event: Event<K>) -> Vec<WatchEvent>
     where
-        F: FnMut(&K) -> Option<(Key, Option<Seen>)>,
+        F: FnMut(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
     {
         match event {
             Event::Init => {
@@ -380,22 +396,25 @@ impl<F> Listing<F> {
                 Vec::new()
             }
             Event::InitApply(object) => {
-                let seen = (self.read)(&object).and_then(|(_, seen)| seen);
-                self.list.get_or_insert_default().extend(seen);
+                let item = (self.convert)(&object).and_then(|(_, item)| item);
+                self.list.get_or_insert_default().extend(item);
                 Vec::new()
             }
             Event::InitDone => {
                 let list = self.list.take().unwrap_or_default();
-                vec![Sight::List(self.kind, list)]
+                vec![WatchEvent::List(self.kind, list)]
             }
-            Event::Apply(object) => match (self.read)(&object) {
-                Some((_, Some(seen))) => vec![Sight::Saw(seen)],
-                Some((key, None)) => vec![Sight::Lost(key)],
+            Event::Apply(object) => match (self.convert)(&object) {
+                Some((_, Some(item))) => vec![WatchEvent::Upserted(item)],
+                Some((key, None)) => vec![WatchEvent::Deleted(key)],
                 None => Vec::new(),
             },
             Event::Delete(object) => {
-                let read = (self.read)(&object);
-                read.map(|(key, _)| Sight::Lost(key)).into_iter().collect()
+                let convert = (self.convert)(&object);
+                convert
+                    .map(|(key, _)| WatchEvent::Deleted(key))
+                    .into_iter()
+                    .collect()
             }
         }
     }
@@ -403,24 +422,22 @@ impl<F> Listing<F> {
 
 /// Says that a kind cannot be watched: once at first, then seldom; and that it can again.
 #[derive(Default)]
-struct Complaints {
+struct WatchErrorLog {
     last: Option<Instant>,
     is_missing: bool,
 }
 
-impl Complaints {
-    fn complain(&mut self, plural: &str, error: &dyn std::error::Error) {
-        let due = self
-            .last
-            .is_none_or(|last| last.elapsed() >= COMPLAIN_EVERY);
+impl WatchErrorLog {
+    fn on_error(&mut self, plural: &str, error: &dyn std::error::Error) {
+        let due = self.last.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
         if due {
             self.last = Some(Instant::now());
-            let error = full_text(error);
+            let error = error_chain(error);
             tracing::warn!(kind = plural, %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
         }
     }
 
-    fn miss(&mut self, plural: &str) {
+    fn on_missing(&mut self, plural: &str) {
         if !std::mem::replace(&mut self.is_missing, true) {
             tracing::info!(
                 kind = plural,
@@ -429,7 +446,7 @@ impl Complaints {
         }
     }
 
-    fn end(&mut self, plural: &str) {
+    fn on_success(&mut self, plural: &str) {
         let was_missing = std::mem::take(&mut self.is_missing);
         if self.last.take().is_some() || was_missing {
             tracing::info!(kind = plural, "watch resumed");
@@ -450,9 +467,9 @@ mod tests {
     use crate::k8s::stub;
 
     /// How many services are in each of the first two lists, where the first watch is answered like this. Each list has one more.
-    async fn listed_twice(status: StatusCode, answer: Value) -> [usize; 2] {
+    async fn first_two_lists(status: StatusCode, response: Value) -> [usize; 2] {
         let lists = AtomicU32::new(0);
-        let client = stub::silent_client(move |path, _| match path {
+        let client = stub::stalling_client(move |path, _| match path {
             "/api/v1/services" => {
                 let service = |number: u32| {
                     json!({
@@ -468,13 +485,13 @@ mod tests {
                 Some((StatusCode::OK, list))
             }
             "/api/v1/services?watch" if lists.load(Ordering::Relaxed) == 1 => {
-                Some((status, answer.clone()))
+                Some((status, response.clone()))
             }
             _ => None,
         });
-        let sights = services(client).flat_map(stream::iter);
-        let counts = sights.take(2).map(|sight| match sight {
-            Sight::List(_, seen) => seen.len(),
+        let out = services(client).flat_map(stream::iter);
+        let counts = out.take(2).map(|event| match event {
+            WatchEvent::List(_, items) => items.len(),
             other => panic!("{other:?}"),
         });
         let counts = tokio::time::timeout(Duration::from_secs(30), counts.collect::<Vec<_>>());
@@ -482,7 +499,7 @@ mod tests {
     }
 
     /// What the API server says of a watch that it cannot go on with.
-    fn forgotten() -> Value {
+    fn expired_status() -> Value {
         json!({
             "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": "Expired", "code": 410,
             "message": "too old resource version: 1 (7)",
@@ -490,22 +507,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_api_server_has_forgotten_is_listed_anew_and_nothing_is_lost_meanwhile() {
-        let forgotten = forgotten();
-        let event = json!({"type": "ERROR", "object": forgotten});
+    async fn expired_watch_lists_again_without_losing_objects() {
+        let expired = expired_status();
+        let event = json!({"type": "ERROR", "object": expired});
         let (by_event, by_status) = tokio::join!(
-            listed_twice(StatusCode::OK, event),
-            listed_twice(StatusCode::GONE, forgotten)
+            first_two_lists(StatusCode::OK, event),
+            first_two_lists(StatusCode::GONE, expired)
         );
         assert_eq!([by_event, by_status], [[1, 2]; 2]);
     }
 
     #[tokio::test]
-    async fn a_watch_ends_before_a_server_that_has_died_has_hidden_much() {
-        let (notes, mut asked) = mpsc::unbounded_channel();
-        let client = stub::silent_client(move |path, sent| match path {
+    async fn watch_request_has_a_short_timeout() {
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let client = stub::stalling_client(move |path, sent| match path {
             "/api/v1/services?watch" => {
-                notes.send(sent).unwrap();
+                sender.send(sent).unwrap();
                 None
             }
             _ => {
@@ -518,16 +535,16 @@ mod tests {
         let watching = services(client).for_each(|_| std::future::ready(()));
         let seconds = tokio::select! {
             () = watching => panic!("it is watched no longer"),
-            seconds = asked.recv() => seconds.unwrap(),
+            seconds = requests.recv() => seconds.unwrap(),
         };
         assert_eq!(seconds, "30");
     }
 
     #[tokio::test]
-    async fn a_list_begins_where_there_is_one() {
-        let asked = AtomicU32::new(0);
-        let client = stub::silent_client(move |path, _| match path {
-            "/api/v1/services" => Some(match asked.fetch_add(1, Ordering::Relaxed) {
+    async fn init_is_emitted_only_when_a_list_succeeds() {
+        let requests = AtomicU32::new(0);
+        let client = stub::stalling_client(move |path, _| match path {
+            "/api/v1/services" => Some(match requests.fetch_add(1, Ordering::Relaxed) {
                 0 => (StatusCode::NOT_FOUND, json!({})),
                 _ => {
                     let list = json!({
@@ -539,7 +556,7 @@ mod tests {
             _ => None,
         });
         let services = Api::<core::Service>::all(client);
-        let events = watching(services, watcher::Config::default()).take(3);
+        let events = list_and_watch(services, watcher::Config::default()).take(3);
         let events = events.map(|event| match event {
             Ok(Event::Init) => "begins",
             Ok(Event::InitDone) => "is whole",
@@ -553,9 +570,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_went_while_nobody_watched_is_forgotten() {
+    async fn node_deleted_between_watches_is_removed() {
         let lists = AtomicU32::new(0);
-        let client = stub::silent_client(move |path, _| match path {
+        let client = stub::stalling_client(move |path, _| match path {
             "/api/v1/nodes" => {
                 let name = format!("node-{}", lists.fetch_add(1, Ordering::Relaxed));
                 let list = json!({
@@ -564,19 +581,19 @@ mod tests {
                 Some((StatusCode::OK, list))
             }
             "/api/v1/nodes?watch" if lists.load(Ordering::Relaxed) == 1 => {
-                Some((StatusCode::GONE, forgotten()))
+                Some((StatusCode::GONE, expired_status()))
             }
             _ => None,
         });
         let localities = Localities::default();
-        let mut sights = nodes(client, localities.clone());
+        let mut out = nodes(client, localities.clone());
         let only_the_new_one = async {
             while !localities.lock().unwrap().keys().eq(["node-1"]) {
-                sights.next().await;
+                out.next().await;
             }
         };
         let limit = Duration::from_secs(30);
-        let seen = tokio::time::timeout(limit, only_the_new_one).await;
-        seen.unwrap();
+        let item = tokio::time::timeout(limit, only_the_new_one).await;
+        item.unwrap();
     }
 }

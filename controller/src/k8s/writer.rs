@@ -16,76 +16,76 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 use xds_api::maille::v1::Proxy;
 
-use super::pending::Watched;
-use super::resource_index::{Entries, Entry};
-use super::status::{self, Moment};
-use super::timeout::bounded;
-use super::watch::resource;
+use super::pending::WatchedKind;
+use super::resource_index::{ResourceEntries, ResourceEntry};
+use super::status::{self, StatusContext};
+use super::timeout::with_request_timeout;
+use super::watch::api_resource;
 use crate::capabilities::Audience;
-use crate::model::{Change, Kind, Mesh, MeshMode, ObjectKey, State};
-use crate::telemetry::full_text;
+use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
+use crate::telemetry::error_chain;
 
 /// Under which name the API server notes who wrote a status.
-const MANAGER: &str = "maille-status";
+const FIELD_MANAGER: &str = "maille-status";
 /// Between two looks at what differs: what a deployment changes is told once.
-const PACE: Duration = Duration::from_millis(500);
+const DEBOUNCE: Duration = Duration::from_millis(500);
 /// While something is not live yet, it is asked again so often.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Statuses that are written at a time.
-const AT_A_TIME: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 
 /// Who knows what clients have acknowledged.
-pub trait Acknowledgements: Send + Sync {
+pub trait AckSource: Send + Sync {
     /// Everybody who is there, or should be.
-    fn all(&self) -> BoxFuture<'_, Vec<Proxy>>;
+    fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>>;
 }
 
 /// An object and the status that it shall have.
-type Differing = (ObjectKey, Arc<Entry>, Value);
+type StatusUpdate = (ObjectKey, Arc<ResourceEntry>, Value);
 
 /// Writes that change nothing, by the version of the object that they were about: others have conditions there that are not ours to take away, or the API
 /// server refuses the status (`None`). To repeat them before the object is another would be for ever.
-type Futile = BTreeMap<ObjectKey, (Option<String>, Option<Value>)>;
+type NoOpWrites = BTreeMap<ObjectKey, (Option<String>, Option<Value>)>;
 
 /// What became of a write.
-enum Written {
+enum PatchResult {
     /// The object has its status, or is another by now.
     Done,
-    Futile(ObjectKey, Option<String>, Option<Value>),
+    NoOp(ObjectKey, Option<String>, Option<Value>),
     /// It is tried again.
     Failed,
 }
 
 /// Writes the statuses of one term.
-pub(super) struct Reporter {
+pub(super) struct StatusWriter {
     pub(super) client: Client,
-    pub(super) acknowledgements: Arc<dyn Acknowledgements>,
-    pub(super) entries: watch::Receiver<Entries>,
+    pub(super) acks: Arc<dyn AckSource>,
+    pub(super) entries: watch::Receiver<ResourceEntries>,
     pub(super) states: watch::Receiver<Arc<State>>,
 }
 
-impl Reporter {
+impl StatusWriter {
     /// Writes for as long as it is polled.
     pub(super) async fn run(mut self) {
-        self.client = bounded(&self.client);
-        let mut futile = Futile::new();
+        self.client = with_request_timeout(&self.client);
+        let mut no_ops = NoOpWrites::new();
         loop {
             let entries = self.entries.borrow_and_update().clone();
             let state = self.states.borrow_and_update().clone();
-            let awaited = entries
+            let awaits_acks = entries
                 .iter()
-                .any(|(key, entry)| status::awaits_clients(key, entry, &state));
-            let clients = match awaited {
-                true => Some(self.acknowledgements.all().await),
+                .any(|(key, entry)| status::awaits_acks(key, entry, &state));
+            let clients = match awaits_acks {
+                true => Some(self.acks.proxies().await),
                 false => None,
             };
             let all_written = self
-                .report(entries, Arc::clone(&state), clients, &mut futile)
+                .write_all(entries, Arc::clone(&state), clients, &mut no_ops)
                 .await;
-            tokio::time::sleep(PACE).await;
-            let again = awaited || !all_written;
-            let ask_at = again.then(|| Instant::now() + ASK_AGAIN);
-            if self.wait(state, ask_at).await.is_err() {
+            tokio::time::sleep(DEBOUNCE).await;
+            let needs_poll = awaits_acks || !all_written;
+            let poll_at = needs_poll.then(|| Instant::now() + POLL_INTERVAL);
+            if self.wait(state, poll_at).await.is_err() {
                 return;
             }
         }
@@ -95,8 +95,8 @@ impl Reporter {
     /// and each change is looked at once.
     async fn wait(
         &mut self,
-        mut seen: Arc<State>,
-        ask_at: Option<Instant>,
+        mut previous: Arc<State>,
+        poll_at: Option<Instant>,
     ) -> Result<(), RecvError> {
         loop {
             tokio::select! {
@@ -104,61 +104,64 @@ impl Reporter {
                 changed = self.states.changed() => {
                     changed?;
                     let state = self.states.borrow().clone();
-                    let meshes = [seen.mesh(), state.mesh()];
-                    let changes = seen.mesh().diff(state.mesh());
-                    if changes.iter().any(|change| speaks(change, meshes)) {
+                    let meshes = [previous.mesh(), state.mesh()];
+                    let changes = previous.mesh().diff(state.mesh());
+                    if changes.iter().any(|change| affects_status(change, meshes)) {
                         return Ok(());
                     }
-                    seen = state;
+                    previous = state;
                 }
-                () = tokio::time::sleep_until(ask_at.unwrap_or_else(Instant::now)), if ask_at.is_some() => return Ok(()),
+                () = tokio::time::sleep_until(poll_at.unwrap_or_else(Instant::now)), if poll_at.is_some() => return Ok(()),
             }
         }
     }
 
     /// Whether all that differs could be written.
-    async fn report(
+    async fn write_all(
         &self,
-        entries: Entries,
+        entries: ResourceEntries,
         state: Arc<State>,
         clients: Option<Vec<Proxy>>,
-        futile: &mut Futile,
+        no_ops: &mut NoOpWrites,
     ) -> bool {
-        futile.retain(|key, (version, _)| {
+        no_ops.retain(|key, (version, _)| {
             let entry = entries.get(key);
             entry.is_some_and(|entry| entry.metadata.resource_version == *version)
         });
         // How long it takes is up to whoever writes routes, and this task is the one that watches Kubernetes.
-        let looking =
-            tokio::task::spawn_blocking(move || differing(&entries, &state, clients.as_deref()));
-        let Ok(mut differing) = looking.await else {
+        let task = tokio::task::spawn_blocking(move || {
+            status_updates(&entries, &state, clients.as_deref())
+        });
+        let Ok(mut updates) = task.await else {
             return false;
         };
-        differing.retain(|(key, _, status)| {
-            let known = futile.get(key);
-            known.is_none_or(|(_, told)| told.as_ref().is_some_and(|told| told != status))
+        updates.retain(|(key, _, status)| {
+            let no_op = no_ops.get(key);
+            no_op.is_none_or(|(_, written)| {
+                written.as_ref().is_some_and(|written| written != status)
+            })
         });
-        let writes = differing.into_iter().map(|one| self.write(one));
-        let writes = futures_util::stream::iter(writes).buffer_unordered(AT_A_TIME);
+        let writes = updates.into_iter().map(|update| self.write(update));
+        let writes = futures_util::stream::iter(writes).buffer_unordered(MAX_CONCURRENT);
         let mut all_written = true;
-        for written in writes.collect::<Vec<_>>().await {
-            match written {
-                Written::Done => {}
-                Written::Futile(key, version, status) => {
-                    futile.insert(key, (version, status));
+        for result in writes.collect::<Vec<_>>().await {
+            match result {
+                PatchResult::Done => {}
+                PatchResult::NoOp(key, version, status) => {
+                    no_ops.insert(key, (version, status));
                 }
-                Written::Failed => all_written = false,
+                PatchResult::Failed => all_written = false,
             }
         }
         all_written
     }
 
     /// By the version that was looked at: a route's list of parents is one value to the API server, and others write there too.
-    async fn write(&self, (key, entry, status): Differing) -> Written {
+    async fn write(&self, (key, entry, status): StatusUpdate) -> PatchResult {
         let kind = key.kind();
         let types = entry.types.as_ref();
         let version = types.map_or(kind.api_version(), |types| &types.api_version);
-        let resource = resource(Watched::Objects(kind), version);
+        let resource = api_resource(WatchedKind::Objects(kind), version);
         let objects: Api<DynamicObject> = match (kind, &entry.metadata.namespace) {
             (Kind::MeshSettings, _) | (_, None) => Api::all_with(self.client.clone(), &resource),
             (_, Some(namespace)) => Api::namespaced_with(self.client.clone(), namespace, &resource),
@@ -173,54 +176,60 @@ impl Reporter {
             },
             "status": status,
         });
-        let by = PatchParams::apply(MANAGER).force();
+        let params = PatchParams::apply(FIELD_MANAGER).force();
         let patch = Patch::Apply(patch);
-        let looked_at = entry.metadata.resource_version.clone();
-        match objects.patch_status(&key.name.name, &by, &patch).await {
-            Ok(now) if now.metadata.resource_version == looked_at => {
-                Written::Futile(key, looked_at, Some(status))
+        let read_version = entry.metadata.resource_version.clone();
+        match objects.patch_status(&key.name.name, &params, &patch).await {
+            Ok(patched) if patched.metadata.resource_version == read_version => {
+                PatchResult::NoOp(key, read_version, Some(status))
             }
             Ok(_) => {
                 debug!(%key, "status updated");
-                Written::Done
+                PatchResult::Done
             }
             // Gone or changed since: the watch says how.
-            Err(kube::Error::Api(answer)) if matches!(answer.code, 404 | 409) => Written::Done,
-            Err(kube::Error::Api(answer)) if answer.code == 422 => {
-                let error = &answer.message;
+            Err(kube::Error::Api(response)) if matches!(response.code, 404 | 409) => {
+                PatchResult::Done
+            }
+            Err(kube::Error::Api(response)) if response.code == 422 => {
+                let error = &response.message;
                 warn!(%key, %error, "the API server rejected a status update; retrying when the object changes");
-                Written::Futile(key, looked_at, None)
+                PatchResult::NoOp(key, read_version, None)
             }
             Err(error) => {
-                let error = full_text(&error);
+                let error = error_chain(&error);
                 warn!(%key, %error, "cannot update the status; retrying");
-                Written::Failed
+                PatchResult::Failed
             }
         }
     }
 }
 
 /// The objects whose status is not what it shall be.
-fn differing(entries: &Entries, state: &State, clients: Option<&[Proxy]>) -> Vec<Differing> {
+fn status_updates(
+    entries: &ResourceEntries,
+    state: &State,
+    clients: Option<&[Proxy]>,
+) -> Vec<StatusUpdate> {
     let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let moment = Moment {
+    let context = StatusContext {
         state,
         now: &now,
         clients,
-        audience: Audience::of(state.mesh()),
+        audience: Audience::new(state.mesh()),
     };
-    let differing = entries.iter().filter_map(|(key, entry)| {
-        let status = status::wanted(key, entry, &moment)?;
+    let updates = entries.iter().filter_map(|(key, entry)| {
+        let status = status::desired_status(key, entry, &context)?;
         Some((key.clone(), Arc::clone(entry), status))
     });
-    differing.collect()
+    updates.collect()
 }
 
 /// Whether a status may speak of what has changed: of an object, or of an Envoy or a gRPC program that came or went, for they do not keep everything.
-fn speaks(change: &Change, meshes: [&Mesh; 2]) -> bool {
+fn affects_status(change: &MeshChange, meshes: [&Mesh; 2]) -> bool {
     match change {
-        Change::Object(_) => true,
-        Change::Instance(name) => {
+        MeshChange::Object(_) => true,
+        MeshChange::Instance(name) => {
             let [before, after] = meshes.map(|mesh| {
                 let mode = mesh.instances().get(name)?.instance.mesh();
                 matches!(mode, MeshMode::Envoy | MeshMode::Grpc).then_some(mode)
@@ -240,22 +249,22 @@ mod tests {
     use http::StatusCode;
 
     use super::*;
-    use crate::k8s::resource_index::Catalogue;
+    use crate::k8s::resource_index::ResourceIndex;
     use crate::k8s::stub;
-    use crate::model::tests::Log;
+    use crate::model::tests::TestLog;
     use crate::model::tests::observe::{pod, shop, source};
     use crate::model::{Command, Observe};
 
-    struct Nobody;
+    struct NoClients;
 
-    impl Acknowledgements for Nobody {
-        fn all(&self) -> BoxFuture<'_, Vec<Proxy>> {
+    impl AckSource for NoClients {
+        fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
             Box::pin(async { Vec::new() })
         }
     }
 
     /// A policy that is refused, with a condition of somebody else's beside the one that it shall have.
-    fn entries(version: &str) -> Entries {
+    fn entries(version: &str) -> ResourceEntries {
         let conditions = json!([
             {"type": "Reviewed", "status": "True"},
             {"type": "Accepted", "status": "False", "lastTransitionTime": "2026-12-18T12:00:00Z"},
@@ -266,32 +275,32 @@ mod tests {
             "status": {"conditions": conditions},
         });
         let object = serde_json::from_value(object).unwrap();
-        let mut catalogue = Catalogue::default();
+        let mut catalogue = ResourceIndex::default();
         catalogue.put(Kind::TrafficPolicy, object).unwrap();
         catalogue.entries().clone()
     }
 
     /// How often a status is written in two rounds for each of these versions of an object, where the API server answers so.
-    async fn writes(versions: [&str; 2], status: StatusCode) -> usize {
+    async fn count_writes(versions: [&str; 2], status: StatusCode) -> usize {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&count);
         let client = stub::client(move |_, sent| {
             counted.fetch_add(1, Ordering::Relaxed);
-            let refusal = json!({"status": "Failure", "message": "no", "reason": "Invalid", "code": status.as_u16()});
-            (status, if status.is_success() { sent } else { refusal })
+            let rejection = json!({"status": "Failure", "message": "no", "reason": "Invalid", "code": status.as_u16()});
+            (status, if status.is_success() { sent } else { rejection })
         });
-        let state = Arc::new(Log::new().state);
-        let reporter = Reporter {
+        let state = Arc::new(TestLog::new().state);
+        let writer = StatusWriter {
             client,
-            acknowledgements: Arc::new(Nobody),
-            entries: watch::channel(Entries::new()).1,
+            acks: Arc::new(NoClients),
+            entries: watch::channel(ResourceEntries::new()).1,
             states: watch::channel(Arc::clone(&state)).1,
         };
-        let mut futile = Futile::new();
+        let mut no_ops = NoOpWrites::new();
         for version in versions {
             for _ in 0..2 {
                 let state = Arc::clone(&state);
-                let report = reporter.report(entries(version), state, None, &mut futile);
+                let report = writer.write_all(entries(version), state, None, &mut no_ops);
                 report.await;
             }
         }
@@ -299,58 +308,61 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_status_that_cannot_be_as_it_shall_is_written_once_for_each_version_of_its_object() {
+    async fn ineffective_write_is_attempted_once_per_resource_version() {
         for status in [StatusCode::OK, StatusCode::UNPROCESSABLE_ENTITY] {
-            assert_eq!(writes(["5", "5"], status).await, 1, "{status}");
-            assert_eq!(writes(["5", "6"], status).await, 2, "{status}");
+            assert_eq!(count_writes(["5", "5"], status).await, 1, "{status}");
+            assert_eq!(count_writes(["5", "6"], status).await, 2, "{status}");
         }
         let failing = StatusCode::INTERNAL_SERVER_ERROR;
-        assert_eq!(writes(["5", "5"], failing).await, 4);
+        assert_eq!(count_writes(["5", "5"], failing).await, 4);
     }
 
     /// One that has nothing to write.
-    fn idle(entries: &watch::Sender<Entries>, states: &watch::Sender<Arc<State>>) -> Reporter {
-        Reporter {
+    fn idle_writer(
+        entries: &watch::Sender<ResourceEntries>,
+        states: &watch::Sender<Arc<State>>,
+    ) -> StatusWriter {
+        StatusWriter {
             client: stub::client(|path, _| unreachable!("{path}")),
-            acknowledgements: Arc::new(Nobody),
+            acks: Arc::new(NoClients),
             entries: entries.subscribe(),
             states: states.subscribe(),
         }
     }
 
     #[tokio::test]
-    async fn it_is_asked_again_however_often_the_mesh_changes_meanwhile() {
-        let state = Arc::new(Log::new().state);
+    async fn poll_deadline_fires_despite_constant_changes() {
+        let state = Arc::new(TestLog::new().state);
         let (entries, states) = (
             watch::Sender::default(),
             watch::Sender::new(Arc::clone(&state)),
         );
-        let mut reporter = idle(&entries, &states);
-        let begun = Instant::now();
+        let mut writer = idle_writer(&entries, &states);
+        let start = Instant::now();
         let changing = async {
-            while begun.elapsed() < ASK_AGAIN * 2 {
+            while start.elapsed() < POLL_INTERVAL * 2 {
                 states.send_replace(Arc::clone(&state));
                 tokio::task::yield_now().await;
             }
         };
         tokio::select! {
-            asked = reporter.wait(Arc::clone(&state), Some(begun)) => asked.unwrap(),
+            result = writer.wait(Arc::clone(&state), Some(start)) => result.unwrap(),
             () = changing => panic!("nobody is asked again"),
         }
     }
 
     #[tokio::test]
-    async fn a_change_that_no_status_speaks_of_is_looked_at_once() {
-        let mut log = Log::new();
+    async fn irrelevant_change_is_examined_only_once() {
+        let mut log = TestLog::new();
         log.run(Command::Observe(shop(1)));
         let first = Arc::new(log.state.clone());
         let (entries, states) = (
             watch::Sender::default(),
             watch::Sender::new(Arc::clone(&first)),
         );
-        let mut reporter = idle(&entries, &states);
+        let mut writer = idle_writer(&entries, &states);
         let known = Arc::downgrade(&first);
-        let mut waiting = std::pin::pin!(reporter.wait(first, None));
+        let mut waiting = std::pin::pin!(writer.wait(first, None));
         assert!(futures_util::poll!(&mut waiting).is_pending());
         log.run(Command::Observe(Observe {
             term: 1,

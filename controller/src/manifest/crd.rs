@@ -2,14 +2,14 @@
 
 use serde_json::{Map, Value, json};
 
-use super::format::Format;
-use super::schema::{Absent, Field, Shape};
+use super::format::StringFormat;
+use super::schema::{Field, Presence, Shape};
 use super::schemas;
 use crate::model::Kind;
 use crate::model::kinds::mesh_settings::SETTINGS_NAME;
 
 /// The kinds that are ours, and not Kubernetes' or Gateway API's.
-pub const OWN: [Kind; 4] = [
+pub const CUSTOM_KINDS: [Kind; 4] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,
@@ -19,17 +19,17 @@ pub const OWN: [Kind; 4] = [
 /// A column of `kubectl get`: name, type, path.
 type Column = (&'static str, &'static str, &'static str);
 /// A rule in CEL and what is said where it does not hold.
-type Rule = (String, String);
+type CelRule = (String, String);
 
-const HEAD: &str = "# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
+const HEADER: &str = "# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
 
 /// The file `charts/maille-crds/templates/<plural>.yaml`.
 ///
 /// # Errors
 /// Never: a definition has no value that YAML cannot say.
-pub fn yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
+pub fn to_yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
     Ok(format!(
-        "{HEAD}{}",
+        "{HEADER}{}",
         serde_saphyr::to_string(&definition(kind))?
     ))
 }
@@ -70,7 +70,7 @@ pub fn definition(kind: Kind) -> Value {
                 "storage": true,
                 "subresources": {"status": {}},
                 "additionalPrinterColumns": columns.collect::<Vec<_>>(),
-                "schema": {"openAPIV3Schema": whole(kind)},
+                "schema": {"openAPIV3Schema": root_schema(kind)},
             }],
         },
     })
@@ -105,7 +105,7 @@ fn columns(kind: Kind) -> &'static [Column] {
 }
 
 /// What may be checked before anything of the mesh is asked.
-fn rules(kind: Kind) -> Vec<Rule> {
+fn cel_rules(kind: Kind) -> Vec<CelRule> {
     let (rule, message) = match kind {
         Kind::AuthorizationPolicy => (
             "!(has(self.spec.selector) && has(self.spec.targetRef))",
@@ -121,24 +121,24 @@ fn rules(kind: Kind) -> Vec<Rule> {
     vec![(rule.to_owned(), message)]
 }
 
-fn whole(kind: Kind) -> Value {
+fn root_schema(kind: Kind) -> Value {
     let mut schema = json!({
         "type": "object",
-        "description": schemas::about(kind),
+        "description": schemas::description(kind),
         "required": ["spec"],
         "properties": {
             "apiVersion": {"type": "string"},
             "kind": {"type": "string"},
             "metadata": {"type": "object"},
-            "spec": object(schemas::spec(kind)),
-            "status": status(),
+            "spec": object_schema(schemas::spec(kind)),
+            "status": status_schema(),
         },
     });
-    validate(&mut schema, rules(kind));
+    add_cel_rules(&mut schema, cel_rules(kind));
     schema
 }
 
-fn validate(schema: &mut Value, rules: Vec<Rule>) {
+fn add_cel_rules(schema: &mut Value, rules: Vec<CelRule>) {
     let rules = rules.into_iter();
     let rules: Vec<Value> = rules
         .map(|(rule, message)| json!({"rule": rule, "message": message}))
@@ -148,11 +148,11 @@ fn validate(schema: &mut Value, rules: Vec<Rule>) {
     }
 }
 
-fn object(fields: &[Field]) -> Value {
+fn object_schema(fields: &[Field]) -> Value {
     let properties = fields.iter().flat_map(|field| {
-        let mut schema = shape(&field.shape);
+        let mut schema = schema_of(&field.shape);
         // What no definition knows is dropped without a word.
-        let misread = field.misread().map(|name| {
+        let alias = field.yaml_1_1_alias().map(|name| {
             let mut schema = schema.clone();
             schema["description"] = format!(
                 "Alias of `{}`, which YAML 1.1 parsers read as `{name}` when it is not quoted.",
@@ -161,12 +161,12 @@ fn object(fields: &[Field]) -> Value {
             .into();
             (name.to_owned(), schema)
         });
-        schema["description"] = described(field).into();
-        [(field.name.to_owned(), schema)].into_iter().chain(misread)
+        schema["description"] = description(field).into();
+        [(field.name.to_owned(), schema)].into_iter().chain(alias)
     });
     let required = fields
         .iter()
-        .filter(|field| field.absent == Absent::Refused);
+        .filter(|field| field.presence == Presence::Required);
     let required: Vec<&str> = required.map(|field| field.name).collect();
     let mut schema = json!({"type": "object", "properties": properties.collect::<Map<_, _>>()});
     if !required.is_empty() {
@@ -175,18 +175,18 @@ fn object(fields: &[Field]) -> Value {
     schema
 }
 
-fn described(field: &Field) -> String {
-    match field.absent {
-        Absent::Refused => field.doc.to_owned(),
-        Absent::Means(meaning) => format!("{} Default: {meaning}.", field.doc),
+fn description(field: &Field) -> String {
+    match field.presence {
+        Presence::Required => field.doc.to_owned(),
+        Presence::Optional(default) => format!("{} Default: {default}.", field.doc),
     }
 }
 
-fn shape(shape: &Shape) -> Value {
+fn schema_of(shape: &Shape) -> Value {
     match shape {
-        Shape::Object(fields) => object(fields),
+        Shape::Object(fields) => object_schema(fields),
         Shape::Tagged(fields, variants) => {
-            let mut schema = object(fields);
+            let mut schema = object_schema(fields);
             let rule = |(tag, field): &(&str, &str)| {
                 let rule = format!("(self.type == '{tag}') == has(self.{field})");
                 (
@@ -194,26 +194,26 @@ fn shape(shape: &Shape) -> Value {
                     format!("{field} must be set if and only if type is {tag}"),
                 )
             };
-            validate(&mut schema, variants.iter().map(rule).collect());
+            add_cel_rules(&mut schema, variants.iter().map(rule).collect());
             schema
         }
-        Shape::List(item, least) => {
-            let mut schema = json!({"type": "array", "items": self::shape(item)});
-            if *least > 0 {
-                schema["minItems"] = (*least).into();
+        Shape::List(item, min) => {
+            let mut schema = json!({"type": "array", "items": self::schema_of(item)});
+            if *min > 0 {
+                schema["minItems"] = (*min).into();
             }
             schema
         }
         Shape::Map(_, values) => {
-            json!({"type": "object", "additionalProperties": text(*values)})
+            json!({"type": "object", "additionalProperties": string_schema(*values)})
         }
-        Shape::Text(format) => text(*format),
-        Shape::Flag => json!({"type": "boolean"}),
-        Shape::Integer(least, most) => {
+        Shape::Text(format) => string_schema(*format),
+        Shape::Bool => json!({"type": "boolean"}),
+        Shape::Integer(min, max) => {
             let bound = |number: &i128| i64::try_from(*number).unwrap_or(i64::MAX);
-            json!({"type": "integer", "minimum": bound(least), "maximum": bound(most)})
+            json!({"type": "integer", "minimum": bound(min), "maximum": bound(max)})
         }
-        Shape::Choice(words) => json!({"type": "string", "enum": words}),
+        Shape::Enum(words) => json!({"type": "string", "enum": words}),
         Shape::Duration => {
             json!({"type": "string", "pattern": super::duration::PATTERN})
         }
@@ -222,20 +222,22 @@ fn shape(shape: &Shape) -> Value {
 }
 
 /// What a pattern can say of a text; the rest is for the mesh itself.
-fn text(format: Format) -> Value {
-    let (pattern, most) = match format {
-        Format::Label => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 63),
-        Format::PortName => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 15),
-        Format::Subdomain | Format::Hostname => ("^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$", 253),
-        Format::Path | Format::PathPattern => ("^(/.*|\\*)$", 4096),
-        Format::Method => ("^[-!#$%&'*+.^_`|~0-9A-Z]+$", 64),
-        Format::HeaderName => ("^[-!#$%&'*+.^_`|~0-9A-Za-z]+$", 256),
+fn string_schema(format: StringFormat) -> Value {
+    let (pattern, max) = match format {
+        StringFormat::Label => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 63),
+        StringFormat::PortName => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 15),
+        StringFormat::Subdomain | StringFormat::Hostname => {
+            ("^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$", 253)
+        }
+        StringFormat::Path | StringFormat::PathPattern => ("^(/.*|\\*)$", 4096),
+        StringFormat::Method => ("^[-!#$%&'*+.^_`|~0-9A-Z]+$", 64),
+        StringFormat::HeaderName => ("^[-!#$%&'*+.^_`|~0-9A-Za-z]+$", 256),
         _ => return json!({"type": "string"}),
     };
-    json!({"type": "string", "pattern": pattern, "maxLength": most})
+    json!({"type": "string", "pattern": pattern, "maxLength": max})
 }
 
-fn status() -> Value {
+fn status_schema() -> Value {
     let text = |doc: &str| json!({"type": "string", "description": doc});
     let condition = json!({
         "type": "object",

@@ -13,7 +13,7 @@ pub(super) const PATTERN: &str = r"^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|Âµs|Î
 const MAX_STORED: Duration = Duration::from_hours(100_000);
 
 /// Parses a duration in a resource. Its `Display` is the stored format, which every release reads.
-pub(super) fn of_resource(text: &str) -> Result<kinds::Duration, String> {
+pub(super) fn parse_resource(text: &str) -> Result<kinds::Duration, String> {
     let duration = xds_api::duration::parse(text)
         .map_err(|error| format!("`{text}` is not valid: {error}"))?;
     if duration >= MAX_STORED {
@@ -29,7 +29,7 @@ pub(super) fn of_resource(text: &str) -> Result<kinds::Duration, String> {
 
 /// Parses a duration in an annotation or the configuration. These also accept forms such as
 /// `1h 30m` and `PT90M`, so that existing files keep working.
-pub(crate) fn of_setting(text: &str) -> Option<Duration> {
+pub(crate) fn parse_setting(text: &str) -> Option<Duration> {
     let lenient = || text.parse::<SignedDuration>().ok()?.try_into().ok();
     xds_api::duration::parse(text).ok().or_else(lenient)
 }
@@ -43,19 +43,23 @@ mod tests {
     fn resources_store_the_format_of_gateway_api() {
         let pattern = regex::Regex::new(PATTERN).unwrap();
         for (text, stored) in [("1.5s", "1s500ms"), ("7d", "168h"), ("2000us", "2ms")] {
-            assert_eq!(of_resource(text).unwrap().to_string(), stored);
+            assert_eq!(parse_resource(text).unwrap().to_string(), stored);
             assert!(pattern.is_match(text), "{text}");
         }
         for (text, reason) in [("1us", "whole"), ("100000h", "too long"), ("5", "unit")] {
-            assert!(of_resource(text).unwrap_err().contains(reason), "{text}");
+            assert!(parse_resource(text).unwrap_err().contains(reason), "{text}");
         }
     }
 
     #[test]
     fn settings_accept_days_and_the_older_forms() {
         for text in ["1.5d", "1d12h", "36h", "36 hours", "PT36H"] {
-            assert_eq!(of_setting(text), Some(Duration::from_hours(36)), "{text}");
+            assert_eq!(
+                parse_setting(text),
+                Some(Duration::from_hours(36)),
+                "{text}"
+            );
         }
-        assert_eq!(of_setting("-1h"), None);
+        assert_eq!(parse_setting("-1h"), None);
     }
 }

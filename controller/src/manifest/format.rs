@@ -6,7 +6,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 
 /// What text may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum StringFormat {
     /// Anything.
     Any,
     /// An RFC 1123 label: `[a-z0-9]([-a-z0-9]*[a-z0-9])?`, up to 63.
@@ -59,7 +59,7 @@ pub enum Format {
     Locality,
 }
 
-impl Format {
+impl StringFormat {
     /// For the reference.
     pub const fn describe(self) -> &'static str {
         match self {
@@ -93,12 +93,12 @@ impl Format {
     pub(crate) fn check(self, text: &str) -> Result<(), String> {
         match self {
             Self::Any | Self::PathValue | Self::ApiGroup => Ok(()),
-            Self::Label => expect(is_label(text, 63), || {
+            Self::Label => require(is_label(text, 63), || {
                 format!(
                     "`{text}` is not a valid name; use up to 63 lower-case letters, digits and `-`, starting and ending with a letter or digit"
                 )
             }),
-            Self::Subdomain => expect(
+            Self::Subdomain => require(
                 text.len() <= 253 && text.split('.').all(|label| is_label(label, 253)),
                 || {
                     format!(
@@ -106,18 +106,18 @@ impl Format {
                     )
                 },
             ),
-            Self::LabelKey => expect(is_label_key(text), || {
+            Self::LabelKey => require(is_label_key(text), || {
                 format!(
                     "`{text}` is not a valid label key; use up to 63 letters, digits, `-`, `_` and `.`, optionally after a DNS prefix and `/`"
                 )
             }),
             Self::AnnotationKey => Self::LabelKey.check(&text.to_ascii_lowercase()),
-            Self::LabelValue => expect(text.is_empty() || is_label_part(text), || {
+            Self::LabelValue => require(text.is_empty() || is_label_part(text), || {
                 format!(
                     "`{text}` is not a valid label value; use up to 63 letters, digits, `-`, `_` and `.`, starting and ending with a letter or digit"
                 )
             }),
-            Self::PortName => expect(
+            Self::PortName => require(
                 is_label(text, 15) && text.bytes().any(|byte| byte.is_ascii_lowercase()),
                 || {
                     format!(
@@ -130,12 +130,12 @@ impl Format {
             Self::FullPath => check_replacement(text, "#"),
             Self::Path => check_path(text),
             Self::PathPattern => check_path_pattern(text),
-            Self::HeaderName => expect(is_token(text), || {
+            Self::HeaderName => require(is_token(text), || {
                 format!(
                     "`{text}` is not a valid header name; use letters, digits and `-`, without a colon"
                 )
             }),
-            Self::HeaderValue => expect(
+            Self::HeaderValue => require(
                 text.bytes()
                     .all(|byte| byte == b'\t' || (byte >= 0x20 && byte != 0x7f)),
                 || {
@@ -143,11 +143,11 @@ impl Format {
                         .to_owned()
                 },
             ),
-            Self::Method => expect(
+            Self::Method => require(
                 is_token(text) && !text.bytes().any(|byte| byte.is_ascii_lowercase()),
                 || format!("`{text}` is not a valid HTTP method; use upper case, for example GET"),
             ),
-            Self::Hostname => expect(
+            Self::Hostname => require(
                 text.len() <= 253 && text.split('.').all(|label| is_label(label, 63)),
                 || {
                     format!(
@@ -158,25 +158,25 @@ impl Format {
             Self::ServerName => {
                 let name = text.strip_prefix("*.").unwrap_or(text);
                 let is_address = name.parse::<IpAddr>().is_ok();
-                expect(!is_address && Self::Hostname.check(name).is_ok(), || {
+                require(!is_address && Self::Hostname.check(name).is_ok(), || {
                     format!(
                         "`{text}` is not a valid TLS server name; use a lower-case name such as `db.example` or `*.example`"
                     )
                 })
             }
-            Self::Origin => expect(text == "*" || is_origin(text), || {
+            Self::Origin => require(text == "*" || is_origin(text), || {
                 format!(
                     "`{text}` is not a valid origin; use a form such as `https://shop.example` or `https://*.example`, with an optional port, or `*` for all origins"
                 )
             }),
-            Self::Address => expect(text.parse::<IpAddr>().is_ok(), || {
+            Self::Address => require(text.parse::<IpAddr>().is_ok(), || {
                 format!("`{text}` is not an IP address such as 192.0.2.1 or 2001:db8::1")
             }),
             Self::SocketAddress => check_socket_address(text),
-            Self::Cidr4 => expect(text.parse::<Ipv4Net>().is_ok(), || {
+            Self::Cidr4 => require(text.parse::<Ipv4Net>().is_ok(), || {
                 format!("`{text}` is not an IPv4 CIDR such as 240.0.0.0/4")
             }),
-            Self::Cidr6 => expect(text.parse::<Ipv6Net>().is_ok(), || {
+            Self::Cidr6 => require(text.parse::<Ipv6Net>().is_ok(), || {
                 format!("`{text}` is not an IPv6 CIDR such as fd00:1234::/64")
             }),
             Self::IdentityPattern => check_identity(text),
@@ -185,23 +185,23 @@ impl Format {
     }
 }
 
-fn expect(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(message()) }
+fn require(condition: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message()) }
 }
 
-fn is_label(text: &str, most: usize) -> bool {
-    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=most).contains(&text.len())
-        && text.bytes().all(inner)
+fn is_label(text: &str, max_len: usize) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=max_len).contains(&text.len())
+        && text.bytes().all(is_allowed)
         && !text.starts_with('-')
         && !text.ends_with('-')
 }
 
 fn is_label_part(text: &str) -> bool {
-    let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
+    let is_alphanumeric = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
     (1..=63).contains(&text.len())
-        && ends(text.bytes().next())
-        && ends(text.bytes().last())
+        && is_alphanumeric(text.bytes().next())
+        && is_alphanumeric(text.bytes().last())
         && text
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -209,7 +209,9 @@ fn is_label_part(text: &str) -> bool {
 
 fn is_label_key(text: &str) -> bool {
     match text.split_once('/') {
-        Some((prefix, name)) => Format::Subdomain.check(prefix).is_ok() && is_label_part(name),
+        Some((prefix, name)) => {
+            StringFormat::Subdomain.check(prefix).is_ok() && is_label_part(name)
+        }
         None => is_label_part(text),
     }
 }
@@ -236,7 +238,7 @@ fn is_origin(text: &str) -> bool {
     let is_host = host == "*"
         || labels
             .split('.')
-            .all(|one| is_label(&one.to_lowercase(), 63));
+            .all(|label| is_label(&label.to_lowercase(), 63));
     port.is_some() && is_host && text.len() <= 253
 }
 
@@ -249,7 +251,7 @@ fn check_path(text: &str) -> Result<(), String> {
         && !text.ends_with("/.")
         && !text.ends_with("/..")
         && !text.bytes().any(|byte| byte.is_ascii_control());
-    expect(clean, || {
+    require(clean, || {
         format!(
             "`{text}` is not a valid path; it must start with `/` and contain no query, `//`, or `.` or `..` segments"
         )
@@ -258,8 +260,9 @@ fn check_path(text: &str) -> Result<(), String> {
 
 /// Checks a path that a filter writes. Unlike a path in a match, it need not be normalised.
 fn check_replacement(text: &str, forbidden: &str) -> Result<(), String> {
-    let is_forbidden = |one: char| one == ' ' || one.is_ascii_control() || forbidden.contains(one);
-    expect(
+    let is_forbidden =
+        |letter: char| letter == ' ' || letter.is_ascii_control() || forbidden.contains(letter);
+    require(
         text.starts_with('/') && !text.contains(is_forbidden),
         || {
             format!(
@@ -284,7 +287,7 @@ fn check_path_pattern(text: &str) -> Result<(), String> {
 
 fn check_socket_address(text: &str) -> Result<(), String> {
     let address = text.parse::<SocketAddr>();
-    expect(address.is_ok_and(|address| address.port() != 0), || {
+    require(address.is_ok_and(|address| address.port() != 0), || {
         format!("`{text}` is not an IP address and port such as 127.0.0.1:8080 or [::1]:8080")
     })
 }
@@ -292,10 +295,11 @@ fn check_socket_address(text: &str) -> Result<(), String> {
 fn check_identity(text: &str) -> Result<(), String> {
     let exact = text.strip_suffix('*').unwrap_or(text);
     let id = exact.strip_prefix("spiffe://");
-    let fits = id.is_some_and(|id| !id.is_empty() && !id.contains(['*', ' ', '?', '#']))
+    let is_well_formed = id.is_some_and(|id| !id.is_empty() && !id.contains(['*', ' ', '?', '#']))
         || (text.ends_with('*') && "spiffe://".starts_with(exact));
-    let whole = text.ends_with('*') || id.is_some_and(|id| id.contains('/') && !id.ends_with('/'));
-    expect(fits && whole, || {
+    let is_complete =
+        text.ends_with('*') || id.is_some_and(|id| id.contains('/') && !id.ends_with('/'));
+    require(is_well_formed && is_complete, || {
         format!(
             "`{text}` is not a valid SPIFFE ID; use spiffe://<trust domain>/ns/<namespace>/sa/<service account>, or a prefix ending in `*`"
         )
@@ -304,7 +308,7 @@ fn check_identity(text: &str) -> Result<(), String> {
 
 fn check_locality(text: &str) -> Result<(), String> {
     let parts: Vec<&str> = text.split('/').collect();
-    expect(
+    require(
         parts.len() <= 2 && parts.iter().all(|part| is_label_part(part)),
         || format!("`{text}` is not a valid locality; use `<region>` or `<region>/<zone>`"),
     )

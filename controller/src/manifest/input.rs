@@ -5,54 +5,55 @@ use std::collections::BTreeMap;
 use xds_api::yaml::{self, Budget, ErrorKind};
 
 use super::{
-    Problem, Reading, Written, document,
+    ManifestProblem, ParsedManifests, ParsedObject,
     foreign::is_foreign,
-    key, list,
+    list,
     node::Node,
     normalize::Skip,
-    problem::{Findings, MAX_PROBLEMS, clip},
+    object_key, parse_object,
+    problem::{Findings, MAX_PROBLEMS, truncate_middle},
 };
-use crate::model::{Kind, Name, ObjectKey, limits::OBJECTS_PER_WRITE};
+use crate::model::{Kind, Name, ObjectKey, limits::MAX_OBJECTS_PER_WRITE};
 
 /// Reads files, each given as its name and its text.
-pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading {
+pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> ParsedManifests {
     let files: Vec<_> = files.into_iter().collect();
     let mut budget = Budget::for_input(files.iter().map(|(_, text)| text.len()).sum());
     let mut collector = Collector::default();
     'files: for (file, text) in files {
-        let file = clip(file.to_owned());
+        let file = truncate_middle(file.to_owned());
         for document in yaml::parse(text, &mut budget) {
             match document.and_then(yaml::Document::into_node) {
                 Ok(node) => list::for_each_object(node, &mut |node| collector.add(&file, node)),
-                Err(error) => collector.unreadable(&file, &error),
+                Err(error) => collector.add_parse_error(&file, &error),
             }
             if collector.has_stopped {
                 break 'files;
             }
         }
     }
-    Reading {
+    ParsedManifests {
         memory: budget.used(),
-        ..collector.reading
+        ..collector.parsed
     }
 }
 
 /// Reads one file in any supported encoding.
-pub fn read_bytes(bytes: &[u8]) -> Reading {
+pub fn read_bytes(bytes: &[u8]) -> ParsedManifests {
     const FILE: &str = "-";
     match yaml::decode(bytes) {
         Ok(text) => read([(FILE, text.as_str())]),
         Err(error) => {
             let mut collector = Collector::default();
-            collector.unreadable(FILE, &error);
-            collector.reading
+            collector.add_parse_error(FILE, &error);
+            collector.parsed
         }
     }
 }
 
 #[derive(Default)]
 struct Collector {
-    reading: Reading,
+    parsed: ParsedManifests,
     /// The index of each object in `reading.objects`.
     indices: BTreeMap<ObjectKey, usize>,
     /// Whether a limit was reached. The input is then rejected, and the rest is not read.
@@ -65,9 +66,9 @@ impl Collector {
             return;
         }
         let mut findings = Findings::bounded();
-        match document(&mut node, &mut findings) {
-            Ok(Some(object)) => self.add_object(Written {
-                key: key(&object),
+        match parse_object(&mut node, &mut findings) {
+            Ok(Some(object)) => self.add_object(ParsedObject {
+                key: object_key(&object),
                 object,
                 file: file.to_owned(),
                 node,
@@ -77,8 +78,8 @@ impl Collector {
                 let message = format!("skipped {}: {reason}", title(&node));
                 findings.warnings.clear();
                 findings.warning(node.position, "", message);
-                self.reading.skipped += 1;
-                self.reading.skipped_keys.extend(skipped_key(&node));
+                self.parsed.skipped += 1;
+                self.parsed.skipped_keys.extend(skipped_key(&node));
             }
         }
         for error in findings.errors {
@@ -89,26 +90,28 @@ impl Collector {
         }
     }
 
-    fn add_object(&mut self, written: Written) {
-        let objects = &mut self.reading.objects;
-        let message = if let Some(first) = self.indices.get(&written.key).map(|at| &objects[*at]) {
+    fn add_object(&mut self, entry: ParsedObject) {
+        let objects = &mut self.parsed.objects;
+        let message = if let Some(first) =
+            self.indices.get(&entry.key).map(|index| &objects[*index])
+        {
             let (key, file, line) = (&first.key, &first.file, first.node.position.line);
             format!("{key} is defined twice, first at {file}:{line}; remove one")
-        } else if objects.len() == OBJECTS_PER_WRITE {
+        } else if objects.len() == MAX_OBJECTS_PER_WRITE {
             self.has_stopped = true;
             format!(
-                "one write can change at most {OBJECTS_PER_WRITE} objects; apply them in batches"
+                "one write can change at most {MAX_OBJECTS_PER_WRITE} objects; apply them in batches"
             )
         } else {
-            self.indices.insert(written.key.clone(), objects.len());
-            return objects.push(written);
+            self.indices.insert(entry.key.clone(), objects.len());
+            return objects.push(entry);
         };
-        self.add_problem(written.problem("metadata.name", message));
+        self.add_problem(entry.problem("metadata.name", message));
     }
 
-    fn unreadable(&mut self, file: &str, error: &yaml::Error) {
+    fn add_parse_error(&mut self, file: &str, error: &yaml::Error) {
         self.has_stopped |= error.kind == ErrorKind::TooLarge;
-        self.add_problem(Problem {
+        self.add_problem(ManifestProblem {
             file: file.to_owned(),
             position: error.position,
             path: String::new(),
@@ -116,13 +119,13 @@ impl Collector {
         });
     }
 
-    fn add_problem(&mut self, problem: Problem) {
-        self.reading.problems.push(problem);
-        self.has_stopped |= self.reading.problems.len() >= MAX_PROBLEMS;
+    fn add_problem(&mut self, problem: ManifestProblem) {
+        self.parsed.problems.push(problem);
+        self.has_stopped |= self.parsed.problems.len() >= MAX_PROBLEMS;
     }
 
-    fn add_warning(&mut self, mut warning: Problem) {
-        let warnings = &mut self.reading.warnings;
+    fn add_warning(&mut self, mut warning: ManifestProblem) {
+        let warnings = &mut self.parsed.warnings;
         if warnings.len() == MAX_PROBLEMS {
             warning.path.clear();
             warning.message = "further warnings are not shown".to_owned();

@@ -5,7 +5,7 @@ use super::{
     node::{Node, NodeExt},
     normalize::Skip,
     problem::Findings,
-    schema::nearest,
+    schema::suggest,
 };
 use crate::model::Kind;
 
@@ -13,7 +13,7 @@ use crate::model::Kind;
 const OLDER_ROUTE_VERSIONS: [&str; 3] = ["v1beta1", "v1alpha3", "v1alpha2"];
 
 /// Determines an object's kind from `apiVersion` and `kind`. Returns `None` after an error.
-pub(super) fn of(node: &Node, findings: &mut Findings) -> Result<Option<Kind>, Skip> {
+pub(super) fn detect(node: &Node, findings: &mut Findings) -> Result<Option<Kind>, Skip> {
     let mut text = |field: &'static str| match node.get(field) {
         None => {
             findings.error(node.position, field, format!("`{field}` is missing"));
@@ -36,7 +36,11 @@ pub(super) fn of(node: &Node, findings: &mut Findings) -> Result<Option<Kind>, S
         return Err(Skip("not a mesh resource"));
     }
     let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == name) else {
-        findings.error(node.nearest("kind"), "kind", unknown(version, name));
+        findings.error(
+            node.position_of("kind"),
+            "kind",
+            unknown_kind(version, name),
+        );
         return Ok(None);
     };
     if !has_version(kind, version) {
@@ -44,7 +48,7 @@ pub(super) fn of(node: &Node, findings: &mut Findings) -> Result<Option<Kind>, S
             "{kind} requires apiVersion `{}`, not `{version}`",
             kind.api_version()
         );
-        findings.error(node.nearest("apiVersion"), "apiVersion", message);
+        findings.error(node.position_of("apiVersion"), "apiVersion", message);
         return Ok(None);
     }
     Ok(Some(kind))
@@ -57,16 +61,16 @@ fn has_version(kind: Kind, api_version: &str) -> bool {
     api_version == kind.api_version() || (kind.is_route() && is_older)
 }
 
-fn unknown(api_version: &str, name: &str) -> String {
+fn unknown_kind(api_version: &str, name: &str) -> String {
     let known = Kind::ALL.map(Kind::name);
     let others: Vec<&str> = foreign::kinds(api_version).collect();
-    match by_alias(name)
+    match from_alias(name)
         .map(Kind::name)
-        .or_else(|| nearest(name, &known))
-        .or_else(|| nearest(name, &others))
+        .or_else(|| suggest(name, &known))
+        .or_else(|| suggest(name, &others))
     {
-        Some(near) => format!(
-            "unknown kind `{name}`; did you mean `{near}`? Supported kinds: {}",
+        Some(suggestion) => format!(
+            "unknown kind `{name}`; did you mean `{suggestion}`? Supported kinds: {}",
             known.join(", ")
         ),
         None => format!(
@@ -77,7 +81,7 @@ fn unknown(api_version: &str, name: &str) -> String {
 }
 
 /// A kind by any usual form of its name: `Service`, `services`, `svc`.
-pub fn by_alias(name: &str) -> Option<Kind> {
+pub fn from_alias(name: &str) -> Option<Kind> {
     let lower = name.to_lowercase();
     let lower = lower.split('.').next().unwrap_or(&lower);
     Kind::ALL
@@ -113,9 +117,11 @@ pub fn unknown_alias(name: &str) -> String {
         .collect();
     let known: Vec<&str> = Kind::ALL.into_iter().map(|kind| aliases(kind)[0]).collect();
     let known = known.join(", ");
-    match nearest(name, &all) {
-        Some(near) => {
-            format!("unknown kind `{name}`; did you mean `{near}`? Use one of {known}, or `all`")
+    match suggest(name, &all) {
+        Some(suggestion) => {
+            format!(
+                "unknown kind `{name}`; did you mean `{suggestion}`? Use one of {known}, or `all`"
+            )
         }
         None => format!("unknown kind `{name}`; use one of {known}, or `all`"),
     }

@@ -32,7 +32,7 @@ fn item_kind(document: &Node) -> Option<&str> {
     if !matches!(document.get("items")?.value, Value::List(_) | Value::Null) {
         return None;
     }
-    let is_short = |text: &&str| text.len() <= super::schema::LONGEST_WORD;
+    let is_short = |text: &&str| text.len() <= super::schema::MAX_WORD_LEN;
     let version = document.get("apiVersion").and_then(Node::text);
     match document.get("kind") {
         None => Some(""),

@@ -2,53 +2,56 @@
 
 use serde_json::Value;
 
-use super::{Problem, Reading, Written, format::Format, problem::Findings, validate};
+use super::{
+    ManifestProblem, ParsedManifests, ParsedObject, format::StringFormat, problem::Findings,
+    validate,
+};
 use crate::model::{AnyObject, Kind};
 
 const PATH: &str = "metadata.namespace";
 
-impl Reading {
+impl ParsedManifests {
     /// Moves the objects that specify no namespace into `namespace`, and reports the objects that
     /// specify another one. Does nothing if `namespace` is empty.
     pub fn require_namespace(&mut self, namespace: &str) {
         if namespace.is_empty() {
             return;
         }
-        for written in &mut self.objects {
-            if written.key.kind() != Kind::MeshSettings {
-                self.problems.extend(assign(written, namespace).err());
+        for parsed in &mut self.objects {
+            if parsed.key.kind() != Kind::MeshSettings {
+                self.problems.extend(assign(parsed, namespace).err());
             }
         }
     }
 }
 
-fn assign(written: &mut Written, namespace: &str) -> Result<(), Problem> {
-    let metadata = written.node.get("metadata");
+fn assign(parsed: &mut ParsedObject, namespace: &str) -> Result<(), ManifestProblem> {
+    let metadata = parsed.node.get("metadata");
     match metadata.and_then(|metadata| metadata.get("namespace")?.text()) {
-        Some(own) if own == namespace => return Ok(()),
+        Some(declared) if declared == namespace => return Ok(()),
         None | Some("") => {}
-        Some(own) => {
+        Some(declared) => {
             let message = format!(
-                "the object's namespace `{own}` does not match `--namespace {namespace}`; remove one"
+                "the object's namespace `{declared}` does not match `--namespace {namespace}`; remove one"
             );
-            return Err(written.problem(PATH, message));
+            return Err(parsed.problem(PATH, message));
         }
     }
-    let object = moved(&written.object, namespace)
-        .map_err(|reason| written.problem(PATH, format!("invalid --namespace: {reason}")))?;
+    let object = with_namespace(&parsed.object, namespace)
+        .map_err(|reason| parsed.problem(PATH, format!("invalid --namespace: {reason}")))?;
     // Some checks resolve references relative to the object's namespace.
     let mut findings = Findings::default();
-    validate::object(&object, &written.node, &mut findings);
+    validate::object(&object, &parsed.node, &mut findings);
     if let Some(error) = findings.errors.into_iter().next() {
-        return Err(error.in_file(&written.file));
+        return Err(error.in_file(&parsed.file));
     }
-    written.object = object;
-    namespace.clone_into(&mut written.key.name.namespace);
+    parsed.object = object;
+    namespace.clone_into(&mut parsed.key.name.namespace);
     Ok(())
 }
 
-fn moved(object: &AnyObject, namespace: &str) -> Result<AnyObject, String> {
-    Format::Label.check(namespace)?;
+fn with_namespace(object: &AnyObject, namespace: &str) -> Result<AnyObject, String> {
+    StringFormat::Label.check(namespace)?;
     let json = serde_json::from_str::<Value>(&object.to_json());
     let mut json = json.map_err(|error| error.to_string())?;
     json["metadata"]["namespace"] = namespace.into();

@@ -9,7 +9,7 @@ pub(super) trait NodeExt {
     fn describe(&self) -> String;
 
     /// Returns the position of the deepest node on a path such as `spec.rules[0].matches`.
-    fn nearest(&self, path: &str) -> Position;
+    fn position_of(&self, path: &str) -> Position;
 
     /// Converts the node to JSON. Unlike in `to_json`, words such as `on` and `off` stay strings.
     fn to_strict_json(&self) -> serde_json::Value;
@@ -37,7 +37,7 @@ impl NodeExt for Node {
         }
     }
 
-    fn nearest(&self, path: &str) -> Position {
+    fn position_of(&self, path: &str) -> Position {
         let mut node = self;
         for step in path.split(['.', '[']).filter(|step| !step.is_empty()) {
             let next = match (&node.value, step.strip_suffix(']')) {
@@ -95,7 +95,7 @@ pub(super) fn from_json(value: &serde_json::Value) -> Node {
         serde_json::Value::Null => Value::Null,
         serde_json::Value::Bool(value) => Value::Bool(*value),
         serde_json::Value::Number(number) => match number.as_i64() {
-            Some(whole) => Value::Integer(whole),
+            Some(integer) => Value::Integer(integer),
             None => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
         },
         serde_json::Value::String(text) => Value::Text(text.clone()),

@@ -39,7 +39,7 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
             findings.warning(position, path, message);
         }
     });
-    let outcome = match kind {
+    let result = match kind {
         Kind::Service => service::normalize(spec, findings),
         kind if kind.is_route() => route::normalize(spec, kind, findings),
         _ => Ok(()),
@@ -47,7 +47,7 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     // A misspelled `ports` or `parentRefs` must be reported, not skipped.
     let is_known = |name: &str| schemas::spec(kind).iter().any(|field| field.name == name);
     let mut names = spec.entries().iter().map(|(key, _)| key.name.as_str());
-    if names.all(is_known) { outcome } else { Ok(()) }
+    if names.all(is_known) { result } else { Ok(()) }
 }
 
 /// Removes a field, with a warning if it has a value.

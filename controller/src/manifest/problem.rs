@@ -10,7 +10,7 @@ pub(super) const MAX_PROBLEMS: usize = 1_000;
 const MAX_TEXT_BYTES: usize = 1_024;
 
 /// Cuts the middle out of an overlong text, which keeps the advice at the end of a message.
-pub(super) fn clip(text: String) -> String {
+pub(super) fn truncate_middle(text: String) -> String {
     if text.len() <= MAX_TEXT_BYTES {
         return text;
     }
@@ -21,7 +21,7 @@ pub(super) fn clip(text: String) -> String {
 
 /// Something that is wrong, or (as a warning) probably not meant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Problem {
+pub struct ManifestProblem {
     /// The file's name as the user gave it.
     pub file: String,
     /// Where in it; line 0: nowhere in particular.
@@ -32,7 +32,7 @@ pub struct Problem {
     pub message: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ManifestProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.file)?;
         if self.position.line > 0 {
@@ -64,8 +64,8 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn in_file(self, file: &str) -> Problem {
-        Problem {
+    pub(super) fn in_file(self, file: &str) -> ManifestProblem {
+        ManifestProblem {
             file: file.to_owned(),
             position: self.position,
             path: self.path,
@@ -119,8 +119,8 @@ fn record(findings: &mut Vec<Finding>, finding: Finding, is_bounded: bool) {
     } else if findings.len() < MAX_PROBLEMS {
         findings.push(Finding {
             position: finding.position,
-            path: clip(finding.path),
-            message: clip(finding.message),
+            path: truncate_middle(finding.path),
+            message: truncate_middle(finding.message),
         });
     }
 }

@@ -3,23 +3,23 @@
 use std::fmt::Write;
 
 use super::{
-    schema::{Absent, Field, Shape},
+    schema::{Field, Presence, Shape},
     schemas::{self, SHARED},
 };
 use crate::model::Kind;
 
 /// Generates `docs/reference/resources.md`.
 pub fn markdown() -> String {
-    let mut text = String::from(HEAD);
+    let mut text = String::from(HEADER);
     for kind in Kind::ALL {
-        put(&mut text, format_args!("- {}\n", link(kind.name())));
+        append(&mut text, format_args!("- {}\n", link(kind.name())));
     }
     text.push_str(METADATA);
     table(&mut text, "metadata.", schemas::METADATA);
     for kind in Kind::ALL {
         let (name, version) = (kind.name(), kind.api_version());
-        let about = wrap(schemas::about(kind));
-        put(
+        let about = wrap(schemas::description(kind));
+        append(
             &mut text,
             format_args!("\n## {name}\n\n`apiVersion: {version}`, `kind: {name}`\n\n{about}\n"),
         );
@@ -27,13 +27,13 @@ pub fn markdown() -> String {
     }
     text.push_str(SHARED_TYPES);
     for (name, shape) in SHARED {
-        put(&mut text, format_args!("\n### {name}\n"));
+        append(&mut text, format_args!("\n### {name}\n"));
         table(&mut text, "", fields_of(shape));
     }
     text
 }
 
-const HEAD: &str = "\
+const HEADER: &str = "\
 <!-- Generated from controller/src/language/tables. Do not edit; run the tests with UPDATE_DOCS=1. -->
 
 # Resource reference
@@ -70,7 +70,7 @@ fn table(text: &mut String, prefix: &str, fields: &[Field]) {
 fn rows(text: &mut String, prefix: &str, mut fields: &[Field]) {
     if let Some((name, count)) = extended_type(fields) {
         let base = link(name);
-        put(
+        append(
             text,
             format_args!("| `{prefix}*` | | | All fields of {base}. |\n"),
         );
@@ -78,11 +78,11 @@ fn rows(text: &mut String, prefix: &str, mut fields: &[Field]) {
     }
     for field in fields {
         let path = format!("{prefix}{}", field.name);
-        let default = match field.absent {
-            Absent::Refused => "**required**",
-            Absent::Means(meaning) => meaning,
+        let default = match field.presence {
+            Presence::Required => "**required**",
+            Presence::Optional(default) => default,
         };
-        put(
+        append(
             text,
             format_args!(
                 "| `{path}` | {} | {default} | {} |\n",
@@ -134,10 +134,10 @@ pub(crate) fn describe(shape: &Shape) -> String {
         Shape::List(item, _) => format!("list of {}", describe(item)),
         Shape::Map(keys, values) => format!("map of {} to {}", keys.describe(), values.describe()),
         Shape::Text(format) => format.describe().to_owned(),
-        Shape::Flag => "boolean".to_owned(),
+        Shape::Bool => "boolean".to_owned(),
         Shape::Integer(1, 65_535) => "port".to_owned(),
-        Shape::Integer(least, most) => format!("integer, {least} to {most}"),
-        Shape::Choice(words) => quoted(words),
+        Shape::Integer(min, max) => format!("integer, {min} to {max}"),
+        Shape::Enum(words) => quoted(words),
         Shape::Duration => "duration".to_owned(),
         Shape::PortRef => "port or port name".to_owned(),
         Shape::RetryOn(words) => format!("{}, or a status code (400 to 599)", quoted(words)),
@@ -174,7 +174,7 @@ fn wrap(paragraph: &str) -> String {
     lines.join("\n")
 }
 
-fn put(text: &mut String, arguments: std::fmt::Arguments<'_>) {
+fn append(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     text.write_fmt(arguments)
         .expect("writing to a String cannot fail, it only grows");
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::{
     duration,
-    format::Format,
+    format::StringFormat,
     node::{Node, NodeExt, Value},
     problem::Findings,
 };
@@ -22,15 +22,15 @@ pub enum Shape {
     /// A list of at least so many.
     List(&'static Shape, usize),
     /// Free keys of one format with values of another.
-    Map(Format, Format),
+    Map(StringFormat, StringFormat),
     /// Text of a format.
-    Text(Format),
+    Text(StringFormat),
     /// `true` or `false`.
-    Flag,
+    Bool,
     /// A whole number within bounds.
     Integer(i128, i128),
     /// One of these words.
-    Choice(&'static [&'static str]),
+    Enum(&'static [&'static str]),
     /// `10s`, `1h30m`, `250ms`.
     Duration,
     /// A port's number or name.
@@ -47,29 +47,29 @@ pub struct Field {
     /// What may stand in it.
     pub shape: Shape,
     /// What holds where it is absent.
-    pub absent: Absent,
+    pub presence: Presence,
     /// One sentence for the reference.
     pub doc: &'static str,
 }
 
 impl Field {
     /// What its name is where it had no quotes and was read as YAML 1.1: `on` is a truth value there.
-    pub(super) fn misread(&self) -> Option<&'static str> {
+    pub(super) fn yaml_1_1_alias(&self) -> Option<&'static str> {
         (self.name == "on").then_some("true")
     }
 }
 
 /// What an absent field means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Absent {
+pub enum Presence {
     /// It must be there.
-    Refused,
+    Required,
     /// This holds.
-    Means(&'static str),
+    Optional(&'static str),
 }
 
 /// What is longer is no misspelt name of ours. Each letter is compared with each of theirs.
-pub(super) const LONGEST_WORD: usize = 64;
+pub(super) const MAX_WORD_LEN: usize = 64;
 
 /// A port's number.
 pub const PORT: Shape = Shape::Integer(1, 65_535);
@@ -90,19 +90,19 @@ pub(super) fn walk(node: &Node, shape: &Shape, path: &str, findings: &mut Findin
             walk_object(node, fields, path, findings);
             walk_tag(node, variants, path, findings);
         }
-        Shape::List(item, least) => walk_list(node, item, *least, path, findings),
+        Shape::List(item, min) => walk_list(node, item, *min, path, findings),
         Shape::Map(keys, values) => walk_map(node, *keys, *values, path, findings),
         Shape::Text(format) => walk_text(node, *format, path, findings),
-        Shape::Flag if matches!(node.value, Value::Bool(_)) => {}
-        Shape::Flag => {
+        Shape::Bool if matches!(node.value, Value::Bool(_)) => {}
+        Shape::Bool => {
             let message = format!("expected `true` or `false`, found {}", node.describe());
             findings.error(node.position, path, message);
         }
-        Shape::Integer(least, most) => walk_integer(node, *least, *most, path, findings),
-        Shape::Choice(words) => walk_choice(node, words, path, findings),
+        Shape::Integer(min, max) => walk_integer(node, *min, *max, path, findings),
+        Shape::Enum(words) => walk_choice(node, words, path, findings),
         Shape::Duration => walk_duration(node, path, findings),
         Shape::PortRef if node.text().is_some_and(|text| text.parse::<u64>().is_err()) => {
-            walk_text(node, Format::Label, path, findings)
+            walk_text(node, StringFormat::Label, path, findings)
         }
         Shape::PortRef => walk_integer(node, 1, 65_535, path, findings),
         Shape::RetryOn(words) if node.text().is_some() => walk_choice(node, words, path, findings),
@@ -123,23 +123,23 @@ fn walk_object(node: &Node, fields: &[Field], path: &str, findings: &mut Finding
     };
     let mut seen = BTreeSet::new();
     for (key, value) in entries {
-        let here = join(path, &key.name);
+        let field_path = join(path, &key.name);
         if !seen.insert(&key.name) {
             findings.error(
                 key.position,
-                here,
+                field_path,
                 format!("duplicate key `{}`; remove one", key.name),
             );
             continue;
         }
         match fields.iter().find(|field| field.name == key.name) {
-            Some(field) => walk(value, &field.shape, &here, findings),
-            None => findings.error(key.position, here, unknown_field(&key.name, fields)),
+            Some(field) => walk(value, &field.shape, &field_path, findings),
+            None => findings.error(key.position, field_path, unknown_field(&key.name, fields)),
         }
     }
     for field in fields
         .iter()
-        .filter(|field| field.absent == Absent::Refused)
+        .filter(|field| field.presence == Presence::Required)
     {
         if node.get(field.name).is_none() {
             let message = format!("`{}` is missing: {}", field.name, field.doc);
@@ -150,9 +150,9 @@ fn walk_object(node: &Node, fields: &[Field], path: &str, findings: &mut Finding
 
 fn unknown_field(name: &str, fields: &[Field]) -> String {
     let known: Vec<&str> = fields.iter().map(|field| field.name).collect();
-    match nearest(name, &known) {
-        Some(near) => format!(
-            "unknown field `{name}`; did you mean `{near}`? Valid fields: {}",
+    match suggest(name, &known) {
+        Some(candidate) => format!(
+            "unknown field `{name}`; did you mean `{candidate}`? Valid fields: {}",
             known.join(", ")
         ),
         None => format!("unknown field `{name}`; valid fields: {}", known.join(", ")),
@@ -163,14 +163,14 @@ fn walk_tag(node: &Node, variants: &[(&str, &str)], path: &str, findings: &mut F
     let Some(tag) = node.get("type").and_then(Node::text) else {
         return;
     };
-    let Some((_, wanted)) = variants.iter().find(|(name, _)| *name == tag) else {
+    let Some((_, required)) = variants.iter().find(|(name, _)| *name == tag) else {
         return;
     };
-    if node.get(wanted).is_none() {
-        let message = format!("type {tag} requires the field `{wanted}`");
-        findings.error(node.position, join(path, wanted), message);
+    if node.get(required).is_none() {
+        let message = format!("type {tag} requires the field `{required}`");
+        findings.error(node.position, join(path, required), message);
     }
-    for (_, other) in variants.iter().filter(|(_, field)| field != wanted) {
+    for (_, other) in variants.iter().filter(|(_, field)| field != required) {
         if let Some(value) = node.get(other) {
             let message =
                 format!("`{other}` is not allowed with type {tag}; remove it, or change the type");
@@ -179,7 +179,7 @@ fn walk_tag(node: &Node, variants: &[(&str, &str)], path: &str, findings: &mut F
     }
 }
 
-fn walk_list(node: &Node, item: &Shape, least: usize, path: &str, findings: &mut Findings) {
+fn walk_list(node: &Node, item: &Shape, min: usize, path: &str, findings: &mut Findings) {
     let Value::List(items) = &node.value else {
         findings.error(
             node.position,
@@ -188,7 +188,7 @@ fn walk_list(node: &Node, item: &Shape, least: usize, path: &str, findings: &mut
         );
         return;
     };
-    if items.len() < least {
+    if items.len() < min {
         findings.error(
             node.position,
             path,
@@ -200,7 +200,13 @@ fn walk_list(node: &Node, item: &Shape, least: usize, path: &str, findings: &mut
     }
 }
 
-fn walk_map(node: &Node, keys: Format, values: Format, path: &str, findings: &mut Findings) {
+fn walk_map(
+    node: &Node,
+    keys: StringFormat,
+    values: StringFormat,
+    path: &str,
+    findings: &mut Findings,
+) {
     let Value::Map(entries) = &node.value else {
         findings.error(
             node.position,
@@ -211,22 +217,22 @@ fn walk_map(node: &Node, keys: Format, values: Format, path: &str, findings: &mu
     };
     let mut seen = BTreeSet::new();
     for (key, value) in entries {
-        let here = join(path, &key.name);
+        let field_path = join(path, &key.name);
         if !seen.insert(&key.name) {
             findings.error(
                 key.position,
-                here.as_str(),
+                field_path.as_str(),
                 format!("duplicate key `{}`; remove one", key.name),
             );
         }
         if let Err(message) = keys.check(&key.name) {
-            findings.error(key.position, here.as_str(), message);
+            findings.error(key.position, field_path.as_str(), message);
         }
-        walk_text(value, values, &here, findings);
+        walk_text(value, values, &field_path, findings);
     }
 }
 
-fn walk_text(node: &Node, format: Format, path: &str, findings: &mut Findings) {
+fn walk_text(node: &Node, format: StringFormat, path: &str, findings: &mut Findings) {
     match (&node.value, node.text()) {
         (_, Some(text)) => {
             if let Err(message) = format.check(text) {
@@ -250,19 +256,19 @@ fn walk_text(node: &Node, format: Format, path: &str, findings: &mut Findings) {
     }
 }
 
-fn walk_integer(node: &Node, least: i128, most: i128, path: &str, findings: &mut Findings) {
+fn walk_integer(node: &Node, min: i128, max: i128, path: &str, findings: &mut Findings) {
     match node.value {
-        Value::Integer(number) if (least..=most).contains(&i128::from(number)) => {}
+        Value::Integer(number) if (min..=max).contains(&i128::from(number)) => {}
         Value::Integer(number) => {
             findings.error(
                 node.position,
                 path,
-                format!("{number} is out of range; use {least} to {most}"),
+                format!("{number} is out of range; use {min} to {max}"),
             );
         }
         _ => {
             let message = format!(
-                "expected an integer from {least} to {most}, found {}",
+                "expected an integer from {min} to {max}, found {}",
                 node.describe()
             );
             findings.error(node.position, path, message);
@@ -288,10 +294,10 @@ fn walk_choice(node: &Node, words: &[&str], path: &str, findings: &mut Findings)
         .map(|word| format!("`{word}`"))
         .collect::<Vec<_>>()
         .join(", ");
-    let message = match (words, nearest(text, words)) {
+    let message = match (words, suggest(text, words)) {
         ([only], _) => format!("unsupported value `{text}`; use `{only}`"),
-        (_, Some(near)) => {
-            format!("unsupported value `{text}`; did you mean `{near}`? Valid values: {known}")
+        (_, Some(candidate)) => {
+            format!("unsupported value `{text}`; did you mean `{candidate}`? Valid values: {known}")
         }
         (_, None) => format!("unsupported value `{text}`; use one of {known}"),
     };
@@ -301,7 +307,7 @@ fn walk_choice(node: &Node, words: &[&str], path: &str, findings: &mut Findings)
 fn walk_duration(node: &Node, path: &str, findings: &mut Findings) {
     match (&node.value, node.text()) {
         (_, Some(text)) => {
-            if let Err(error) = duration::of_resource(text) {
+            if let Err(error) = duration::parse_resource(text) {
                 findings.error(node.position, path, error);
             }
         }
@@ -320,16 +326,16 @@ fn walk_duration(node: &Node, path: &str, findings: &mut Findings) {
 }
 
 /// The known word that is nearest, where one is near enough to be meant.
-pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    if word.len() > LONGEST_WORD {
+pub(super) fn suggest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    if word.len() > MAX_WORD_LEN {
         return None;
     }
     let lower = word.to_lowercase();
-    let near = known
+    let candidate = known
         .iter()
         .map(|known| (edit_distance(&lower, &known.to_lowercase()), *known));
-    let (distance, near) = near.min_by_key(|(distance, _)| *distance)?;
-    (distance <= 2.min(word.len() / 2).max(1)).then_some(near)
+    let (distance, candidate) = candidate.min_by_key(|(distance, _)| *distance)?;
+    (distance <= 2.min(word.len() / 2).max(1)).then_some(candidate)
 }
 
 pub(super) fn join(path: &str, name: &str) -> String {

@@ -11,8 +11,8 @@ mod traffic_policy;
 mod workload;
 
 use super::{
-    format::Format,
-    schema::{Absent, Field, Shape},
+    format::StringFormat,
+    schema::{Field, Presence, Shape},
 };
 use crate::model::Kind;
 pub(super) use service::SERVICE_PORT;
@@ -33,7 +33,7 @@ pub const fn spec(kind: Kind) -> &'static [Field] {
 }
 
 /// What a kind is for, in a sentence or two.
-pub const fn about(kind: Kind) -> &'static str {
+pub const fn description(kind: Kind) -> &'static str {
     match kind {
         Kind::Service => {
             "A named set of workloads. A Service has one virtual IP per address family and the DNS name `<service>.<namespace>.mesh`. Its endpoints are the workloads in its namespace that match its selector."
@@ -90,24 +90,24 @@ pub(super) const SHARED: &[(&str, Shape)] = &[
 pub const METADATA: &[Field] = &[
     required(
         "name",
-        Shape::Text(Format::Subdomain),
+        Shape::Text(StringFormat::Subdomain),
         "The name, unique within the kind and namespace. A Service's name must be an RFC 1123 label.",
     ),
     optional(
         "namespace",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "`default`",
         "The namespace of the resource.",
     ),
     optional(
         "labels",
-        Shape::Map(Format::LabelKey, Format::LabelValue),
+        Shape::Map(StringFormat::LabelKey, StringFormat::LabelValue),
         "none",
         "Labels for selectors to match.",
     ),
     optional(
         "annotations",
-        Shape::Map(Format::AnnotationKey, Format::Any),
+        Shape::Map(StringFormat::AnnotationKey, StringFormat::Any),
         "none",
         "Stored and displayed, but never interpreted.",
     ),
@@ -117,19 +117,19 @@ pub const METADATA: &[Field] = &[
 const TARGET_REF: &[Field] = &[
     optional(
         "group",
-        Shape::Choice(&[""]),
+        Shape::Enum(&[""]),
         "core",
         "The API group. Only the core group is supported.",
     ),
     optional(
         "kind",
-        Shape::Choice(&["Service"]),
+        Shape::Enum(&["Service"]),
         "`Service`",
         "The kind of the target. Only `Service` is supported.",
     ),
     required(
         "name",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "The name of a Service in the policy's namespace.",
     ),
     optional(
@@ -144,7 +144,7 @@ const fn required(name: &'static str, shape: Shape, doc: &'static str) -> Field 
     Field {
         name,
         shape,
-        absent: Absent::Refused,
+        presence: Presence::Required,
         doc,
     }
 }
@@ -152,13 +152,13 @@ const fn required(name: &'static str, shape: Shape, doc: &'static str) -> Field 
 const fn optional(
     name: &'static str,
     shape: Shape,
-    absent: &'static str,
+    default: &'static str,
     doc: &'static str,
 ) -> Field {
     Field {
         name,
         shape,
-        absent: Absent::Means(absent),
+        presence: Presence::Optional(default),
         doc,
     }
 }

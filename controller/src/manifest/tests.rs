@@ -6,28 +6,28 @@ mod kubernetes;
 
 use serde_json::json;
 
-use super::{Reading, crd, read, reference, value};
+use super::{ParsedManifests, crd, read, reference, value};
 use crate::model::{Kind, kinds::Metadata};
 
 /// One line for every problem and warning.
-fn shown(text: &str) -> String {
-    let reading = read([("mesh.yaml", text)]);
-    lines(&reading)
+fn report(text: &str) -> String {
+    let parsed = read([("mesh.yaml", text)]);
+    lines(&parsed)
 }
 
-fn lines(reading: &Reading) -> String {
-    let problems = reading
+fn lines(parsed: &ParsedManifests) -> String {
+    let problems = parsed
         .problems
         .iter()
         .map(|problem| format!("error {problem}"));
-    let warnings = reading
+    let warnings = parsed
         .warnings
         .iter()
         .map(|warning| format!("warning {warning}"));
-    let objects = reading
+    let objects = parsed
         .objects
         .iter()
-        .map(|written| format!("object {}", written.key));
+        .map(|entry| format!("object {}", entry.key));
     problems
         .chain(warnings)
         .chain(objects)
@@ -41,7 +41,7 @@ fn route(rest: &str) -> String {
     )
 }
 
-fn ours(kind: &str, spec: &str) -> String {
+fn custom(kind: &str, spec: &str) -> String {
     format!("apiVersion: maille.dev/v1alpha1\nkind: {kind}\nmetadata: {{name: p}}\nspec: {spec}\n")
 }
 
@@ -50,8 +50,8 @@ fn service(spec: &str) -> String {
 }
 
 #[test]
-fn documents_are_told_apart_by_version_and_kind() {
-    let told = [
+fn documents_are_identified_by_version_and_kind() {
+    let output = [
             "just text",
             "kind: Service\nmetadata: {name: a}",
             "apiVersion: v1\nkind: Servise\nmetadata: {name: a}\nspec: {}",
@@ -63,27 +63,27 @@ fn documents_are_told_apart_by_version_and_kind() {
             "apiVersion: v1\nkind: Service\nmetadata: {name: Web_1, uid: x, labels: {'-a': b, c: 'x y', d: 1}, anotations: {}}\nspec: {ports: [{port: 1}], selector: {a: b}}\nmore: 1",
             "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {ports: [{port: 1}], selector: {a: b}}\nstatus: {anything: 1}",
         ]
-        .map(shown)
+        .map(report)
         .join("\n---\n");
-    insta::assert_snapshot!(told);
+    insta::assert_snapshot!(output);
 }
 
 #[test]
-fn every_document_and_file_is_read_before_the_first_mistake_is_told() {
+fn errors_from_all_documents_and_files_are_reported_together() {
     let first = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {ports: []}\n---\n# nothing\n---\napiVersion: v1\nkind: Service\nmetadata:\n  name: b\nspec:\n  selectors: {app: b}\n  ports:\n  - port: 70000\n  - prot: 80\n";
     let second = "apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {selector: {app: c}, ports: [{port: 80}]}\n---\n{ this: is [ not yaml\n";
     let third = "{\"apiVersion\": \"v1\", \"kind\": \"Service\", \"metadata\": {\"name\": \"c\"},\n \"spec\": {\"selector\": {\"app\": \"c\"}, \"ports\": [{\"port\": 80}]}}";
-    let told = lines(&read([
+    let output = lines(&read([
         ("a.yaml", first),
         ("b.yaml", second),
         ("c.json", third),
     ]));
-    insta::assert_snapshot!(told);
+    insta::assert_snapshot!(output);
 }
 
 #[test]
 fn services_are_checked() {
-    let told = [
+    let output = [
             "{selector: {app: a}}",
             "{selector: {app: a}, ports: []}",
             "{ports: [{port: 80}]}",
@@ -95,14 +95,14 @@ fn services_are_checked() {
             "{selector: [app], ports: }",
             "{selector: {app: a, app: b}, ports: [{port: 80, port: 81}]}",
         ]
-        .map(|spec| shown(&service(spec)))
+        .map(|spec| report(&service(spec)))
         .join("\n---\n");
-    insta::assert_snapshot!(told);
+    insta::assert_snapshot!(output);
 }
 
 #[test]
 fn routes_are_checked() {
-    let told = [
+    let output = [
             "  - backendRefs: [{name: a, port: 80, weight: 0}, {name: b, port: 80, weight: 0}]\n",
             "  - backendRefs: [{name: a, port: 80}, {name: a, port: 80}]\n    timeouts: {request: 1s, backendRequest: 2s}\n",
             "  - backendRefs: [{name: a}]\n    timeouts: {request: 10, backendRequest: 1.5sec}\n",
@@ -113,32 +113,35 @@ fn routes_are_checked() {
             "  - matches: [{path: {type: Exact, value: /a}}]\n    filters:\n    - {type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}\n    - {type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: Host, value: a}], add: [{name: x-a, value: b}], remove: [X-A]}}\n    - {type: ResponseHeaderModifier, responseHeaderModifier: {}}\n    - {type: ResponseHeaderModifier, responseHeaderModifier: {remove: [a]}}\n    backendRefs: [{name: a, port: 80, filters: [{type: URLRewrite, urlRewrite: {hostname: b}}]}]\n",
             "  - {}\n",
         ]
-        .map(|rules| shown(&route(rules)))
+        .map(|rules| report(&route(rules)))
         .join("\n---\n");
-    insta::assert_snapshot!(told);
-    let told = shown(
+    insta::assert_snapshot!(output);
+    let output = report(
         "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: r, namespace: shop}\nspec: {parentRefs: [{kind: Gateway, name: g}, {kind: Service, name: a, namespace: other}], hostnames: [a], rules: [{backendRefs: [{name: a, port: 1}]}]}",
     );
-    insta::assert_snapshot!("parents", told);
+    insta::assert_snapshot!("parents", output);
 }
 
 #[test]
-fn a_header_is_not_set_to_nothing() {
-    let told = shown(&route(
+fn an_empty_header_value_is_rejected() {
+    let output = report(&route(
         "  - filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: x-a, value: b}, {name: x-b, value: ''}]}}]\n    backendRefs: [{name: a, port: 80}]\n",
     ));
-    assert!(told.contains(".set[1].value: the value is empty"), "{told}");
-    assert!(!told.contains(".set[0]"), "{told}");
+    assert!(
+        output.contains(".set[1].value: the value is empty"),
+        "{output}"
+    );
+    assert!(!output.contains(".set[0]"), "{output}");
 }
 
 #[test]
 fn grpc_routes_are_checked() {
     let check = |parents: &str, rules: &str, expected: &[&str]| {
-        let told = shown(&format!(
+        let output = report(&format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: GRPCRoute\nmetadata: {{name: r, namespace: shop}}\nspec:\n  parentRefs: [{parents}]\n  rules:\n{rules}"
         ));
         for text in expected {
-            assert!(told.contains(text), "{text}\n{told}");
+            assert!(output.contains(text), "{text}\n{output}");
         }
     };
     let web = "{kind: Service, name: web}";
@@ -178,10 +181,10 @@ fn grpc_routes_are_checked() {
 #[test]
 fn tcp_routes_are_checked() {
     let check = |rules: &str, expected: &str| {
-        let told = shown(&format!(
+        let output = report(&format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: TCPRoute\nmetadata: {{name: r, namespace: shop}}\nspec:\n  parentRefs: [{{kind: Service, name: db}}]\n  rules: [{rules}]\n"
         ));
-        assert!(told.contains(expected), "{expected}\n{told}");
+        assert!(output.contains(expected), "{expected}\n{output}");
     };
     let backend = "{backendRefs: [{name: a, port: 80}]}";
     check(backend, "object TCPRoute shop/r");
@@ -200,55 +203,55 @@ fn tcp_routes_are_checked() {
 #[test]
 fn the_names_of_a_tls_route_are_checked() {
     let check = |hostnames: &str, expected: &str| {
-        let told = shown(&format!(
+        let output = report(&format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: TLSRoute\nmetadata: {{name: r, namespace: shop}}\nspec:\n  parentRefs: [{{kind: Service, name: db}}]\n  hostnames: [{hostnames}]\n  rules: [{{backendRefs: [{{name: a, port: 80}}]}}]\n"
         ));
-        assert!(told.contains(expected), "{expected}\n{told}");
+        assert!(output.contains(expected), "{expected}\n{output}");
     };
     check("db.example, '*.example'", "object TLSRoute shop/r");
     check("", "spec.hostnames");
     check("a.b, a.b", "spec.hostnames[1]: duplicate name");
-    for wrong in ["192.0.2.1", "'*'", "'a.*.b'", "A.b", "'*.*.b'"] {
-        check(wrong, "is not a valid TLS server name");
+    for invalid in ["192.0.2.1", "'*'", "'a.*.b'", "A.b", "'*.*.b'"] {
+        check(invalid, "is not a valid TLS server name");
     }
 }
 
 #[test]
-fn our_own_kinds_are_checked() {
-    let told = [
-            ours("Workload", "{addresses: [10.0.0.300, 0.0.0.0], ports: [{port: 80}, {port: 80}], locality: 'eu//a', upstreams: [{listen: '9000', service: {name: a, port: 1}}]}"),
-            ours("Workload", "{upstreams: [{listen: '0.0.0.0:9000', service: {name: a, port: 1}}, {listen: '0.0.0.0:9000', service: {name: b}}]}"),
-            ours("Workload", "{upstreams: [{listen: '0.0.0.0:9000', service: {name: a, port: 1}}, {listen: '0.0.0.0:9000', service: {name: b, port: 2}}]}"),
-            ours("Workload", "{accessLog: yes}"),
-            ours("AuthorizationPolicy", "{action: Deny}"),
-            ours("AuthorizationPolicy", "{action: allow, rules: []}"),
-            ours("AuthorizationPolicy", "{selector: {matchLabels: {}}, targetRef: {name: web}, rules: [{from: [{}], to: [{}]}]}"),
-            ours("AuthorizationPolicy", "{rules: [{from: [{identities: ['web', 'spiffe://*/sa/a', 'spiffe://test/ns/a/sa/*', 'spiffe://test/ns/a/sa/b']}], to: [{methods: [get], paths: ['a', '/a/*', '*'], ports: [0]}]}]}"),
-            ours("TrafficPolicy", "{targetRef: {name: web}}"),
-            ours("TrafficPolicy", "{targetRef: {name: web}, balancer: {type: peakEwma, hashHeader: x-user}, timeout: 1s, retries: {attempts: 11, on: [5xx, 503, 200, 6xx, gatewayerror], perTryTimeout: 2s}}"),
-            ours("TrafficPolicy", "{targetRef: {name: web}, timeout: 1s, retries: {attempts: 2, on: [5xx, 503, 5xx], perTryTimeout: 2s, backoff: {base: 0s}, budget: {percent: 0, minConcurrency: 0}}, ejection: {consecutiveErrors: 5, interval: 0s, baseTime: 10s, maxTime: 1s, maxPercent: 0}}"),
-            ours("MeshSettings", "{}"),
+fn custom_kinds_are_checked() {
+    let output = [
+            custom("Workload", "{addresses: [10.0.0.300, 0.0.0.0], ports: [{port: 80}, {port: 80}], locality: 'eu//a', upstreams: [{listen: '9000', service: {name: a, port: 1}}]}"),
+            custom("Workload", "{upstreams: [{listen: '0.0.0.0:9000', service: {name: a, port: 1}}, {listen: '0.0.0.0:9000', service: {name: b}}]}"),
+            custom("Workload", "{upstreams: [{listen: '0.0.0.0:9000', service: {name: a, port: 1}}, {listen: '0.0.0.0:9000', service: {name: b, port: 2}}]}"),
+            custom("Workload", "{accessLog: yes}"),
+            custom("AuthorizationPolicy", "{action: Deny}"),
+            custom("AuthorizationPolicy", "{action: allow, rules: []}"),
+            custom("AuthorizationPolicy", "{selector: {matchLabels: {}}, targetRef: {name: web}, rules: [{from: [{}], to: [{}]}]}"),
+            custom("AuthorizationPolicy", "{rules: [{from: [{identities: ['web', 'spiffe://*/sa/a', 'spiffe://test/ns/a/sa/*', 'spiffe://test/ns/a/sa/b']}], to: [{methods: [get], paths: ['a', '/a/*', '*'], ports: [0]}]}]}"),
+            custom("TrafficPolicy", "{targetRef: {name: web}}"),
+            custom("TrafficPolicy", "{targetRef: {name: web}, balancer: {type: peakEwma, hashHeader: x-user}, timeout: 1s, retries: {attempts: 11, on: [5xx, 503, 200, 6xx, gatewayerror], perTryTimeout: 2s}}"),
+            custom("TrafficPolicy", "{targetRef: {name: web}, timeout: 1s, retries: {attempts: 2, on: [5xx, 503, 5xx], perTryTimeout: 2s, backoff: {base: 0s}, budget: {percent: 0, minConcurrency: 0}}, ejection: {consecutiveErrors: 5, interval: 0s, baseTime: 10s, maxTime: 1s, maxPercent: 0}}"),
+            custom("MeshSettings", "{}"),
             "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {mtls: {mode: strict, overrides: [{namespace: a, mode: Strict}, {namespace: a, mode: Permissive}]}, vipRange: {v4: 10.0.0.0/33, v6: 'fd00::/120'}, identity: {leafLifetime: 1s}, dns: {ttl: 2h}}".to_owned(),
             "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {mtls: {overrides: [{namespace: a, mode: Strict}, {namespace: a, mode: Permissive}]}, vipRange: {v4: 10.0.0.0/28, v6: 'fd00::/120'}, identity: {leafLifetime: 1s}, dns: {ttl: 2h}}".to_owned(),
             "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {accessLog: {format: off, overrides: [{namespace: a}]}}".to_owned(),
             "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {accessLog: {overrides: [{namespace: a, format: json}, {namespace: a, format: none}]}}".to_owned(),
         ]
-        .map(|text| shown(&text))
+        .map(|text| report(&text))
         .join("\n---\n");
-    insta::assert_snapshot!(told);
+    insta::assert_snapshot!(output);
 }
 
 #[test]
-fn the_quickstart_reads_without_a_warning_and_fits_together() {
+fn the_quickstart_is_valid_and_has_no_warning() {
     let text = include_str!("../../../docs/quickstart/mesh.yaml");
-    let told = shown(text);
+    let output = report(text);
     assert!(
-        told.lines().all(|line| line.starts_with("object ")),
-        "{told}"
+        output.lines().all(|line| line.starts_with("object ")),
+        "{output}"
     );
-    crate::model::tests::Log::new()
+    crate::model::tests::TestLog::new()
         .put(text)
-        .accepted()
+        .into_result()
         .unwrap();
 }
 
@@ -262,17 +265,17 @@ fn examples(page: &str) -> Vec<&str> {
     };
     // A `<!-- check: ... -->` line marks a block as something other than complete manifests.
     page.match_indices("```yaml\n")
-        .filter(|(at, _)| !page[..*at].trim_end().ends_with("-->"))
-        .filter_map(|(at, fence)| page[at + fence.len()..].split("```").next())
+        .filter(|(offset, _)| !page[..*offset].trim_end().ends_with("-->"))
+        .filter_map(|(offset, fence)| page[offset + fence.len()..].split("```").next())
         .flat_map(|block| block.split("\n---\n"))
         .filter(is_ours)
         .collect()
 }
 
 #[test]
-fn what_the_pages_show_can_be_applied() {
+fn the_examples_in_the_docs_are_valid() {
     let mut paths = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")];
-    let mut tried = 0;
+    let mut checked = 0;
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             let entries = std::fs::read_dir(&path).unwrap();
@@ -284,32 +287,32 @@ fn what_the_pages_show_can_be_applied() {
         }
         let page = std::fs::read_to_string(&path).unwrap();
         for example in examples(&page) {
-            let told = shown(example);
+            let output = report(example);
             assert!(
-                told.lines().all(|line| line.starts_with("object ")),
-                "{}: {told}\n{example}",
+                output.lines().all(|line| line.starts_with("object ")),
+                "{}: {output}\n{example}",
                 path.display()
             );
-            tried += 1;
+            checked += 1;
         }
     }
-    assert!(tried > 0, "no page shows an object");
+    assert!(checked > 0, "no page shows an object");
 }
 
 #[test]
-fn what_is_stored_is_canonical() {
+fn stored_json_is_canonical() {
     let check = |text: &str, expected: &str| {
-        let reading = read([("mesh.yaml", text)]);
+        let parsed = read([("mesh.yaml", text)]);
         assert_eq!(
-            lines(&Reading {
+            lines(&ParsedManifests {
                 objects: vec![],
-                ..Reading::default()
+                ..ParsedManifests::default()
             }),
             "",
             "{text}"
         );
-        assert!(reading.problems.is_empty(), "{}", lines(&reading));
-        assert_eq!(reading.objects[0].object.to_json(), expected);
+        assert!(parsed.problems.is_empty(), "{}", lines(&parsed));
+        assert_eq!(parsed.objects[0].object.to_json(), expected);
     };
     check(
         "kind: Service\napiVersion: v1\nspec: {type: ClusterIP, ports: [{protocol: TCP, port: 80}], selector: {b: c, a: d}}\nmetadata: {labels: {}, name: web}\n",
@@ -341,7 +344,7 @@ fn no_text_makes_reading_panic() {
 
 /// `kubectl` and Helm make `true` of an `on` without quotes.
 #[test]
-fn a_field_that_yaml_1_1_misreads_is_taken_as_it_was_written() {
+fn the_key_true_is_accepted_as_an_alias_of_on() {
     let metadata = Metadata {
         name: "p".to_owned(),
         namespace: "shop".to_owned(),
@@ -351,10 +354,10 @@ fn a_field_that_yaml_1_1_misreads_is_taken_as_it_was_written() {
         let spec = json!({"targetRef": {"name": "web"}, "retries": retries});
         value::read(Kind::TrafficPolicy, &metadata, &spec)
     };
-    let misread = read(json!({"attempts": 1, "true": [409]}));
-    let meant = read(json!({"attempts": 1, "on": [409]}));
-    let text = |reading: &Reading| reading.objects[0].object.to_json();
-    assert_eq!(text(&misread), text(&meant));
+    let aliased = read(json!({"attempts": 1, "true": [409]}));
+    let intended = read(json!({"attempts": 1, "on": [409]}));
+    let text = |parsed: &ParsedManifests| parsed.objects[0].object.to_json();
+    assert_eq!(text(&aliased), text(&intended));
     let both = lines(&read(json!({"attempts": 1, "on": [409], "true": [503]})));
     assert!(
         both.contains("spec.retries.on: duplicate key `on`"),
@@ -363,7 +366,7 @@ fn a_field_that_yaml_1_1_misreads_is_taken_as_it_was_written() {
 }
 
 #[test]
-fn the_configuration_reference_is_in_step() {
+fn the_configuration_reference_is_up_to_date() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../docs/reference/resources.md"
@@ -400,18 +403,18 @@ fn the_reference_describes_shared_structures_once() {
 }
 
 #[test]
-fn the_definitions_of_our_own_kinds_are_in_step() {
+fn the_crd_definitions_are_up_to_date() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let folder = folder.join("../charts/maille-crds/templates");
-    for kind in crd::OWN {
+    for kind in crd::CUSTOM_KINDS {
         let path = folder.join(format!("{}.yaml", kind.plural()));
-        let made = crd::yaml(kind).unwrap();
+        let generated = crd::to_yaml(kind).unwrap();
         if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(&path, &made).unwrap();
+            std::fs::write(&path, &generated).unwrap();
         }
-        let kept = std::fs::read_to_string(&path).unwrap_or_default();
+        let committed = std::fs::read_to_string(&path).unwrap_or_default();
         assert!(
-            made == kept,
+            generated == committed,
             "the CRD of {kind} is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
         );
     }

@@ -16,29 +16,34 @@ use super::{
 use crate::model::AnyObject;
 
 /// One object, as it is being looked at.
-struct Subject<'a> {
+struct ObjectValidator<'a> {
     node: &'a Node,
     findings: &'a mut Findings,
 }
 
-impl Subject<'_> {
+impl ObjectValidator<'_> {
     fn error(&mut self, path: impl AsRef<str>, message: impl Into<String>) {
         let path = path.as_ref();
-        self.findings.error(self.node.nearest(path), path, message);
+        self.findings
+            .error(self.node.position_of(path), path, message);
     }
 
     fn warning(&mut self, path: impl AsRef<str>, message: impl Into<String>) {
         let path = path.as_ref();
         self.findings
-            .warning(self.node.nearest(path), path, message);
+            .warning(self.node.position_of(path), path, message);
     }
 
     /// Everything after the first of its kind.
-    fn no_twice<T: Ord>(&mut self, items: impl IntoIterator<Item = (String, T)>, what: &str) {
+    fn reject_duplicates<T: Ord>(
+        &mut self,
+        items: impl IntoIterator<Item = (String, T)>,
+        noun: &str,
+    ) {
         let mut seen = std::collections::BTreeSet::new();
         for (path, item) in items {
             if !seen.insert(item) {
-                self.error(path, format!("duplicate {what}; remove one"));
+                self.error(path, format!("duplicate {noun}; remove one"));
             }
         }
     }
@@ -46,27 +51,27 @@ impl Subject<'_> {
 
 /// Reports what contradicts itself in one object.
 pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
-    let mut subject = Subject { node, findings };
-    regexes::check(object, &mut subject);
+    let mut validator = ObjectValidator { node, findings };
+    regexes::check(object, &mut validator);
     match object {
-        AnyObject::Service(object) => other_kinds::service(&object.spec, &mut subject),
+        AnyObject::Service(object) => other_kinds::service(&object.spec, &mut validator),
         AnyObject::HttpRoute(object) => {
-            http_route::check(&object.spec, &object.metadata.namespace, &mut subject)
+            http_route::check(&object.spec, &object.metadata.namespace, &mut validator)
         }
         AnyObject::GrpcRoute(object) => {
-            grpc_route::check(&object.spec, &object.metadata.namespace, &mut subject)
+            grpc_route::check(&object.spec, &object.metadata.namespace, &mut validator)
         }
         AnyObject::TlsRoute(object) => {
-            l4_route::tls_route(&object.spec, &object.metadata.namespace, &mut subject)
+            l4_route::tls_route(&object.spec, &object.metadata.namespace, &mut validator)
         }
         AnyObject::TcpRoute(object) => {
-            l4_route::tcp_route(&object.spec, &object.metadata.namespace, &mut subject)
+            l4_route::tcp_route(&object.spec, &object.metadata.namespace, &mut validator)
         }
-        AnyObject::Workload(object) => other_kinds::workload(&object.spec, &mut subject),
+        AnyObject::Workload(object) => other_kinds::workload(&object.spec, &mut validator),
         AnyObject::AuthorizationPolicy(object) => {
-            other_kinds::authorization_policy(&object.spec, &mut subject)
+            other_kinds::authorization_policy(&object.spec, &mut validator)
         }
-        AnyObject::TrafficPolicy(object) => traffic_policy::policy(&object.spec, &mut subject),
-        AnyObject::MeshSettings(object) => other_kinds::mesh_settings(&object.spec, &mut subject),
+        AnyObject::TrafficPolicy(object) => traffic_policy::policy(&object.spec, &mut validator),
+        AnyObject::MeshSettings(object) => other_kinds::mesh_settings(&object.spec, &mut validator),
     }
 }

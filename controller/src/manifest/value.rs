@@ -3,15 +3,15 @@
 use serde_json::json;
 
 use super::{
-    Reading, Written, key, node, normalize,
+    ParsedManifests, ParsedObject, deserialize, node, normalize, object_key,
     problem::Findings,
     schema::{Shape, walk},
-    schemas, typed, validate,
+    schemas, validate,
 };
 use crate::model::{Kind, kinds::Metadata};
 
 /// Reads what an object wants, as strictly as a text is read. Problems name fields and no places.
-pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> Reading {
+pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> ParsedManifests {
     let document = json!({
         "apiVersion": kind.api_version(),
         "kind": kind.name(),
@@ -26,24 +26,24 @@ pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> Readin
         walk(spec, &shape, "spec", &mut findings);
     }
     let typed = match findings.errors.is_empty() {
-        true => typed(&node, kind, &mut findings),
+        true => deserialize(&node, kind, &mut findings),
         false => None,
     };
     if let Some(object) = &typed {
         validate::object(object, &node, &mut findings);
     }
     let object = typed.filter(|_| findings.errors.is_empty());
-    let written = object.map(|object| Written {
-        key: key(&object),
+    let parsed = object.map(|object| ParsedObject {
+        key: object_key(&object),
         object,
         file: String::new(),
         node,
     });
-    let problem = |found: super::problem::Finding| found.in_file("");
-    Reading {
-        objects: written.into_iter().collect(),
+    let problem = |finding: super::problem::Finding| finding.in_file("");
+    ParsedManifests {
+        objects: parsed.into_iter().collect(),
         problems: findings.errors.into_iter().map(problem).collect(),
         warnings: findings.warnings.into_iter().map(problem).collect(),
-        ..Reading::default()
+        ..ParsedManifests::default()
     }
 }

@@ -13,38 +13,38 @@ mod tokens;
 use std::sync::Arc;
 
 use super::{
-    Applied, Command, ObjectOutcome, Outcome, Proposal, Refusal, RefusalCode, State,
-    limits::{CLIENT_ENTRIES, CLIENTS, EXPIRIES_PER_ENTRY},
-    state::Client,
+    ApplyResult, Command, ObjectOutcome, Proposal, Rejection, RejectionCode, State, WriteOutcome,
+    limits::{MAX_CACHED_RESPONSES, MAX_EXPIRIES_PER_ENTRY, RESPONSE_TTL_ENTRIES},
+    state::ClientSession,
 };
 
 impl State {
     /// Applies one proposal of the log entry `log_index`; an entry may hold several.
     ///
     /// A refused proposal changes nothing but the clock and the memory of its answer.
-    pub fn apply(&mut self, log_index: u64, proposal: &Proposal) -> Applied {
+    pub fn apply(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
         self.log_index = log_index;
         self.time_millis = self.time_millis.max(proposal.time_millis);
         self.expire();
-        if let Some(answer) = self.repeated(proposal) {
+        if let Some(result) = self.cached_response(proposal) {
             // Something may have ended all the same.
-            self.follow_base();
-            return answer;
+            self.rebase_rollout();
+            return result;
         }
-        let answer = self
+        let result = self
             .execute(proposal)
-            .unwrap_or_else(|refusal| Applied::refused(0, refusal));
-        self.follow_base();
-        let applied = Applied {
+            .unwrap_or_else(|rejection| ApplyResult::rejected(0, rejection));
+        self.rebase_rollout();
+        let applied = ApplyResult {
             index: self.mesh.index,
-            ..answer
+            ..result
         };
-        self.remember(proposal, &applied);
+        self.cache_response(proposal, &applied);
         applied
     }
 
     /// The state that a command would lead to, and its answer. Nobody has proposed it.
-    pub fn tried(&self, author: &str, command: Command) -> (Self, Applied) {
+    pub fn dry_run(&self, author: &str, command: Command) -> (Self, ApplyResult) {
         let proposal = Proposal {
             author: author.to_owned(),
             client: String::new(),
@@ -62,7 +62,7 @@ impl State {
         self.log_index = log_index;
     }
 
-    fn execute(&mut self, proposal: &Proposal) -> Result<Applied, Refusal> {
+    fn execute(&mut self, proposal: &Proposal) -> Result<ApplyResult, Rejection> {
         self.check_level(&proposal.command)?;
         let author: Arc<str> = proposal.author.as_str().into();
         match &proposal.command {
@@ -70,7 +70,7 @@ impl State {
             Command::WriteObjects(command) => self.write_objects(command, &author),
             Command::Register(instance) => self.register(instance),
             Command::ReportHealth(command) => Ok(self.report_health(command)),
-            Command::EndInstances(command) => Ok(self.end_instances(command)),
+            Command::RemoveInstances(command) => Ok(self.remove_instances(command)),
             Command::CreateToken(token) => self.create_token(token, &author),
             Command::UseToken(command) => self.use_token_once(command),
             Command::RevokeToken(command) => self.revoke_token(command),
@@ -85,7 +85,7 @@ impl State {
             Command::Observe(command) => self.observe(command, &author),
             Command::Revoke(revocation) => self.revoke(revocation, &author),
             Command::Unrevoke(command) => self.unrevoke(command),
-            Command::Tick => Ok(Applied::default()),
+            Command::Tick => Ok(ApplyResult::default()),
         }
     }
 
@@ -94,7 +94,7 @@ impl State {
         self.mesh.index = self.log_index;
     }
 
-    fn repeated(&self, proposal: &Proposal) -> Option<Applied> {
+    fn cached_response(&self, proposal: &Proposal) -> Option<ApplyResult> {
         let client = self.clients.get(&proposal.client)?;
         if proposal.sequence > client.sequence {
             return None;
@@ -106,21 +106,21 @@ impl State {
             "write {} from this client was already applied, and its result is no longer available because write {} followed it",
             proposal.sequence, client.sequence
         );
-        Some(Applied::refused(
+        Some(ApplyResult::rejected(
             self.mesh.index,
-            Refusal::new(RefusalCode::OutOfSequence, message),
+            Rejection::new(RejectionCode::OutOfSequence, message),
         ))
     }
 
-    fn remember(&mut self, proposal: &Proposal, applied: &Applied) {
+    fn cache_response(&mut self, proposal: &Proposal, applied: &ApplyResult) {
         if proposal.client.is_empty() {
             return;
         }
         // Who writes a whole mesh again and again mostly changes nothing: that would be remembered ten thousand times.
         let mut applied = applied.clone();
-        let unchanged = |one: &ObjectOutcome| one.outcome() == Outcome::Unchanged;
-        applied.objects.retain(|one| !unchanged(one));
-        let client = Client {
+        let unchanged = |object: &ObjectOutcome| object.outcome() == WriteOutcome::Unchanged;
+        applied.objects.retain(|object| !unchanged(object));
+        let client = ClientSession {
             sequence: proposal.sequence,
             log_index: self.log_index,
             applied,
@@ -134,12 +134,12 @@ impl State {
         }
         self.clients_by_index
             .insert((self.log_index, proposal.client.clone()));
-        if self.clients.len() > CLIENTS {
-            self.forget_oldest_client();
+        if self.clients.len() > MAX_CACHED_RESPONSES {
+            self.evict_oldest_client();
         }
     }
 
-    fn forget_oldest_client(&mut self) {
+    fn evict_oldest_client(&mut self) {
         if let Some((log_index, client)) = self.clients_by_index.get_min().cloned() {
             self.clients_by_index.remove(&(log_index, client.clone()));
             self.clients.remove(&client);
@@ -148,14 +148,14 @@ impl State {
 
     /// Whoever went without a virtual address gets one that has rested.
     fn expire_addresses(&mut self) {
-        let unaddressed = self.mesh.unaddressed();
+        let unaddressed = self.mesh.unaddressed_count();
         if !self.vip_pool.expire(self.log_index) || unaddressed == 0 {
             return;
         }
         self.vip_pool
-            .settle(&mut self.mesh, &[], true, self.log_index)
+            .reconcile(&mut self.mesh, &[], true, self.log_index)
             .ok();
-        if self.mesh.unaddressed() < unaddressed {
+        if self.mesh.unaddressed_count() < unaddressed {
             self.touch_mesh();
         }
     }
@@ -164,14 +164,14 @@ impl State {
     fn expire(&mut self) {
         let now = self.time_seconds();
         self.expire_addresses();
-        self.issuance.expire(now, EXPIRIES_PER_ENTRY);
+        self.issuance.expire(now, MAX_EXPIRIES_PER_ENTRY);
         self.expire_tokens(now);
         self.expire_issuers(now);
         self.expire_revocations(now);
-        for _ in 0..EXPIRIES_PER_ENTRY {
+        for _ in 0..MAX_EXPIRIES_PER_ENTRY {
             match self.clients_by_index.get_min() {
-                Some((log_index, _)) if log_index + CLIENT_ENTRIES <= self.log_index => {
-                    self.forget_oldest_client()
+                Some((log_index, _)) if log_index + RESPONSE_TTL_ENTRIES <= self.log_index => {
+                    self.evict_oldest_client()
                 }
                 _ => break,
             }

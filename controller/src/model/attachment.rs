@@ -10,11 +10,11 @@ use super::{
         Metadata, RouteSpec, ServicePort, Spec,
         http_route::{
             BackendRef, ParentRef, cors,
-            mirror::{Place, placed},
+            mirror::{BackendPosition, all_backends},
         },
         route::AnyRule,
     },
-    mesh::Table,
+    mesh::ObjectTable,
 };
 
 /// A service → the routes that name it as a parent. Derived, never stored.
@@ -29,23 +29,23 @@ const PRECEDENCE: [Kind; 4] = [
 ];
 
 /// A backend of a route, with the number of its rule and its place in it.
-pub type PlacedBackend<'a> = (usize, Place, &'a BackendRef);
+pub type PositionedBackend<'a> = (usize, BackendPosition, &'a BackendRef);
 
 impl Mesh {
     /// A route of any kind; none where there is no such route.
     fn route(&self, route: &ObjectKey) -> Option<(&Metadata, &dyn RouteSpec)> {
-        fn of<'a, S: RouteSpec>(
-            table: &'a Table<S>,
+        fn in_table<'a, S: RouteSpec>(
+            table: &'a ObjectTable<S>,
             name: &Name,
         ) -> Option<(&'a Metadata, &'a dyn RouteSpec)> {
             let object = &table.get(name)?.object;
             Some((&object.metadata, &object.spec))
         }
         match route.kind() {
-            Kind::HttpRoute => of(&self.http_routes, &route.name),
-            Kind::GrpcRoute => of(&self.grpc_routes, &route.name),
-            Kind::TlsRoute => of(&self.tls_routes, &route.name),
-            Kind::TcpRoute => of(&self.tcp_routes, &route.name),
+            Kind::HttpRoute => in_table(&self.http_routes, &route.name),
+            Kind::GrpcRoute => in_table(&self.grpc_routes, &route.name),
+            Kind::TlsRoute => in_table(&self.tls_routes, &route.name),
+            Kind::TcpRoute => in_table(&self.tcp_routes, &route.name),
             _ => None,
         }
     }
@@ -63,29 +63,29 @@ impl Mesh {
     }
 
     /// The backends that a route names: for requests or connections, and for copies.
-    pub fn backends_of(&self, route: &ObjectKey) -> Vec<PlacedBackend<'_>> {
+    pub fn backends_of(&self, route: &ObjectKey) -> Vec<PositionedBackend<'_>> {
         let rules = self.rules_of(route).into_iter().enumerate();
-        let placed = rules.flat_map(|(number, rule)| {
-            let all = placed(rule.backend_refs, rule.filters);
-            all.map(move |(place, backend)| (number, place, backend))
+        let placed = rules.flat_map(|(index, rule)| {
+            let backends = all_backends(rule.backend_refs, rule.filters);
+            backends.map(move |(position, backend)| (index, position, backend))
         });
         placed.collect()
     }
 
     /// Every route, in the order of kinds and names.
     pub fn routes(&self) -> impl Iterator<Item = ObjectKey> + '_ {
-        fn of<S: Spec>(table: &Table<S>) -> impl Iterator<Item = ObjectKey> + '_ {
+        fn in_table<S: Spec>(table: &ObjectTable<S>) -> impl Iterator<Item = ObjectKey> + '_ {
             let names = table.keys().cloned();
             names.map(|name| ObjectKey::new(S::KIND, name))
         }
-        of(&self.http_routes)
-            .chain(of(&self.grpc_routes))
-            .chain(of(&self.tls_routes))
-            .chain(of(&self.tcp_routes))
+        in_table(&self.http_routes)
+            .chain(in_table(&self.grpc_routes))
+            .chain(in_table(&self.tls_routes))
+            .chain(in_table(&self.tcp_routes))
     }
 
     /// The routes that name this service, or one of its ports, as a parent.
-    pub fn attached(&self, service: &Name) -> impl Iterator<Item = &ObjectKey> {
+    pub fn attached_routes(&self, service: &Name) -> impl Iterator<Item = &ObjectKey> {
         self.attachments.get(service).into_iter().flatten()
     }
 
@@ -96,17 +96,17 @@ impl Mesh {
         let Some(port) = spec.and_then(|spec| spec.port(port)) else {
             return Vec::new();
         };
-        let here = self
-            .attached(service)
+        let local = self
+            .attached_routes(service)
             .filter(|route| route.name.namespace == namespace);
-        let concerned = here.filter(|route| self.concerns(route, service, port));
-        let mut found: Vec<&ObjectKey> = concerned.collect();
-        let is_there = |kind: &Kind| found.iter().any(|route| route.kind() == *kind);
-        let Some(kind) = PRECEDENCE.into_iter().find(is_there) else {
+        let matching = local.filter(|route| self.is_attached_to(route, service, port));
+        let mut found: Vec<&ObjectKey> = matching.collect();
+        let is_present = |kind: &Kind| found.iter().any(|route| route.kind() == *kind);
+        let Some(kind) = PRECEDENCE.into_iter().find(is_present) else {
             return found;
         };
         found.retain(|route| route.kind() == kind);
-        found.sort_by_key(|route| self.created(route));
+        found.sort_by_key(|route| self.created_at(route));
         if kind == Kind::TcpRoute {
             found.truncate(1);
         }
@@ -114,50 +114,57 @@ impl Mesh {
     }
 
     /// The routes that hold for what a client sends to a port: those of the client's namespace, where it has any, else those of the service's.
-    pub fn holding(&self, service: &Name, port: u16, client: Option<&str>) -> Vec<&ObjectKey> {
-        let of = |namespace: &str| self.routes_at(service, port, namespace);
-        let own = client.map(of).filter(|own| !own.is_empty());
-        own.unwrap_or_else(|| of(&service.namespace))
+    pub fn effective_routes(
+        &self,
+        service: &Name,
+        port: u16,
+        client: Option<&str>,
+    ) -> Vec<&ObjectKey> {
+        let routes_in = |namespace: &str| self.routes_at(service, port, namespace);
+        let consumer = client
+            .map(routes_in)
+            .filter(|consumer| !consumer.is_empty());
+        consumer.unwrap_or_else(|| routes_in(&service.namespace))
     }
 
     /// Whether a route names this port of a service among its parents, and can be about what the port carries.
-    pub fn concerns(&self, route: &ObjectKey, service: &Name, port: &ServicePort) -> bool {
+    pub fn is_attached_to(&self, route: &ObjectKey, service: &Name, port: &ServicePort) -> bool {
         let mut parents = self.parents_of(route).iter();
-        carries(port, route.kind())
+        supports_route_kind(port, route.kind())
             && parents
-                .any(|parent| parent.concerns(port) && parent.service(&route.name) == *service)
+                .any(|parent| parent.matches_port(port) && parent.service(&route.name) == *service)
     }
 
     /// When Kubernetes took a route; what people wrote has no time, and comes first.
-    fn created(&self, route: &ObjectKey) -> Option<&str> {
+    fn created_at(&self, route: &ObjectKey) -> Option<&str> {
         self.route(route)?.0.creation_timestamp.as_deref()
     }
 
     /// Whether a namespace has routes of its own to a service of another: for its clients they stand in place of that one's.
-    pub fn consumes(&self, namespace: &str, service: &Name) -> bool {
-        let mut routes = self.attached(service);
+    pub fn has_consumer_routes(&self, namespace: &str, service: &Name) -> bool {
+        let mut routes = self.attached_routes(service);
         namespace != service.namespace && routes.any(|route| route.name.namespace == namespace)
     }
 
     /// The namespaces whose routes of a service tell browsers of other sites.
-    pub fn telling_browsers(&self, service: &Name) -> BTreeSet<&str> {
-        let tells = |route: &&ObjectKey| {
+    pub fn namespaces_with_cors(&self, service: &Name) -> BTreeSet<&str> {
+        let has_cors = |route: &&ObjectKey| {
             let entry = match route.kind() {
                 Kind::HttpRoute => self.http_routes.get(&route.name),
                 _ => None,
             };
             entry.is_some_and(|entry| {
                 let mut rules = entry.object.spec.rules.iter();
-                rules.any(|rule| cors::among(&rule.filters).is_some())
+                rules.any(|rule| cors::find_cors(&rule.filters).is_some())
             })
         };
-        let telling = self.attached(service).filter(tells);
-        telling.map(|route| route.name.namespace.as_str()).collect()
+        let routes = self.attached_routes(service).filter(has_cors);
+        routes.map(|route| route.name.namespace.as_str()).collect()
     }
 
     /// Whether any route of a service is about connections.
-    pub fn routes_connections(&self, service: &Name) -> bool {
-        let mut routes = self.attached(service);
+    pub fn has_l4_routes(&self, service: &Name) -> bool {
+        let mut routes = self.attached_routes(service);
         routes.any(|route| route.kind().routes_connections())
     }
 
@@ -188,7 +195,7 @@ impl Mesh {
 }
 
 /// Whether a port can carry what routes of a kind are about. Where nothing is declared it may be anything.
-pub fn carries(port: &ServicePort, kind: Kind) -> bool {
+pub fn supports_route_kind(port: &ServicePort, kind: Kind) -> bool {
     port.app_protocol.is_none_or(|protocol| match kind {
         Kind::TcpRoute => !protocol.is_http(),
         Kind::TlsRoute => protocol.is_tls(),

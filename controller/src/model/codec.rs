@@ -9,7 +9,7 @@ use prost::Message;
 pub enum DecodeError {
     /// The bytes end too early.
     #[error("{what} is truncated: found {have} of {need} bytes")]
-    Short {
+    Truncated {
         /// What was read.
         what: &'static str,
         /// Bytes that are there.
@@ -31,7 +31,7 @@ pub enum DecodeError {
     #[error(
         "{0} has fields that are unknown to this version of maille-controller; upgrade to the newest version running in the cluster, or later"
     )]
-    Fields(&'static str),
+    UnknownFields(&'static str),
     /// Bytes that are not what they should be.
     #[error("{what} cannot be read")]
     Malformed {
@@ -88,7 +88,7 @@ pub(super) fn take(
     what: &'static str,
 ) -> Result<Bytes, DecodeError> {
     if bytes.len() < count {
-        return Err(DecodeError::Short {
+        return Err(DecodeError::Truncated {
             what,
             have: bytes.len(),
             need: count,
@@ -100,10 +100,10 @@ pub(super) fn take(
 /// Refuses versions other than this one.
 pub(super) fn expect_version(
     version: u16,
-    known: u16,
+    expected: u16,
     what: &'static str,
 ) -> Result<(), DecodeError> {
-    if version == known {
+    if version == expected {
         Ok(())
     } else {
         Err(DecodeError::Unknown {
@@ -114,20 +114,23 @@ pub(super) fn expect_version(
 }
 
 /// Reads a message that holds nothing which this binary does not know: it would write as many bytes.
-pub(super) fn message<M: Message + Default>(
+pub(super) fn decode_strict<M: Message + Default>(
     bytes: Bytes,
     what: &'static str,
 ) -> Result<M, DecodeError> {
     let length = bytes.len();
     let message = M::decode(bytes).map_err(|source| DecodeError::malformed(what, source))?;
     if message.encoded_len() < length {
-        return Err(DecodeError::Fields(what));
+        return Err(DecodeError::UnknownFields(what));
     }
     Ok(message)
 }
 
 /// Refuses a number that the enumeration does not have.
-pub(super) fn known<E: TryFrom<i32>>(number: i32, what: &'static str) -> Result<(), DecodeError> {
+pub(super) fn check_enum<E: TryFrom<i32>>(
+    number: i32,
+    what: &'static str,
+) -> Result<(), DecodeError> {
     match E::try_from(number) {
         Ok(_) => Ok(()),
         Err(_) => Err(DecodeError::Unknown {

@@ -8,8 +8,8 @@ use prost::Message;
 
 use super::{
     Health, Instance, IssuanceRecord, Issuer, Kind, LEVELS, Member, MeshMode, Name, ObjectKey,
-    Observe, Protocol, Revocation, Root, RootPhase, Sealed, Token, TokenPurpose,
-    codec::{DecodeError, expect_version, known, message, take, take_u16, take_u32},
+    Observe, Protocol, Revocation, Root, RootPhase, SealedSecret, TokenPurpose, TokenRecord,
+    codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
     kinds::AccessLog,
 };
 
@@ -40,9 +40,9 @@ pub enum Command {
     /// Changes the health of instances' ports.
     ReportHealth(ReportHealth),
     /// Takes instances out.
-    EndInstances(EndInstances),
+    RemoveInstances(RemoveInstances),
     /// Adds a join token.
-    CreateToken(Token),
+    CreateToken(TokenRecord),
     /// Uses a token up that stands for no certificate.
     UseToken(UseToken),
     /// Takes a token back.
@@ -134,10 +134,10 @@ pub struct StageObjects {
     pub salt: u64,
     /// The last place that sees it.
     #[prost(uint32, tag = "3")]
-    pub through: u32,
+    pub max_bucket: u32,
     /// Percent of the clients that it concerns, as people are told.
     #[prost(uint32, tag = "4")]
-    pub share: u32,
+    pub percent: u32,
 }
 
 /// Moves a rollout on.
@@ -151,10 +151,10 @@ pub struct MoveRollout {
     pub step: i32,
     /// To widen it: the last place that sees it.
     #[prost(uint32, tag = "3")]
-    pub through: u32,
+    pub max_bucket: u32,
     /// To widen it: percent of the clients that it concerns.
     #[prost(uint32, tag = "4")]
-    pub share: u32,
+    pub percent: u32,
 }
 
 /// Where a rollout goes.
@@ -196,15 +196,15 @@ pub struct HealthChange {
 
 /// Takes instances out. What is not there any more is skipped and counted.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct EndInstances {
+pub struct RemoveInstances {
     /// In order.
     #[prost(message, repeated, tag = "1")]
-    pub ends: Vec<InstanceEnd>,
+    pub removals: Vec<InstanceRemoval>,
 }
 
 /// The end of one instance.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct InstanceEnd {
+pub struct InstanceRemoval {
     /// The instance.
     #[prost(message, required, tag = "1")]
     pub name: Name,
@@ -251,7 +251,7 @@ pub struct IssueCertificate {
     pub token: String,
     /// SHA-256 of the certificate that it takes the place of; empty where it is no renewal.
     #[prost(bytes = "bytes", tag = "3")]
-    pub renewed: Bytes,
+    pub renewed_sha256: Bytes,
 }
 
 /// Takes a revocation back.
@@ -273,7 +273,7 @@ pub struct SetTrust {
     pub roots: Vec<Root>,
     /// All of them.
     #[prost(message, repeated, tag = "3")]
-    pub sealed: Vec<Sealed>,
+    pub sealed: Vec<SealedSecret>,
 }
 
 /// Forgets a member.
@@ -293,7 +293,7 @@ pub struct SetLevel {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Header {
+struct CommandHeader {
     #[prost(string, tag = "1")]
     author: String,
     #[prost(string, tag = "2")]
@@ -312,7 +312,7 @@ const COMMAND_VERSION: u16 = 1;
 impl Proposal {
     /// Its bytes in the log.
     pub fn encode(&self) -> Bytes {
-        let header = Header {
+        let header = CommandHeader {
             author: self.author.clone(),
             client: self.client.clone(),
             sequence: self.sequence,
@@ -340,7 +340,7 @@ impl Proposal {
             "proposal format",
         )?;
         let length = take_u32(&mut bytes, "a proposal")? as usize;
-        let header: Header = message(
+        let header: CommandHeader = decode_strict(
             take(&mut bytes, length, "a proposal's header")?,
             "a proposal's header",
         )?;
@@ -362,7 +362,7 @@ impl Command {
             Self::WriteObjects(payload) => (2, payload.encode_to_vec()),
             Self::Register(payload) => (3, payload.encode_to_vec()),
             Self::ReportHealth(payload) => (4, payload.encode_to_vec()),
-            Self::EndInstances(payload) => (5, payload.encode_to_vec()),
+            Self::RemoveInstances(payload) => (5, payload.encode_to_vec()),
             Self::CreateToken(payload) => (6, payload.encode_to_vec()),
             Self::UseToken(payload) => (7, payload.encode_to_vec()),
             Self::RevokeToken(payload) => (8, payload.encode_to_vec()),
@@ -404,51 +404,51 @@ impl Command {
             "command version",
         )?;
         let command = match number {
-            1 => Self::Initialize(message(bytes, "Initialize")?),
-            2 => Self::WriteObjects(message(bytes, "WriteObjects")?),
-            3 => Self::Register(message(bytes, "Register")?),
-            4 => Self::ReportHealth(message(bytes, "ReportHealth")?),
-            5 => Self::EndInstances(message(bytes, "EndInstances")?),
-            6 => Self::CreateToken(message(bytes, "CreateToken")?),
-            7 => Self::UseToken(message(bytes, "UseToken")?),
-            8 => Self::RevokeToken(message(bytes, "RevokeToken")?),
-            9 => Self::Issue(message(bytes, "Issue")?),
-            10 => Self::SetTrust(message(bytes, "SetTrust")?),
-            11 => Self::PutIssuer(message(bytes, "PutIssuer")?),
-            12 => Self::PutMember(message(bytes, "PutMember")?),
-            13 => Self::RemoveMember(message(bytes, "RemoveMember")?),
-            14 => Self::SetLevel(message(bytes, "SetLevel")?),
-            16 => Self::StageObjects(message(bytes, "StageObjects")?),
-            17 => Self::MoveRollout(message(bytes, "MoveRollout")?),
-            18 => Self::Observe(message(bytes, "Observe")?),
-            19 => Self::Revoke(message(bytes, "Revoke")?),
-            20 => Self::Unrevoke(message(bytes, "Unrevoke")?),
+            1 => Self::Initialize(decode_strict(bytes, "Initialize")?),
+            2 => Self::WriteObjects(decode_strict(bytes, "WriteObjects")?),
+            3 => Self::Register(decode_strict(bytes, "Register")?),
+            4 => Self::ReportHealth(decode_strict(bytes, "ReportHealth")?),
+            5 => Self::RemoveInstances(decode_strict(bytes, "EndInstances")?),
+            6 => Self::CreateToken(decode_strict(bytes, "CreateToken")?),
+            7 => Self::UseToken(decode_strict(bytes, "UseToken")?),
+            8 => Self::RevokeToken(decode_strict(bytes, "RevokeToken")?),
+            9 => Self::Issue(decode_strict(bytes, "Issue")?),
+            10 => Self::SetTrust(decode_strict(bytes, "SetTrust")?),
+            11 => Self::PutIssuer(decode_strict(bytes, "PutIssuer")?),
+            12 => Self::PutMember(decode_strict(bytes, "PutMember")?),
+            13 => Self::RemoveMember(decode_strict(bytes, "RemoveMember")?),
+            14 => Self::SetLevel(decode_strict(bytes, "SetLevel")?),
+            16 => Self::StageObjects(decode_strict(bytes, "StageObjects")?),
+            17 => Self::MoveRollout(decode_strict(bytes, "MoveRollout")?),
+            18 => Self::Observe(decode_strict(bytes, "Observe")?),
+            19 => Self::Revoke(decode_strict(bytes, "Revoke")?),
+            20 => Self::Unrevoke(decode_strict(bytes, "Unrevoke")?),
             _ => Self::Tick,
         };
-        command.check_numbers()?;
+        command.check_enums()?;
         Ok(command)
     }
 
     /// Refuses enumerations with numbers that this binary does not know: they would read as defaults.
-    fn check_numbers(&self) -> Result<(), DecodeError> {
+    fn check_enums(&self) -> Result<(), DecodeError> {
         match self {
             Self::WriteObjects(write) => check_write(write),
             Self::StageObjects(stage) => check_write(&stage.write),
-            Self::MoveRollout(step) => known::<RolloutStep>(step.step, "step of a rollout"),
-            Self::Register(instance) => check_instance(instance),
+            Self::MoveRollout(step) => check_enum::<RolloutStep>(step.step, "step of a rollout"),
+            Self::Register(instance) => check_instance_enums(instance),
             Self::Observe(observe) => check_observe(observe),
             Self::ReportHealth(report) => {
                 let mut changes = report.changes.iter();
-                changes.try_for_each(|change| known::<Health>(change.health, "health"))
+                changes.try_for_each(|change| check_enum::<Health>(change.health, "health"))
             }
-            Self::CreateToken(token) => known::<TokenPurpose>(token.purpose, "token purpose"),
+            Self::CreateToken(token) => check_enum::<TokenPurpose>(token.purpose, "token purpose"),
             Self::Issue(issue) => {
                 let mut certificates = issue.certificates.iter();
                 certificates.try_for_each(|certificate| check_record(&certificate.record))
             }
             Self::SetTrust(trust) => {
                 let mut roots = trust.roots.iter();
-                roots.try_for_each(|root| known::<RootPhase>(root.phase, "root phase"))
+                roots.try_for_each(|root| check_enum::<RootPhase>(root.phase, "root phase"))
             }
             Self::SetLevel(set) if !LEVELS.contains(&set.level) => Err(DecodeError::Unknown {
                 what: "feature level",
@@ -462,32 +462,32 @@ impl Command {
 fn check_write(write: &WriteObjects) -> Result<(), DecodeError> {
     let puts = write.puts.iter().map(|put| &put.key);
     let mut keys = puts.chain(write.deletes.iter().map(|delete| &delete.key));
-    keys.try_for_each(|key| known::<Kind>(key.kind, "kind"))
+    keys.try_for_each(|key| check_enum::<Kind>(key.kind, "kind"))
 }
 
 /// Refuses a record that says more than this binary knows: its hash would be another here. `apply` refuses what is none at all.
 fn check_record(record: &Bytes) -> Result<(), DecodeError> {
-    match message::<IssuanceRecord>(record.clone(), "an issuance record") {
-        Err(error @ DecodeError::Fields(_)) => Err(error),
+    match decode_strict::<IssuanceRecord>(record.clone(), "an issuance record") {
+        Err(error @ DecodeError::UnknownFields(_)) => Err(error),
         _ => Ok(()),
     }
 }
 
 fn check_observe(observe: &Observe) -> Result<(), DecodeError> {
     let objects = observe.objects.iter().map(|object| &object.key);
-    let mut keys = objects.chain(&observe.gone_objects);
-    keys.try_for_each(|key| known::<Kind>(key.kind, "kind"))?;
-    observe.pods.iter().try_for_each(check_instance)
+    let mut keys = objects.chain(&observe.deleted_objects);
+    keys.try_for_each(|key| check_enum::<Kind>(key.kind, "kind"))?;
+    observe.pods.iter().try_for_each(check_instance_enums)
 }
 
 /// Refuses enumerations of an instance that this binary does not know.
-pub(super) fn check_instance(instance: &Instance) -> Result<(), DecodeError> {
-    known::<MeshMode>(instance.mesh, "mesh mode")?;
-    known::<Health>(instance.other_ports.unwrap_or(0), "health")?;
-    known::<AccessLog>(instance.access_log.unwrap_or(0), "access log")?;
+pub(super) fn check_instance_enums(instance: &Instance) -> Result<(), DecodeError> {
+    check_enum::<MeshMode>(instance.mesh, "mesh mode")?;
+    check_enum::<Health>(instance.other_ports.unwrap_or(0), "health")?;
+    check_enum::<AccessLog>(instance.access_log.unwrap_or(0), "access log")?;
     for port in &instance.ports {
-        known::<Protocol>(port.protocol, "protocol")?;
-        known::<Health>(port.health, "health")?;
+        check_enum::<Protocol>(port.protocol, "protocol")?;
+        check_enum::<Health>(port.health, "health")?;
     }
     Ok(())
 }

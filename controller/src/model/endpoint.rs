@@ -11,7 +11,7 @@ use super::{
 
 /// One place that serves a port of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct ServiceEndpoint {
     /// The workload.
     pub name: Name,
     /// At least one.
@@ -42,7 +42,7 @@ pub(super) type LabelIndex = OrdMap<(String, String, String), OrdSet<String>>;
 impl Mesh {
     /// Returns the endpoints of a Service port, ready or not: first those that the selector
     /// matches, then those that EndpointSlices list.
-    pub fn endpoints(&self, service: &Name, port: u16) -> Vec<Endpoint> {
+    pub fn endpoints(&self, service: &Name, port: u16) -> Vec<ServiceEndpoint> {
         let Some(entry) = self.services.get(service) else {
             return Vec::new();
         };
@@ -53,7 +53,7 @@ impl Mesh {
         let selected = self.select(&service.namespace, &spec.selector);
         let selected = selected.iter();
         let selected = selected.filter(|name| self.slice_instance(name).is_none());
-        let mut endpoints: Vec<Endpoint> = selected
+        let mut endpoints: Vec<ServiceEndpoint> = selected
             .filter_map(|name| self.endpoint(name, service_port))
             .collect();
         // kube-proxy takes the conditions in an EndpointSlice as they are written.
@@ -66,25 +66,29 @@ impl Mesh {
         endpoints.extend(self.slice_endpoints(service, service_port));
         // No client would accept a revoked certificate.
         endpoints.retain(|endpoint| !self.revocations.contains_key(&endpoint.identity));
-        let in_family = |endpoint| self.in_family(endpoint, &spec.cluster_ips);
-        endpoints.into_iter().filter_map(in_family).collect()
+        let prefer_family = |endpoint| self.prefer_ip_family(endpoint, &spec.cluster_ips);
+        endpoints.into_iter().filter_map(prefer_family).collect()
     }
 
     /// Where Kubernetes gave a service addresses of one family alone, its endpoints' addresses of that family come first, by which they are called: a program
     /// may listen for no other. None where somebody has written the endpoint down for the other family: kube-proxy leaves it out, too.
-    fn in_family(&self, mut endpoint: Endpoint, cluster_ips: &[IpAddr]) -> Option<Endpoint> {
+    fn prefer_ip_family(
+        &self,
+        mut endpoint: ServiceEndpoint,
+        cluster_ips: &[IpAddr],
+    ) -> Option<ServiceEndpoint> {
         let has_v4 = cluster_ips.iter().any(IpAddr::is_ipv4);
         let has_v6 = cluster_ips.iter().any(IpAddr::is_ipv6);
         if has_v4 == has_v6 {
             return Some(endpoint);
         }
-        let is_other = |address: &IpAddr| address.is_ipv4() != has_v4;
-        endpoint.addresses.sort_by_key(is_other);
+        let is_other_family = |address: &IpAddr| address.is_ipv4() != has_v4;
+        endpoint.addresses.sort_by_key(is_other_family);
         let entry = self.instances.get(&endpoint.name);
-        let is_written =
+        let is_from_slice =
             entry.is_some_and(|entry| entry.instance.source.is_some() && !entry.instance.is_pod());
-        let is_left_out = is_written && endpoint.addresses.first().is_some_and(is_other);
-        (!is_left_out).then_some(endpoint)
+        let is_excluded = is_from_slice && endpoint.addresses.first().is_some_and(is_other_family);
+        (!is_excluded).then_some(endpoint)
     }
 
     /// The names of workloads and instances of a namespace that a selector finds, in order.
@@ -164,7 +168,11 @@ impl Mesh {
     }
 
     /// Where a workload serves a port of a service that selects it.
-    pub(super) fn endpoint(&self, name: &Name, service_port: &ServicePort) -> Option<Endpoint> {
+    pub(super) fn endpoint(
+        &self,
+        name: &Name,
+        service_port: &ServicePort,
+    ) -> Option<ServiceEndpoint> {
         let workload = self.workloads.get(name);
         let workload_changed = workload.map_or(0, |entry| entry.changed_at);
         let spec = workload.map(|entry| &entry.object.spec);
@@ -173,7 +181,7 @@ impl Mesh {
                 let changed_at = entry.changed_at.max(workload_changed);
                 let endpoint = instance_endpoint(&entry.instance, spec, service_port, changed_at)?;
                 match self.pod_behind(&entry.instance) {
-                    Some(pod) => Endpoint {
+                    Some(pod) => ServiceEndpoint {
                         mesh: pod.instance.mesh(),
                         mesh_port: u16::try_from(pod.instance.mesh_port).unwrap_or(0),
                         identity: pod.instance.identity.clone(),
@@ -187,11 +195,11 @@ impl Mesh {
         };
         // Whoever may write in a namespace of Kubernetes' must not lead callers to what listens for them alone. The API server does not see to that: to it
         // `127.0.0.1` is a good name in an EndpointSlice of names, and a node says itself which addresses its pods have.
-        let is_asked_who_it_is = endpoint.mesh != MeshMode::None;
-        let leads_home = !is_asked_who_it_is
-            && self.is_of_kubernetes(&name.namespace)
+        let is_authenticated = endpoint.mesh != MeshMode::None;
+        let targets_localhost = !is_authenticated
+            && self.is_k8s_namespace(&name.namespace)
             && endpoint.addresses.iter().any(is_host_local);
-        (!leads_home).then_some(endpoint)
+        (!targets_localhost).then_some(endpoint)
     }
 }
 
@@ -212,13 +220,13 @@ fn instance_endpoint(
     workload: Option<&WorkloadSpec>,
     service_port: &ServicePort,
     changed_at: u64,
-) -> Option<Endpoint> {
+) -> Option<ServiceEndpoint> {
     let number = match service_port.target() {
         PortRef::Number(number) => number,
-        PortRef::Name(wanted) => {
-            let named = instance.ports.iter().find(|port| port.name == wanted);
+        PortRef::Name(port_name) => {
+            let named = instance.ports.iter().find(|port| port.name == port_name);
             let number = named.and_then(|port| u16::try_from(port.port).ok());
-            number.or_else(|| workload_port(workload?, &wanted))?
+            number.or_else(|| workload_port(workload?, &port_name))?
         }
     };
     let health = instance.health_of(number)?;
@@ -227,7 +235,7 @@ fn instance_endpoint(
         _ => instance.locality.clone(),
     };
     let addresses: Vec<IpAddr> = instance.ip_addresses().collect();
-    (!addresses.is_empty()).then(|| Endpoint {
+    (!addresses.is_empty()).then(|| ServiceEndpoint {
         name: instance.name.clone(),
         addresses,
         port: number,
@@ -248,15 +256,15 @@ fn workload_endpoint(
     spec: &WorkloadSpec,
     service_port: &ServicePort,
     changed_at: u64,
-) -> Option<Endpoint> {
+) -> Option<ServiceEndpoint> {
     let port = match service_port.target() {
         PortRef::Number(number) => {
             let listed = spec.ports.is_empty() || spec.ports.iter().any(|port| port.port == number);
             listed.then_some(number)?
         }
-        PortRef::Name(wanted) => workload_port(spec, &wanted)?,
+        PortRef::Name(port_name) => workload_port(spec, &port_name)?,
     };
-    (!spec.addresses.is_empty()).then(|| Endpoint {
+    (!spec.addresses.is_empty()).then(|| ServiceEndpoint {
         name: name.clone(),
         addresses: spec.addresses.clone(),
         port,

@@ -80,9 +80,7 @@ fn remove<K: Ord + Clone>(index: &mut Owners<K>, keys: impl Iterator<Item = K>, 
 impl Instance {
     /// Returns the addresses of the node that a pod runs on.
     pub fn node_ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        self.node_addresses
-            .iter()
-            .filter_map(|one| one.parse().ok())
+        self.node_addresses.iter().filter_map(|ip| ip.parse().ok())
     }
 }
 
@@ -91,33 +89,35 @@ impl Mesh {
     ///
     /// Any namespace can claim any external IP, so virtual IPs, cluster IPs, node ports and the
     /// addresses of meshed pods take precedence.
-    pub fn service_at(&self, at: SocketAddr) -> Option<(&Name, u16)> {
-        if let Some(service) = self.vip_owner(&at.ip()) {
-            return Some((service, at.port()));
+    pub fn service_at(&self, address: SocketAddr) -> Option<(&Name, u16)> {
+        if let Some(service) = self.vip_owner(&address.ip()) {
+            return Some((service, address.port()));
         }
         if self.level < KUBE_PROXY_LEVEL {
             return None;
         }
-        let exposed = self.at_node_port(at).or_else(|| self.at_external_ip(at))?;
-        let pod = self.pod_at(&at.ip());
+        let exposed = self
+            .at_node_port(address)
+            .or_else(|| self.at_external_ip(address))?;
+        let pod = self.pod_at(&address.ip());
         let is_meshed_pod = pod.is_some_and(|pod| pod.instance.mesh() != MeshMode::None);
         (!is_meshed_pod).then_some(exposed)
     }
 
-    fn at_external_ip(&self, at: SocketAddr) -> Option<(&Name, u16)> {
-        let mut names = self.exposure.addresses.get(&at.ip())?.iter();
+    fn at_external_ip(&self, address: SocketAddr) -> Option<(&Name, u16)> {
+        let mut names = self.exposure.addresses.get(&address.ip())?.iter();
         names.find_map(|name| {
-            let port = self.services.get(name)?.object.spec.port(at.port())?;
+            let port = self.services.get(name)?.object.spec.port(address.port())?;
             Some((name, port.port))
         })
     }
 
-    fn at_node_port(&self, at: SocketAddr) -> Option<(&Name, u16)> {
-        let names = self.exposure.node_ports.get(&at.port())?.iter();
+    fn at_node_port(&self, address: SocketAddr) -> Option<(&Name, u16)> {
+        let names = self.exposure.node_ports.get(&address.port())?.iter();
         let services = names.filter_map(|name| self.services.get_key_value(name));
         let (name, entry) = services.max_by_key(|(_, entry)| entry.changed_at)?;
-        let port = entry.object.spec.exposure.node_ports.get(&at.port())?;
-        self.is_node(&at.ip()).then_some((name, *port))
+        let port = entry.object.spec.exposure.node_ports.get(&address.port())?;
+        self.is_node(&address.ip()).then_some((name, *port))
     }
 
     /// Returns whether an address belongs to a node that runs a pod.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{KUBE_PROXY_LEVEL, Name, Source, kinds::AccessLog};
+use super::{K8sSource, KUBE_PROXY_LEVEL, Name, kinds::AccessLog};
 
 /// How the bytes of a port are understood.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -78,7 +78,7 @@ pub struct Instance {
     pub other_ports: Option<i32>,
     /// Set: it is a pod, and Kubernetes says what it is. Absent: its sidecar registered it.
     #[prost(message, optional, tag = "12")]
-    pub source: Option<Source>,
+    pub source: Option<K8sSource>,
     /// The node that a pod runs on.
     #[prost(string, tag = "13")]
     pub node: String,
@@ -159,5 +159,5 @@ pub struct InstancePort {
     pub health: i32,
     /// Where the application listens, for the Envoy beside it; empty: at the port on 127.0.0.1.
     #[prost(string, tag = "5")]
-    pub application: String,
+    pub app_address: String,
 }

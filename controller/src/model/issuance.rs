@@ -53,7 +53,7 @@ pub struct IssuanceRecord {
 
 impl IssuanceRecord {
     /// Whether its chain leads to this root, as far as it says.
-    pub fn leads_to(&self, root: &Root) -> bool {
+    pub fn chains_to(&self, root: &Root) -> bool {
         self.root_sha256.is_empty() || self.root_sha256[..] == root.sha256()
     }
 
@@ -71,13 +71,13 @@ impl IssuanceRecord {
 
 /// The part of the issuance log that is still of use: the head of the chain and the records from the first unexpired on.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Issuance {
+pub struct IssuanceLog {
     pub(super) count: u64,
     pub(super) head: Bytes,
     pub(super) records: OrdMap<u64, Arc<IssuanceRecord>>,
 }
 
-impl Issuance {
+impl IssuanceLog {
     /// How many certificates were ever issued; the last record's number.
     pub const fn count(&self) -> u64 {
         self.count
@@ -105,8 +105,8 @@ impl Issuance {
     }
 
     /// Drops expired records from the front only, so that what is kept is one unbroken piece of the chain.
-    pub(super) fn expire(&mut self, now_seconds: i64, at_most: usize) {
-        for _ in 0..at_most {
+    pub(super) fn expire(&mut self, now_seconds: i64, max: usize) {
+        for _ in 0..max {
             match self.records.get_min() {
                 Some((number, record)) if record.not_after < now_seconds => {
                     let number = *number;

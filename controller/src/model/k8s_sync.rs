@@ -7,7 +7,7 @@ use super::{Instance, Kind, Name, ObjectKey, State};
 
 /// An object of Kubernetes', as one of its versions.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
-pub struct Source {
+pub struct K8sSource {
     /// `metadata.uid`: an object that is made anew under its name has another.
     #[prost(string, tag = "1")]
     pub uid: String,
@@ -27,19 +27,19 @@ pub struct Observe {
     pub namespaces: Vec<String>,
     /// Namespaces that are gone, with all that is left in them.
     #[prost(string, repeated, tag = "3")]
-    pub gone_namespaces: Vec<String>,
+    pub deleted_namespaces: Vec<String>,
     /// Objects that are new or have changed.
     #[prost(message, repeated, tag = "4")]
     pub objects: Vec<ObservedObject>,
     /// Objects that are gone.
     #[prost(message, repeated, tag = "5")]
-    pub gone_objects: Vec<ObjectKey>,
+    pub deleted_objects: Vec<ObjectKey>,
     /// Pods that are new or have changed; each has a `source`.
     #[prost(message, repeated, tag = "6")]
     pub pods: Vec<Instance>,
     /// Pods that are gone, or have ended.
     #[prost(message, repeated, tag = "7")]
-    pub gone_pods: Vec<Name>,
+    pub deleted_pods: Vec<Name>,
 }
 
 /// An object as Kubernetes has it.
@@ -53,15 +53,15 @@ pub struct ObservedObject {
     pub json: String,
     /// What it was made from.
     #[prost(message, required, tag = "3")]
-    pub source: Source,
+    pub source: K8sSource,
 }
 
 impl Observe {
     /// How many parts it has.
     pub fn len(&self) -> usize {
-        let namespaces = self.namespaces.len() + self.gone_namespaces.len();
-        let objects = self.objects.len() + self.gone_objects.len();
-        namespaces + objects + self.pods.len() + self.gone_pods.len()
+        let namespaces = self.namespaces.len() + self.deleted_namespaces.len();
+        let objects = self.objects.len() + self.deleted_objects.len();
+        namespaces + objects + self.pods.len() + self.deleted_pods.len()
     }
 
     /// Whether it says nothing.
@@ -72,9 +72,9 @@ impl Observe {
 
 /// Who writes the objects of one kind in one namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writer {
+pub enum ManagedBy {
     /// People, with `maille apply`.
-    People,
+    Cli,
     /// Kubernetes: people write there.
     Kubernetes,
 }
@@ -82,24 +82,24 @@ pub enum Writer {
 impl State {
     /// Who writes a kind in a namespace; none: whoever comes first. Services of a namespace of Kubernetes' are its own; of every other kind there, and of
     /// the mesh's settings, the one writes who has written one that is still there. So neither overwrites the other, and nobody has to look in two places.
-    pub fn writer(&self, kind: Kind, namespace: &str) -> Option<Writer> {
-        let belongs = self.mesh.is_of_kubernetes(namespace);
+    pub fn managed_by(&self, kind: Kind, namespace: &str) -> Option<ManagedBy> {
+        let is_k8s = self.mesh.is_k8s_namespace(namespace);
         match kind {
-            Kind::Service if belongs => return Some(Writer::Kubernetes),
+            Kind::Service if is_k8s => return Some(ManagedBy::Kubernetes),
             Kind::MeshSettings => {}
-            _ if !belongs => return Some(Writer::People),
+            _ if !is_k8s => return Some(ManagedBy::Cli),
             _ => {}
         }
-        let first = self.mesh.first_of(kind, namespace)?;
+        let first = self.mesh.first_in_namespace(kind, namespace)?;
         let key = ObjectKey::new(kind, first.clone());
         Some(match self.observed.contains_key(&key) {
-            true => Writer::Kubernetes,
-            false => Writer::People,
+            true => ManagedBy::Kubernetes,
+            false => ManagedBy::Cli,
         })
     }
 
     /// Whether what Kubernetes says of an object counts.
-    pub fn may_observe(&self, key: &ObjectKey) -> bool {
-        self.writer(key.kind(), &key.name.namespace) != Some(Writer::People)
+    pub fn may_sync(&self, key: &ObjectKey) -> bool {
+        self.managed_by(key.kind(), &key.name.namespace) != Some(ManagedBy::Cli)
     }
 }

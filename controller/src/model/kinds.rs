@@ -33,7 +33,7 @@ pub use object::{AnyObject, Kind, KindError, Object, Spec};
 pub use route::RouteSpec;
 pub use service::{
     AppProtocol, InternalTrafficPolicy, PortRef, Service, ServicePort, ServiceSpec, ServiceType,
-    SessionAffinity, TrafficDistribution, Transport,
+    SessionAffinity, TrafficDistribution, TransportProtocol,
 };
 pub use tcp_route::{TcpRoute, TcpRouteSpec};
 pub use tls_route::{TlsRoute, TlsRouteSpec};

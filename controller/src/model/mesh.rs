@@ -20,11 +20,11 @@ use super::{
     vip::Vip,
 };
 
-pub use diff::Change;
+pub use diff::MeshChange;
 
 /// A stored object.
 #[derive(Clone, Debug)]
-pub struct Entry<S> {
+pub struct ObjectEntry<S> {
     /// Parsed.
     pub object: Object<S>,
     /// As it is stored: canonical JSON.
@@ -35,7 +35,7 @@ pub struct Entry<S> {
     pub author: Arc<str>,
 }
 
-impl<S> PartialEq for Entry<S> {
+impl<S> PartialEq for ObjectEntry<S> {
     fn eq(&self, other: &Self) -> bool {
         self.changed_at == other.changed_at
             && self.json == other.json
@@ -43,10 +43,10 @@ impl<S> PartialEq for Entry<S> {
     }
 }
 
-impl<S> Eq for Entry<S> {}
+impl<S> Eq for ObjectEntry<S> {}
 
 /// All objects of one kind.
-pub type Table<S> = OrdMap<Name, Arc<Entry<S>>>;
+pub type ObjectTable<S> = OrdMap<Name, Arc<ObjectEntry<S>>>;
 
 /// A stored instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,15 +68,15 @@ pub struct Mesh {
     pub(super) roots_changed_at: u64,
     pub(super) revocations: Revocations,
     pub(super) revoked_at: u64,
-    pub(super) services: Table<ServiceSpec>,
-    pub(super) http_routes: Table<HttpRouteSpec>,
-    pub(super) grpc_routes: Table<GrpcRouteSpec>,
-    pub(super) tls_routes: Table<TlsRouteSpec>,
-    pub(super) tcp_routes: Table<TcpRouteSpec>,
-    pub(super) workloads: Table<WorkloadSpec>,
-    pub(super) authorization_policies: Table<AuthorizationPolicySpec>,
-    pub(super) traffic_policies: Table<TrafficPolicySpec>,
-    pub(super) settings: Table<MeshSettingsSpec>,
+    pub(super) services: ObjectTable<ServiceSpec>,
+    pub(super) http_routes: ObjectTable<HttpRouteSpec>,
+    pub(super) grpc_routes: ObjectTable<GrpcRouteSpec>,
+    pub(super) tls_routes: ObjectTable<TlsRouteSpec>,
+    pub(super) tcp_routes: ObjectTable<TcpRouteSpec>,
+    pub(super) workloads: ObjectTable<WorkloadSpec>,
+    pub(super) authorization_policies: ObjectTable<AuthorizationPolicySpec>,
+    pub(super) traffic_policies: ObjectTable<TrafficPolicySpec>,
+    pub(super) settings: ObjectTable<MeshSettingsSpec>,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
@@ -89,7 +89,7 @@ pub struct Mesh {
     /// Derived from `services` and `instances`.
     pub(super) exposure: ExposureIndex,
     /// The namespaces that belong to Kubernetes.
-    pub(super) kubernetes: OrdSet<String>,
+    pub(super) k8s_namespaces: OrdSet<String>,
     /// Derived from the routes.
     pub(super) attachments: AttachmentIndex,
     /// Derived from `instances` and `workloads`.
@@ -144,47 +144,47 @@ impl Mesh {
     }
 
     /// Services.
-    pub const fn services(&self) -> &Table<ServiceSpec> {
+    pub const fn services(&self) -> &ObjectTable<ServiceSpec> {
         &self.services
     }
 
     /// HTTP routes.
-    pub const fn http_routes(&self) -> &Table<HttpRouteSpec> {
+    pub const fn http_routes(&self) -> &ObjectTable<HttpRouteSpec> {
         &self.http_routes
     }
 
     /// gRPC routes.
-    pub const fn grpc_routes(&self) -> &Table<GrpcRouteSpec> {
+    pub const fn grpc_routes(&self) -> &ObjectTable<GrpcRouteSpec> {
         &self.grpc_routes
     }
 
     /// TLS routes.
-    pub const fn tls_routes(&self) -> &Table<TlsRouteSpec> {
+    pub const fn tls_routes(&self) -> &ObjectTable<TlsRouteSpec> {
         &self.tls_routes
     }
 
     /// TCP routes.
-    pub const fn tcp_routes(&self) -> &Table<TcpRouteSpec> {
+    pub const fn tcp_routes(&self) -> &ObjectTable<TcpRouteSpec> {
         &self.tcp_routes
     }
 
     /// Workloads as operators describe them.
-    pub const fn workloads(&self) -> &Table<WorkloadSpec> {
+    pub const fn workloads(&self) -> &ObjectTable<WorkloadSpec> {
         &self.workloads
     }
 
     /// Authorization policies.
-    pub const fn authorization_policies(&self) -> &Table<AuthorizationPolicySpec> {
+    pub const fn authorization_policies(&self) -> &ObjectTable<AuthorizationPolicySpec> {
         &self.authorization_policies
     }
 
     /// Traffic policies.
-    pub const fn traffic_policies(&self) -> &Table<TrafficPolicySpec> {
+    pub const fn traffic_policies(&self) -> &ObjectTable<TrafficPolicySpec> {
         &self.traffic_policies
     }
 
     /// The one `MeshSettings`, where it was written.
-    pub fn settings(&self) -> Option<&Arc<Entry<MeshSettingsSpec>>> {
+    pub fn settings(&self) -> Option<&Arc<ObjectEntry<MeshSettingsSpec>>> {
         self.settings.get(&settings_name())
     }
 
@@ -199,7 +199,7 @@ impl Mesh {
     }
 
     /// How many services have no virtual addresses, since none were left for them.
-    pub fn unaddressed(&self) -> usize {
+    pub fn unaddressed_count(&self) -> usize {
         self.services.len().saturating_sub(self.vips.len())
     }
 
@@ -210,8 +210,8 @@ impl Mesh {
 
     /// Which service has this virtual address, of the mesh's or of Kubernetes'. Of several that Kubernetes gave it, the one that changed last.
     pub fn vip_owner(&self, address: &IpAddr) -> Option<&Name> {
-        let own = self.vip_owners.get(address);
-        own.or_else(|| {
+        let owner = self.vip_owners.get(address);
+        owner.or_else(|| {
             let (_, service) = self.cluster_ips.get(address)?.get_max()?;
             Some(service)
         })
@@ -219,84 +219,88 @@ impl Mesh {
 
     /// All virtual addresses of a service: the mesh's, then those that Kubernetes gave it.
     pub fn addresses_of(&self, service: &Name) -> Vec<IpAddr> {
-        let own = self.vips.get(service).map(Vip::addresses);
+        let mesh_vips = self.vips.get(service).map(Vip::addresses);
         let spec = self.services.get(service).map(|entry| &entry.object.spec);
-        let given = spec.into_iter().flat_map(|spec| &spec.cluster_ips);
-        own.into_iter().flatten().chain(given.copied()).collect()
+        let cluster_ips = spec.into_iter().flat_map(|spec| &spec.cluster_ips);
+        mesh_vips
+            .into_iter()
+            .flatten()
+            .chain(cluster_ips.copied())
+            .collect()
     }
 
     /// Whether a namespace belongs to Kubernetes.
-    pub fn is_of_kubernetes(&self, namespace: &str) -> bool {
-        self.kubernetes.contains(namespace)
+    pub fn is_k8s_namespace(&self, namespace: &str) -> bool {
+        self.k8s_namespaces.contains(namespace)
     }
 
     /// Whether a host may have this name. In a namespace of Kubernetes' a `Workload` with its service account has to say so.
-    pub fn takes_host(&self, name: &Name) -> bool {
+    pub fn accepts_host(&self, name: &Name) -> bool {
         let workload = self.workloads.get(name);
-        !self.is_of_kubernetes(&name.namespace)
-            || workload.is_some_and(|one| one.object.spec.service_account.is_some())
+        !self.is_k8s_namespace(&name.namespace)
+            || workload.is_some_and(|entry| entry.object.spec.service_account.is_some())
     }
 
     /// The namespaces that belong to Kubernetes.
-    pub const fn kubernetes(&self) -> &OrdSet<String> {
-        &self.kubernetes
+    pub const fn k8s_namespaces(&self) -> &OrdSet<String> {
+        &self.k8s_namespaces
     }
 
     /// The stored text of an object with its `changed_at` and author.
-    pub fn stored(&self, key: &ObjectKey) -> Option<Stored<'_>> {
-        fn of<'a, S>(table: &'a Table<S>, name: &Name) -> Option<Stored<'a>> {
+    pub fn stored(&self, key: &ObjectKey) -> Option<StoredObject<'_>> {
+        fn in_table<'a, S>(table: &'a ObjectTable<S>, name: &Name) -> Option<StoredObject<'a>> {
             table.get(name).map(|entry| stored(entry))
         }
         match key.kind() {
-            Kind::Service => of(&self.services, &key.name),
-            Kind::HttpRoute => of(&self.http_routes, &key.name),
-            Kind::GrpcRoute => of(&self.grpc_routes, &key.name),
-            Kind::TlsRoute => of(&self.tls_routes, &key.name),
-            Kind::TcpRoute => of(&self.tcp_routes, &key.name),
-            Kind::Workload => of(&self.workloads, &key.name),
-            Kind::AuthorizationPolicy => of(&self.authorization_policies, &key.name),
-            Kind::TrafficPolicy => of(&self.traffic_policies, &key.name),
-            Kind::MeshSettings => of(&self.settings, &key.name),
+            Kind::Service => in_table(&self.services, &key.name),
+            Kind::HttpRoute => in_table(&self.http_routes, &key.name),
+            Kind::GrpcRoute => in_table(&self.grpc_routes, &key.name),
+            Kind::TlsRoute => in_table(&self.tls_routes, &key.name),
+            Kind::TcpRoute => in_table(&self.tcp_routes, &key.name),
+            Kind::Workload => in_table(&self.workloads, &key.name),
+            Kind::AuthorizationPolicy => in_table(&self.authorization_policies, &key.name),
+            Kind::TrafficPolicy => in_table(&self.traffic_policies, &key.name),
+            Kind::MeshSettings => in_table(&self.settings, &key.name),
         }
     }
 
     /// Every object of a kind, by name.
-    pub fn stored_of(&self, kind: Kind) -> Vec<(&Name, Stored<'_>)> {
-        fn of<S>(table: &Table<S>) -> Vec<(&Name, Stored<'_>)> {
+    pub fn list_stored(&self, kind: Kind) -> Vec<(&Name, StoredObject<'_>)> {
+        fn in_table<S>(table: &ObjectTable<S>) -> Vec<(&Name, StoredObject<'_>)> {
             table
                 .iter()
                 .map(|(name, entry)| (name, stored(entry)))
                 .collect()
         }
         match kind {
-            Kind::Service => of(&self.services),
-            Kind::HttpRoute => of(&self.http_routes),
-            Kind::GrpcRoute => of(&self.grpc_routes),
-            Kind::TlsRoute => of(&self.tls_routes),
-            Kind::TcpRoute => of(&self.tcp_routes),
-            Kind::Workload => of(&self.workloads),
-            Kind::AuthorizationPolicy => of(&self.authorization_policies),
-            Kind::TrafficPolicy => of(&self.traffic_policies),
-            Kind::MeshSettings => of(&self.settings),
+            Kind::Service => in_table(&self.services),
+            Kind::HttpRoute => in_table(&self.http_routes),
+            Kind::GrpcRoute => in_table(&self.grpc_routes),
+            Kind::TlsRoute => in_table(&self.tls_routes),
+            Kind::TcpRoute => in_table(&self.tcp_routes),
+            Kind::Workload => in_table(&self.workloads),
+            Kind::AuthorizationPolicy => in_table(&self.authorization_policies),
+            Kind::TrafficPolicy => in_table(&self.traffic_policies),
+            Kind::MeshSettings => in_table(&self.settings),
         }
     }
 
     /// The first object of a kind in a namespace, by name.
-    pub fn first_of(&self, kind: Kind, namespace: &str) -> Option<&Name> {
-        fn of<'a, S>(table: &'a Table<S>, namespace: &str) -> Option<&'a Name> {
+    pub fn first_in_namespace(&self, kind: Kind, namespace: &str) -> Option<&Name> {
+        fn in_table<'a, S>(table: &'a ObjectTable<S>, namespace: &str) -> Option<&'a Name> {
             let (first, _) = table.range(Name::new(namespace, "")..).next()?;
             (first.namespace == namespace).then_some(first)
         }
         match kind {
-            Kind::Service => of(&self.services, namespace),
-            Kind::HttpRoute => of(&self.http_routes, namespace),
-            Kind::GrpcRoute => of(&self.grpc_routes, namespace),
-            Kind::TlsRoute => of(&self.tls_routes, namespace),
-            Kind::TcpRoute => of(&self.tcp_routes, namespace),
-            Kind::Workload => of(&self.workloads, namespace),
-            Kind::AuthorizationPolicy => of(&self.authorization_policies, namespace),
-            Kind::TrafficPolicy => of(&self.traffic_policies, namespace),
-            Kind::MeshSettings => of(&self.settings, namespace),
+            Kind::Service => in_table(&self.services, namespace),
+            Kind::HttpRoute => in_table(&self.http_routes, namespace),
+            Kind::GrpcRoute => in_table(&self.grpc_routes, namespace),
+            Kind::TlsRoute => in_table(&self.tls_routes, namespace),
+            Kind::TcpRoute => in_table(&self.tcp_routes, namespace),
+            Kind::Workload => in_table(&self.workloads, namespace),
+            Kind::AuthorizationPolicy => in_table(&self.authorization_policies, namespace),
+            Kind::TrafficPolicy => in_table(&self.traffic_policies, namespace),
+            Kind::MeshSettings => in_table(&self.settings, namespace),
         }
     }
 
@@ -326,7 +330,7 @@ impl Mesh {
         let metadata = object.metadata();
         let name = Name::new(metadata.namespace.as_str(), metadata.name.as_str());
         let key = ObjectKey::new(object.kind(), name.clone());
-        let stamp = Stamp {
+        let meta = EntryMeta {
             name,
             json,
             changed_at,
@@ -335,41 +339,41 @@ impl Mesh {
         self.detach(&key);
         let existed = match object {
             AnyObject::Service(object) => {
-                self.give_back_addresses(&stamp.name);
+                self.unindex_addresses(&meta.name);
                 for address in &object.spec.cluster_ips {
                     let services = self.cluster_ips.entry(*address).or_default();
-                    services.insert((changed_at, stamp.name.clone()));
+                    services.insert((changed_at, meta.name.clone()));
                 }
-                self.exposure.add_service(&stamp.name, &object.spec);
-                stamp.put(&mut self.services, object)
+                self.exposure.add_service(&meta.name, &object.spec);
+                meta.put(&mut self.services, object)
             }
-            AnyObject::HttpRoute(object) => stamp.put(&mut self.http_routes, object),
-            AnyObject::GrpcRoute(object) => stamp.put(&mut self.grpc_routes, object),
-            AnyObject::TlsRoute(object) => stamp.put(&mut self.tls_routes, object),
-            AnyObject::TcpRoute(object) => stamp.put(&mut self.tcp_routes, object),
+            AnyObject::HttpRoute(object) => meta.put(&mut self.http_routes, object),
+            AnyObject::GrpcRoute(object) => meta.put(&mut self.grpc_routes, object),
+            AnyObject::TlsRoute(object) => meta.put(&mut self.tls_routes, object),
+            AnyObject::TcpRoute(object) => meta.put(&mut self.tcp_routes, object),
             AnyObject::Workload(object) => {
-                let name = stamp.name.clone();
+                let name = meta.name.clone();
                 let before = self.merged_labels(&name);
-                let existed = stamp.put(&mut self.workloads, object);
+                let existed = meta.put(&mut self.workloads, object);
                 self.reindex_labels(&name, before);
                 existed
             }
             AnyObject::AuthorizationPolicy(object) => {
-                stamp.put(&mut self.authorization_policies, object)
+                meta.put(&mut self.authorization_policies, object)
             }
-            AnyObject::TrafficPolicy(object) => stamp.put(&mut self.traffic_policies, object),
-            AnyObject::MeshSettings(object) => stamp.put(&mut self.settings, object),
+            AnyObject::TrafficPolicy(object) => meta.put(&mut self.traffic_policies, object),
+            AnyObject::MeshSettings(object) => meta.put(&mut self.settings, object),
         };
         self.attach(&key);
         existed
     }
 
     /// Takes an object out; gives back whether it was there.
-    pub(super) fn take(&mut self, key: &ObjectKey) -> bool {
+    pub(super) fn remove(&mut self, key: &ObjectKey) -> bool {
         self.detach(key);
         match key.kind() {
             Kind::Service => {
-                self.give_back_addresses(&key.name);
+                self.unindex_addresses(&key.name);
                 self.services.remove(&key.name).is_some()
             }
             Kind::HttpRoute => self.http_routes.remove(&key.name).is_some(),
@@ -389,15 +393,15 @@ impl Mesh {
     }
 
     /// Takes the addresses of Kubernetes' from a service.
-    fn give_back_addresses(&mut self, service: &Name) {
+    fn unindex_addresses(&mut self, service: &Name) {
         let Some(entry) = self.services.get(service) else {
             return;
         };
         self.exposure.remove_service(service, &entry.object.spec);
-        let held = (entry.changed_at, service.clone());
+        let index_key = (entry.changed_at, service.clone());
         for address in &entry.object.spec.cluster_ips {
             let mut services = self.cluster_ips.remove(address).unwrap_or_default();
-            services.remove(&held);
+            services.remove(&index_key);
             if !services.is_empty() {
                 self.cluster_ips.insert(*address, services);
             }
@@ -408,8 +412,8 @@ impl Mesh {
     pub(super) fn put_instance(&mut self, instance: Instance, changed_at: u64) {
         let name = instance.name.clone();
         let before = self.merged_labels(&name);
-        self.forget_pod_addresses(&name);
-        self.note_pod_addresses(&instance);
+        self.unindex_pod(&name);
+        self.index_pod(&instance);
         self.instances.insert(
             name.clone(),
             Arc::new(InstanceEntry {
@@ -421,9 +425,9 @@ impl Mesh {
     }
 
     /// Takes an instance out.
-    pub(super) fn take_instance(&mut self, name: &Name) {
+    pub(super) fn remove_instance(&mut self, name: &Name) {
         let before = self.merged_labels(name);
-        self.forget_pod_addresses(name);
+        self.unindex_pod(name);
         self.instances.remove(name);
         self.reindex_labels(name, before);
     }
@@ -431,7 +435,7 @@ impl Mesh {
 
 /// An object as it is stored.
 #[derive(Clone, Copy, Debug)]
-pub struct Stored<'a> {
+pub struct StoredObject<'a> {
     /// Canonical JSON.
     pub json: &'a Arc<str>,
     /// The mesh index of its last change.
@@ -440,24 +444,24 @@ pub struct Stored<'a> {
     pub author: &'a Arc<str>,
 }
 
-fn stored<S>(entry: &Entry<S>) -> Stored<'_> {
-    Stored {
+fn stored<S>(entry: &ObjectEntry<S>) -> StoredObject<'_> {
+    StoredObject {
         json: &entry.json,
         changed_at: entry.changed_at,
         author: &entry.author,
     }
 }
 
-struct Stamp<'a> {
+struct EntryMeta<'a> {
     name: Name,
     json: &'a str,
     changed_at: u64,
     author: &'a Arc<str>,
 }
 
-impl Stamp<'_> {
-    fn put<S: Spec>(self, table: &mut Table<S>, object: Arc<Object<S>>) -> bool {
-        let entry = Entry {
+impl EntryMeta<'_> {
+    fn put<S: Spec>(self, table: &mut ObjectTable<S>, object: Arc<Object<S>>) -> bool {
+        let entry = ObjectEntry {
             object: Arc::unwrap_or_clone(object),
             json: self.json.into(),
             changed_at: self.changed_at,

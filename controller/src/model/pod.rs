@@ -14,23 +14,27 @@ impl Mesh {
     /// network nobody has a sidecar; or the node of all but the newest has vanished, and nobody has said so yet. Whoever has written an address down does
     /// not have it: else one namespace would decide how everybody calls any host.
     pub fn pod_at(&self, address: &IpAddr) -> Option<&Arc<InstanceEntry>> {
-        let serves = |entry: &&Arc<InstanceEntry>| {
+        let is_serving = |entry: &&Arc<InstanceEntry>| {
             entry.instance.other_ports == Some(Health::Healthy as i32)
         };
         let has_sidecar = |entry: &Arc<InstanceEntry>| entry.instance.mesh() != MeshMode::None;
         let pods = || {
             let names = self.pods_at(address);
-            let seen = names.filter_map(|name| self.instances.get(name));
-            seen.filter(|entry| entry.instance.is_pod())
+            let entries = names.filter_map(|name| self.instances.get(name));
+            entries.filter(|entry| entry.instance.is_pod())
         };
-        let are_several = pods().filter(serves).nth(1).is_some();
-        if are_several && !pods().filter(serves).any(has_sidecar) {
+        let multiple_serving = pods().filter(is_serving).nth(1).is_some();
+        if multiple_serving && !pods().filter(is_serving).any(has_sidecar) {
             return None;
         }
         pods().max_by_key(|entry| {
             let version = entry.instance.source.as_ref();
             let version = version.map_or(0, |source| source.version);
-            (serves(entry), are_several || has_sidecar(entry), version)
+            (
+                is_serving(entry),
+                multiple_serving || has_sidecar(entry),
+                version,
+            )
         })
     }
 
@@ -42,13 +46,13 @@ impl Mesh {
     /// Returns the meshed pod that has the address of an EndpointSlice endpoint.
     ///
     /// Below [`KUBE_PROXY_LEVEL`] the pod must be in the slice's namespace.
-    pub(super) fn pod_behind(&self, written: &Instance) -> Option<&Arc<InstanceEntry>> {
-        if written.source.is_none() || written.mesh() != MeshMode::None {
+    pub(super) fn pod_behind(&self, endpoint: &Instance) -> Option<&Arc<InstanceEntry>> {
+        if endpoint.source.is_none() || endpoint.mesh() != MeshMode::None {
             return None;
         }
-        let pod = self.pod_at(&written.ip_addresses().next()?)?;
-        let is_reachable = pod.instance.name.namespace == written.name.namespace
-            || (self.level >= KUBE_PROXY_LEVEL && written.slice_service().is_some());
+        let pod = self.pod_at(&endpoint.ip_addresses().next()?)?;
+        let is_reachable = pod.instance.name.namespace == endpoint.name.namespace
+            || (self.level >= KUBE_PROXY_LEVEL && endpoint.slice_service().is_some());
         (is_reachable && pod.instance.mesh() != MeshMode::None).then_some(pod)
     }
 
@@ -74,18 +78,20 @@ impl Mesh {
         let services = self.services_selecting(&pod.namespace, &labels);
         let selecting = services.into_iter().find_map(|name| {
             let spec = &self.services.get(name)?.object.spec;
-            let leads = |one: &&ServicePort| {
-                let endpoint = self.endpoint(pod, one);
+            let targets_port = |item: &&ServicePort| {
+                let endpoint = self.endpoint(pod, item);
                 endpoint.is_some_and(|endpoint| endpoint.port == port)
             };
             let mut ports = spec.ports.iter();
-            let found = ports.find(leads).map(|one| (name.clone(), one.port));
+            let found = ports
+                .find(targets_port)
+                .map(|item| (name.clone(), item.port));
             found.filter(|_| self.is_headless(&name.namespace, spec))
         });
         selecting.or_else(|| {
             let mut listed = self.slice_ports(pod).into_iter();
-            let found = listed.find(|one| {
-                one.target == port && self.is_headless(&one.service.namespace, one.spec)
+            let found = listed.find(|item| {
+                item.target == port && self.is_headless(&item.service.namespace, item.spec)
             })?;
             Some((found.service.clone(), found.port.port))
         })
@@ -102,7 +108,7 @@ impl Mesh {
             pods.retain(|name| {
                 self.instances
                     .get(name)
-                    .is_some_and(|one| one.instance.is_pod())
+                    .is_some_and(|item| item.instance.is_pod())
             });
             let mut endpoints = Vec::new();
             for port in &spec.ports {
@@ -113,18 +119,18 @@ impl Mesh {
             endpoints
         });
         endpoints.flat_map(|endpoint| {
-            let at = move |ip| SocketAddr::new(ip, endpoint.port);
-            endpoint.addresses.into_iter().map(at)
+            let with_port = move |ip| SocketAddr::new(ip, endpoint.port);
+            endpoint.addresses.into_iter().map(with_port)
         })
     }
 
     /// Whether a service of a namespace is a headless one of Kubernetes'.
     pub(crate) fn is_headless(&self, namespace: &str, spec: &ServiceSpec) -> bool {
-        spec.cluster_ips.is_empty() && self.is_of_kubernetes(namespace)
+        spec.cluster_ips.is_empty() && self.is_k8s_namespace(namespace)
     }
 
     /// Only pods: a host's address is called through its services.
-    pub(super) fn note_pod_addresses(&mut self, instance: &Instance) {
+    pub(super) fn index_pod(&mut self, instance: &Instance) {
         if instance.source.is_none() {
             return;
         }
@@ -136,7 +142,7 @@ impl Mesh {
     }
 
     /// Takes the addresses of the instance as it was.
-    pub(super) fn forget_pod_addresses(&mut self, name: &Name) {
+    pub(super) fn unindex_pod(&mut self, name: &Name) {
         let Some(entry) = self.instances.get(name).cloned() else {
             return;
         };

@@ -11,105 +11,105 @@ use super::{
 };
 
 /// Everything that is wrong in `after` because of the objects that were touched.
-pub fn check(before: &Mesh, after: &Mesh, touched: &[ObjectKey]) -> Vec<ObjectProblem> {
-    let mut problems = Problems {
+pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectProblem> {
+    let mut checker = ReferenceChecker {
         mesh: after,
-        found: Vec::new(),
+        problems: Vec::new(),
     };
-    problems.services(touched, before);
-    for key in touched {
+    checker.check_services(changed, before);
+    for key in changed {
         match key.kind() {
-            kind if kind.is_route() => problems.route(key),
-            Kind::Workload => problems.workload(key),
-            Kind::AuthorizationPolicy => problems.authorization_policy(key),
-            Kind::TrafficPolicy => problems.traffic_policy(key),
+            kind if kind.is_route() => checker.check_route(key),
+            Kind::Workload => checker.check_workload(key),
+            Kind::AuthorizationPolicy => checker.check_authorization_policy(key),
+            Kind::TrafficPolicy => checker.check_traffic_policy(key),
             _ => {}
         }
     }
-    problems.found.sort();
-    problems.found.dedup();
-    problems.found
+    checker.problems.sort();
+    checker.problems.dedup();
+    checker.problems
 }
 
 /// A reference to a port of a service, and the field that it stands in.
-struct Reference {
+struct ServiceReference {
     service: Name,
     port: Option<u16>,
     path: String,
 }
 
-impl Reference {
+impl ServiceReference {
     /// The ports that are meant.
     fn ports<'a>(&self, service: &'a Object<ServiceSpec>) -> impl Iterator<Item = &'a ServicePort> {
-        let wanted = self.port;
+        let required = self.port;
         let ports = service.spec.ports.iter();
-        ports.filter(move |port| wanted.is_none_or(|wanted| wanted == port.port))
+        ports.filter(move |port| required.is_none_or(|required| required == port.port))
     }
 }
 
-struct Problems<'a> {
+struct ReferenceChecker<'a> {
     mesh: &'a Mesh,
-    found: Vec<ObjectProblem>,
+    problems: Vec<ObjectProblem>,
 }
 
-impl Problems<'_> {
+impl ReferenceChecker<'_> {
     fn add(&mut self, key: &ObjectKey, path: impl Into<String>, message: String) {
-        self.found.push(ObjectProblem {
+        self.problems.push(ObjectProblem {
             key: key.clone(),
             path: path.into(),
             message,
         });
     }
 
-    fn route(&mut self, key: &ObjectKey) {
-        for fault in routes::faults(self.mesh, key) {
-            self.add(key, fault.path, fault.message);
+    fn check_route(&mut self, key: &ObjectKey) {
+        for error in routes::route_errors(self.mesh, key) {
+            self.add(key, error.path, error.message);
         }
     }
 
-    fn workload(&mut self, key: &ObjectKey) {
+    fn check_workload(&mut self, key: &ObjectKey) {
         let Some(entry) = self.mesh.workloads.get(&key.name) else {
             return;
         };
         for reference in upstreams(self.mesh, &key.name) {
-            self.reference(key, &reference);
+            self.check_reference(key, &reference);
         }
-        let wanted = entry.object.spec.service_account.as_deref();
+        let required = entry.object.spec.service_account.as_deref();
         let instance = self.mesh.instances.get(&key.name);
-        let proved = instance.and_then(|entry| service_account(&entry.instance.identity));
-        if let (Some(wanted), Some(proved)) = (wanted, proved)
-            && wanted != proved
+        let actual = instance.and_then(|entry| service_account(&entry.instance.identity));
+        if let (Some(required), Some(actual)) = (required, actual)
+            && required != actual
         {
             let message = format!(
-                "the sidecar that registered as {} has the service account `{proved}`; withdraw it first, or use `{proved}`",
+                "the sidecar that registered as {} has the service account `{actual}`; withdraw it first, or use `{actual}`",
                 key.name
             );
             self.add(key, "spec.serviceAccount", message);
         }
     }
 
-    fn authorization_policy(&mut self, key: &ObjectKey) {
+    fn check_authorization_policy(&mut self, key: &ObjectKey) {
         for reference in policy_target(self.mesh, &key.name) {
-            self.reference(key, &reference);
+            self.check_reference(key, &reference);
         }
     }
 
-    fn traffic_policy(&mut self, key: &ObjectKey) {
+    fn check_traffic_policy(&mut self, key: &ObjectKey) {
         let Some(entry) = self.mesh.traffic_policies.get(&key.name) else {
             return;
         };
         let target = &entry.object.spec.target_ref;
-        self.reference(key, &target_reference(&key.name, target));
+        self.check_reference(key, &target_reference(&key.name, target));
         let namespace = self
             .mesh
             .traffic_policies
             .range(Name::new(key.name.namespace.as_str(), "")..);
         let mut namespace = namespace.take_while(|(name, _)| name.namespace == key.name.namespace);
-        let same = namespace.find(|(name, other)| {
+        let duplicate = namespace.find(|(name, other)| {
             let other = &other.object.spec.target_ref;
             **name != key.name && other.name == target.name && other.port == target.port
         });
-        if let Some((other, _)) = same {
+        if let Some((other, _)) = duplicate {
             let message =
                 format!("TrafficPolicy {other} has the same target; merge the two, or delete one");
             self.add(key, "spec.targetRef", message);
@@ -117,44 +117,44 @@ impl Problems<'_> {
     }
 
     /// Reports a reference that does not hold.
-    fn reference(&mut self, key: &ObjectKey, reference: &Reference) {
+    fn check_reference(&mut self, key: &ObjectKey, reference: &ServiceReference) {
         if let Err((path, message)) = lookup(self.mesh, reference, &mut true) {
             self.add(key, path, message);
         }
     }
 
     /// Services that lost ports, or went: who still refers to them? The mesh is looked through once for all of them.
-    fn services(&mut self, touched: &[ObjectKey], before: &Mesh) {
-        let services = touched.iter().filter(|key| key.kind() == Kind::Service);
-        let poorer = services.filter(|key| self.has_lost(&key.name, before));
-        let poorer: BTreeMap<&Name, &ObjectKey> = poorer.map(|key| (&key.name, key)).collect();
-        if poorer.is_empty() {
+    fn check_services(&mut self, changed: &[ObjectKey], before: &Mesh) {
+        let services = changed.iter().filter(|key| key.kind() == Kind::Service);
+        let reduced = services.filter(|key| self.lost_ports(&key.name, before));
+        let reduced: BTreeMap<&Name, &ObjectKey> = reduced.map(|key| (&key.name, key)).collect();
+        if reduced.is_empty() {
             return;
         }
-        for (referrer, reference) in references(self.mesh) {
-            if let Some(key) = poorer.get(&reference.service) {
-                self.referrer(key, &referrer, &reference, before);
+        for (referrer, reference) in all_references(self.mesh) {
+            if let Some(key) = reduced.get(&reference.service) {
+                self.check_referrer(key, &referrer, &reference, before);
             }
         }
     }
 
     /// Whether a service is gone, or has not all of its ports any more.
-    fn has_lost(&self, service: &Name, before: &Mesh) -> bool {
+    fn lost_ports(&self, service: &Name, before: &Mesh) -> bool {
         let Some(old) = before.services.get(service) else {
             return false;
         };
-        self.mesh.services.get(service).is_none_or(|now| {
+        self.mesh.services.get(service).is_none_or(|current| {
             let mut ports = old.object.spec.ports.iter();
-            ports.any(|port| now.object.spec.port(port.port).is_none())
+            ports.any(|port| current.object.spec.port(port.port).is_none())
         })
     }
 
     /// Reports a reference to what a service has lost. A route of Kubernetes' may ask for a port that never was: that holds nobody up.
-    fn referrer(
+    fn check_referrer(
         &mut self,
         key: &ObjectKey,
         referrer: &ObjectKey,
-        reference: &Reference,
+        reference: &ServiceReference,
         before: &Mesh,
     ) {
         let has = |mesh: &Mesh, port: u16| {
@@ -162,12 +162,12 @@ impl Problems<'_> {
             service.is_some_and(|entry| entry.object.spec.port(port).is_some())
         };
         let lost = |port: u16| has(before, port) && !has(self.mesh, port);
-        let now = self.mesh.services.get(&key.name);
-        let broken = now.is_none() || reference.port.is_some_and(lost);
+        let current = self.mesh.services.get(&key.name);
+        let broken = current.is_none() || reference.port.is_some_and(lost);
         if !broken {
             return;
         }
-        let what = match reference.port.filter(|_| now.is_some()) {
+        let what = match reference.port.filter(|_| current.is_some()) {
             Some(port) => format!("port {port} of Service {}", key.name),
             None => format!("Service {}", key.name),
         };
@@ -175,7 +175,11 @@ impl Problems<'_> {
             "{referrer} still refers to {what} ({}); change or delete it first, or in the same apply",
             reference.path
         );
-        self.add(key, if now.is_some() { "spec.ports" } else { "" }, message);
+        self.add(
+            key,
+            if current.is_some() { "spec.ports" } else { "" },
+            message,
+        );
     }
 }
 
@@ -183,11 +187,11 @@ impl Problems<'_> {
 /// once: to find it takes time by the size of the mesh.
 fn lookup<'a>(
     mesh: &'a Mesh,
-    reference: &Reference,
-    hints: &mut bool,
+    reference: &ServiceReference,
+    suggest: &mut bool,
 ) -> Result<&'a Object<ServiceSpec>, (String, String)> {
     let Some(entry) = mesh.services.get(&reference.service) else {
-        let nearest = std::mem::take(hints).then(|| nearest_service(mesh, &reference.service));
+        let nearest = std::mem::take(suggest).then(|| nearest_service(mesh, &reference.service));
         let hint = nearest
             .flatten()
             .map(|name| format!(" (did you mean {name}?)"))
@@ -212,13 +216,13 @@ fn lookup<'a>(
     Ok(&entry.object)
 }
 
-fn upstreams(mesh: &Mesh, name: &Name) -> Vec<Reference> {
+fn upstreams(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
     let Some(entry) = mesh.workloads.get(name) else {
         return Vec::new();
     };
     let upstreams = entry.object.spec.upstreams.iter().enumerate();
     upstreams
-        .map(|(index, upstream)| Reference {
+        .map(|(index, upstream)| ServiceReference {
             service: in_namespace(
                 upstream.service.namespace.as_deref(),
                 &name.namespace,
@@ -230,7 +234,7 @@ fn upstreams(mesh: &Mesh, name: &Name) -> Vec<Reference> {
         .collect()
 }
 
-fn policy_target(mesh: &Mesh, name: &Name) -> Vec<Reference> {
+fn policy_target(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
     let target = mesh
         .authorization_policies
         .get(name)
@@ -241,8 +245,8 @@ fn policy_target(mesh: &Mesh, name: &Name) -> Vec<Reference> {
         .collect()
 }
 
-fn target_reference(policy: &Name, target: &TargetRef) -> Reference {
-    Reference {
+fn target_reference(policy: &Name, target: &TargetRef) -> ServiceReference {
+    ServiceReference {
         service: Name::new(policy.namespace.as_str(), target.name.as_str()),
         port: target.port,
         path: "spec.targetRef".to_owned(),
@@ -250,7 +254,7 @@ fn target_reference(policy: &Name, target: &TargetRef) -> Reference {
 }
 
 /// Every reference to any service. Takes time by the size of the mesh: only asked where services lose something.
-fn references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, Reference)> {
+fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceReference)> {
     let routes = mesh.routes().flat_map(move |route| {
         let references = routes::references(mesh, &route);
         keyed(route.kind(), &route.name, references)
@@ -271,15 +275,19 @@ fn references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, Reference)> {
     routes.chain(policies).chain(traffic).chain(workloads)
 }
 
-fn keyed(kind: Kind, name: &Name, references: Vec<Reference>) -> Vec<(ObjectKey, Reference)> {
+fn keyed(
+    kind: Kind,
+    name: &Name,
+    references: Vec<ServiceReference>,
+) -> Vec<(ObjectKey, ServiceReference)> {
     references
         .into_iter()
         .map(|reference| (ObjectKey::new(kind, name.clone()), reference))
         .collect()
 }
 
-fn in_namespace(namespace: Option<&str>, own: &str, name: &str) -> Name {
-    Name::new(namespace.unwrap_or(own), name)
+fn in_namespace(namespace: Option<&str>, default: &str, name: &str) -> Name {
+    Name::new(namespace.unwrap_or(default), name)
 }
 
 fn port_list(spec: &ServiceSpec) -> String {
@@ -301,16 +309,16 @@ fn named_port_list(spec: &ServiceSpec) -> String {
 }
 
 /// A service whose name is this one's in another namespace, or within two letters of it.
-fn nearest_service(mesh: &Mesh, wanted: &Name) -> Option<Name> {
-    let same_name = mesh.services.keys().find(|name| name.name == wanted.name);
-    let near = || {
-        let mut here = mesh
+fn nearest_service(mesh: &Mesh, missing: &Name) -> Option<Name> {
+    let same_name = mesh.services.keys().find(|name| name.name == missing.name);
+    let similar = || {
+        let mut local = mesh
             .services
             .keys()
-            .filter(|name| name.namespace == wanted.namespace);
-        here.find(|name| edit_distance(&name.name, &wanted.name) <= 2)
+            .filter(|name| name.namespace == missing.namespace);
+        local.find(|name| edit_distance(&name.name, &missing.name) <= 2)
     };
-    same_name.or_else(near).cloned()
+    same_name.or_else(similar).cloned()
 }
 
 /// How many letters must be changed, added or left out to come from one word to the other (Levenshtein).

@@ -5,12 +5,12 @@ use prost::Message;
 
 use super::{
     Kind, ObjectKey,
-    codec::{DecodeError, expect_version, known, message, take_u16},
+    codec::{DecodeError, check_enum, decode_strict, expect_version, take_u16},
 };
 
 /// What a command did.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The mesh index after it.
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -25,7 +25,7 @@ pub struct Applied {
     pub skipped: u32,
     /// Set: nothing was done.
     #[prost(message, optional, tag = "5")]
-    pub refusal: Option<Refusal>,
+    pub rejection: Option<Rejection>,
 }
 
 /// What became of one object.
@@ -35,7 +35,7 @@ pub struct ObjectOutcome {
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     /// What became of it.
-    #[prost(enumeration = "Outcome", tag = "2")]
+    #[prost(enumeration = "WriteOutcome", tag = "2")]
     pub outcome: i32,
 }
 
@@ -43,7 +43,7 @@ pub struct ObjectOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 #[expect(missing_docs, reason = "said by their names")]
-pub enum Outcome {
+pub enum WriteOutcome {
     Unchanged = 0,
     Created = 1,
     Configured = 2,
@@ -52,9 +52,9 @@ pub enum Outcome {
 
 /// Why nothing was done.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Refusal {
+pub struct Rejection {
     /// For programs.
-    #[prost(enumeration = "RefusalCode", tag = "1")]
+    #[prost(enumeration = "RejectionCode", tag = "1")]
     pub code: i32,
     /// What is wrong and what to do.
     #[prost(string, tag = "2")]
@@ -64,9 +64,9 @@ pub struct Refusal {
     pub problems: Vec<ObjectProblem>,
 }
 
-impl Refusal {
+impl Rejection {
     /// A refusal.
-    pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
+    pub fn new(code: RejectionCode, message: impl Into<String>) -> Self {
         Self {
             code: code as i32,
             message: message.into(),
@@ -78,7 +78,7 @@ impl Refusal {
 /// Why nothing was done, for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-pub enum RefusalCode {
+pub enum RejectionCode {
     /// The input is wrong whatever the state.
     Invalid = 0,
     /// What it names does not exist.
@@ -86,7 +86,7 @@ pub enum RefusalCode {
     /// What it expected has changed, or the name is taken.
     Conflict = 2,
     /// The objects do not fit together, see `problems`.
-    Relations = 3,
+    BrokenReferences = 3,
     /// A limit is reached.
     Exhausted = 4,
     /// The token was used.
@@ -116,11 +116,11 @@ pub struct ObjectProblem {
 }
 
 /// The format of answers.
-const APPLIED_FORMAT: u16 = 1;
+const RESPONSE_FORMAT: u16 = 1;
 
-impl Applied {
+impl ApplyResult {
     /// Nothing but the index.
-    pub fn done(index: u64) -> Self {
+    pub fn at_index(index: u64) -> Self {
         Self {
             index,
             ..Self::default()
@@ -128,10 +128,10 @@ impl Applied {
     }
 
     /// A refusal.
-    pub fn refused(index: u64, refusal: Refusal) -> Self {
+    pub fn rejected(index: u64, rejection: Rejection) -> Self {
         Self {
             index,
-            refusal: Some(refusal),
+            rejection: Some(rejection),
             ..Self::default()
         }
     }
@@ -140,9 +140,9 @@ impl Applied {
     ///
     /// # Errors
     /// The refusal, where there is one.
-    pub fn accepted(mut self) -> Result<Self, Refusal> {
-        match self.refusal.take() {
-            Some(refusal) => Err(refusal),
+    pub fn into_result(mut self) -> Result<Self, Rejection> {
+        match self.rejection.take() {
+            Some(rejection) => Err(rejection),
             None => Ok(self),
         }
     }
@@ -150,7 +150,7 @@ impl Applied {
     /// Its bytes between controllers and in snapshots.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.encoded_len() + 2);
-        bytes.put_u16(APPLIED_FORMAT);
+        bytes.put_u16(RESPONSE_FORMAT);
         bytes.put_slice(&self.encode_to_vec());
         bytes.freeze()
     }
@@ -162,16 +162,16 @@ impl Applied {
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         expect_version(
             take_u16(&mut bytes, "an answer")?,
-            APPLIED_FORMAT,
+            RESPONSE_FORMAT,
             "answer format",
         )?;
-        let applied: Self = message(bytes, "an answer")?;
+        let applied: Self = decode_strict(bytes, "an answer")?;
         for object in &applied.objects {
-            known::<Kind>(object.key.kind, "kind")?;
-            known::<Outcome>(object.outcome, "outcome")?;
+            check_enum::<Kind>(object.key.kind, "kind")?;
+            check_enum::<WriteOutcome>(object.outcome, "outcome")?;
         }
-        if let Some(refusal) = &applied.refusal {
-            known::<RefusalCode>(refusal.code, "refusal code")?;
+        if let Some(rejection) = &applied.rejection {
+            check_enum::<RejectionCode>(rejection.code, "refusal code")?;
         }
         Ok(applied)
     }

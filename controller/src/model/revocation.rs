@@ -23,7 +23,7 @@ pub struct Revocation {
     pub reason: String,
     /// Unix seconds; forgotten after it. 0, for an identity: never.
     #[prost(int64, tag = "5")]
-    pub ends_at: i64,
+    pub expires_at: i64,
     /// Who revoked it; given by `apply`.
     #[prost(string, tag = "6")]
     pub author: String,
@@ -48,13 +48,13 @@ impl Revocation {
     }
 
     /// What whoever is refused by it is told.
-    pub fn refusal(&self) -> String {
-        let what = match self.is_certificate() {
+    pub fn rejection_message(&self) -> String {
+        let subject = match self.is_certificate() {
             true => format!("this certificate of {}", self.spiffe_id),
             false => self.spiffe_id.clone(),
         };
         format!(
-            "{what} was revoked: {}. See `maille ca revoked`; to keep running, the workload needs {}",
+            "{subject} was revoked: {}. See `maille ca revoked`; to keep running, the workload needs {}",
             self.reason,
             match self.is_certificate() {
                 true => "a new certificate, obtained with a new join token",
@@ -86,9 +86,9 @@ impl Mesh {
     }
 
     /// Why an administrator's certificate of this time (Unix seconds) is refused. One that was made after the revocation is not: nobody else can make it.
-    pub fn administrator_revocation(&self, spiffe_id: &str, made_at: i64) -> Option<&Revocation> {
+    pub fn administrator_revocation(&self, spiffe_id: &str, issued_at: i64) -> Option<&Revocation> {
         let found = self.revocations.get(spiffe_id);
-        let found = found.filter(|revocation| made_at <= revocation.revoked_at);
+        let found = found.filter(|revocation| issued_at <= revocation.revoked_at);
         found.map(|revocation| &**revocation)
     }
 }

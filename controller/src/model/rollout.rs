@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::{AnyObject, DecodeError, Kind, Mesh, Name, ObjectKey, codec::known, command};
+use super::{AnyObject, DecodeError, Kind, Mesh, Name, ObjectKey, codec::check_enum, command};
 
 /// A change on its way to everybody. At most one is under way.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,10 +27,10 @@ pub(super) struct RolloutRow {
     pub(super) salt: u64,
     /// Who sees it: the clients whose place is at most this.
     #[prost(uint32, tag = "3")]
-    pub(super) through: u32,
+    pub(super) max_bucket: u32,
     /// The same for people: percent of the clients that it concerns.
     #[prost(uint32, tag = "4")]
-    pub(super) share: u32,
+    pub(super) percent: u32,
     #[prost(string, tag = "5")]
     pub(super) author: String,
     #[prost(message, required, tag = "6")]
@@ -42,13 +42,13 @@ impl Rollout {
     pub(super) fn new(row: RolloutRow, base: &Mesh) -> Result<Self, DecodeError> {
         let mut puts = Vec::new();
         for put in &row.write.puts {
-            known::<Kind>(put.key.kind, "kind")?;
+            check_enum::<Kind>(put.key.kind, "kind")?;
             let object = AnyObject::from_json(put.key.kind(), &put.json);
             let object = object.map_err(|error| DecodeError::malformed("an object", error))?;
             puts.push((object, put.json.as_str().into()));
         }
         for delete in &row.write.deletes {
-            known::<Kind>(delete.key.kind, "kind")?;
+            check_enum::<Kind>(delete.key.kind, "kind")?;
         }
         let mut rollout = Self {
             author: row.author.as_str().into(),
@@ -68,7 +68,7 @@ impl Rollout {
             mesh.put(object.clone(), json, self.row.id, &self.author);
         }
         for delete in &self.row.write.deletes {
-            mesh.take(&delete.key);
+            mesh.remove(&delete.key);
         }
         self.mesh = mesh;
     }
@@ -84,13 +84,13 @@ impl Rollout {
     }
 
     /// The last place that sees it.
-    pub const fn through(&self) -> u32 {
-        self.row.through
+    pub const fn max_bucket(&self) -> u32 {
+        self.row.max_bucket
     }
 
     /// Percent of the clients that it concerned as its stage began.
-    pub const fn share(&self) -> u32 {
-        self.row.share
+    pub const fn percent(&self) -> u32 {
+        self.row.percent
     }
 
     /// Who began it.
@@ -104,8 +104,8 @@ impl Rollout {
     }
 
     /// Whether a client sees it.
-    pub fn reaches(&self, client: &Name) -> bool {
-        place(self.row.salt, client) <= self.row.through
+    pub fn includes(&self, client: &Name) -> bool {
+        bucket(self.row.salt, client) <= self.row.max_bucket
     }
 
     /// What it writes.
@@ -116,7 +116,7 @@ impl Rollout {
 }
 
 /// A client's place in the order in which a rollout reaches all: the first four bytes of SHA-256 over salt and name.
-pub fn place(salt: u64, client: &Name) -> u32 {
+pub fn bucket(salt: u64, client: &Name) -> u32 {
     let text = format!("{salt:016x}{client}");
     let hash = digest(&SHA256, text.as_bytes());
     let first = hash.as_ref().first_chunk();

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::kinds::{PortRef, ServicePort, ServiceSpec};
-use super::{Endpoint, Instance, KUBE_PROXY_LEVEL, Mesh, Name};
+use super::{Instance, KUBE_PROXY_LEVEL, Mesh, Name, ServiceEndpoint};
 
 /// The label with which an EndpointSlice names its Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -53,15 +53,19 @@ impl Mesh {
     }
 
     /// Returns the endpoints that EndpointSlices list for a Service port.
-    pub(super) fn slice_endpoints(&self, service: &Name, port: &ServicePort) -> Vec<Endpoint> {
+    pub(super) fn slice_endpoints(
+        &self,
+        service: &Name,
+        port: &ServicePort,
+    ) -> Vec<ServiceEndpoint> {
         let listed = self.slice_instances(service).into_iter();
         listed
-            .filter_map(|one| self.slice_endpoint(one, port))
+            .filter_map(|item| self.slice_endpoint(item, port))
             .collect()
     }
 
     /// Matches a slice's port by the name of the Service port. `targetPort` plays no part.
-    fn slice_endpoint(&self, listed: &Instance, port: &ServicePort) -> Option<Endpoint> {
+    fn slice_endpoint(&self, listed: &Instance, port: &ServicePort) -> Option<ServiceEndpoint> {
         let by_name = ServicePort {
             target_port: Some(PortRef::Name(port.name.clone())),
             ..port.clone()
@@ -72,7 +76,7 @@ impl Mesh {
     /// Returns the meshed pods whose addresses the EndpointSlices of a Service list.
     pub fn pods_in_slices(&self, service: &Name) -> Vec<Name> {
         let listed = self.slice_instances(service).into_iter();
-        let pods = listed.filter_map(|one| self.pod_behind(one));
+        let pods = listed.filter_map(|item| self.pod_behind(item));
         pods.map(|pod| pod.instance.name.clone()).collect()
     }
 
@@ -84,7 +88,7 @@ impl Mesh {
         let entry = self.instances.get(pod);
         let addresses = entry
             .into_iter()
-            .flat_map(|one| one.instance.ip_addresses());
+            .flat_map(|item| item.instance.ip_addresses());
         let addresses: Vec<_> = addresses.collect();
         let names = addresses.iter().flat_map(|address| self.pods_at(address));
         let names = names.filter(|name| name.namespace == pod.namespace);

@@ -14,25 +14,25 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use super::{
-    AnyObject, Applied, IssuanceRecord, Issuer, Kind, LEVELS, Member, Mesh, ObjectKey, Revocation,
-    RootPhase, Sealed, State, Token, TokenPurpose,
-    codec::{DecodeError, expect_version, known, message},
-    command::check_instance,
+    AnyObject, ApplyResult, IssuanceRecord, Issuer, Kind, LEVELS, Member, Mesh, ObjectKey,
+    Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
+    codec::{DecodeError, check_enum, decode_strict, expect_version},
+    command::check_instance_enums,
     mesh::InstanceEntry,
     rollout::Rollout,
-    state::Client,
+    state::ClientSession,
     vip::Vip,
 };
 
 use rows::{
-    ClientRow, EndRow, InstanceRow, MeshRow, ObjectRow, ObservedRow, RestingVipRow, StateRow,
+    ClientRow, EndRow, InstanceRow, MeshRow, ObjectRow, ObservedRow, QuarantinedVipRow, StateRow,
     VipRow,
 };
 
 /// The version of every table's rows so far.
 const ROW_VERSION: u16 = 1;
 /// A row's payload; an object, the largest, is far below it. What is above is damage.
-const ROW_BYTES: u32 = 16 * 1024 * 1024;
+const MAX_ROW_BYTES: u32 = 16 * 1024 * 1024;
 /// What one chunk holds, about: one write of a file, one message between peers.
 const CHUNK_BYTES: usize = 64 * 1024;
 
@@ -43,7 +43,7 @@ mod table {
     pub(super) const VIP: u16 = 3;
     pub(super) const INSTANCE: u16 = 4;
     pub(super) const STATE: u16 = 5;
-    pub(super) const RESTING_VIP: u16 = 6;
+    pub(super) const QUARANTINED_VIP: u16 = 6;
     pub(super) const TOKEN: u16 = 7;
     pub(super) const SEALED: u16 = 8;
     pub(super) const ISSUER: u16 = 9;
@@ -56,13 +56,13 @@ mod table {
     pub(super) const END: u16 = 0xffff;
 }
 
-struct Row {
+struct EncodedRow {
     table: u16,
     payload: Vec<u8>,
 }
 
-fn row(table: u16, payload: &impl Message) -> Row {
-    Row {
+fn row(table: u16, payload: &impl Message) -> EncodedRow {
+    EncodedRow {
         table,
         payload: payload.encode_to_vec(),
     }
@@ -78,7 +78,7 @@ pub(super) fn digest(state: &State) -> [u8; 32] {
     hash(state_rows(state).filter(|row| row.table != table::CLIENT))
 }
 
-fn hash(rows: impl Iterator<Item = Row>) -> [u8; 32] {
+fn hash(rows: impl Iterator<Item = EncodedRow>) -> [u8; 32] {
     let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     let mut bytes = Vec::new();
     for row in rows {
@@ -122,7 +122,7 @@ impl State {
         loop {
             let (table, payload) = read_row(&mut reader)?;
             if table == table::END {
-                let end: EndRow = message(payload, "the snapshot trailer")?;
+                let end: EndRow = decode_strict(payload, "the snapshot trailer")?;
                 if end.rows != rows {
                     let message = format!("expected {} rows, found {rows}", end.rows);
                     return Err(DecodeError::Inconsistent(message));
@@ -142,60 +142,60 @@ impl State {
 
     fn load_row(&mut self, table: u16, payload: Bytes) -> Result<(), DecodeError> {
         match table {
-            table::MESH => self.load_mesh(message(payload, "the mesh's header")?),
-            table::OBJECT => self.load_object(message(payload, "an object")?),
-            table::VIP => self.load_vip(&message(payload, "a virtual address")?),
-            table::INSTANCE => self.load_instance(message(payload, "an instance")?),
+            table::MESH => self.load_mesh(decode_strict(payload, "the mesh's header")?),
+            table::OBJECT => self.load_object(decode_strict(payload, "an object")?),
+            table::VIP => self.load_vip(&decode_strict(payload, "a virtual address")?),
+            table::INSTANCE => self.load_instance(decode_strict(payload, "an instance")?),
             table::STATE => {
-                self.load_state(message(payload, "the state's header")?);
+                self.load_state(decode_strict(payload, "the state's header")?);
                 Ok(())
             }
-            table::RESTING_VIP => {
-                let row: RestingVipRow = message(payload, "a released virtual IP")?;
+            table::QUARANTINED_VIP => {
+                let row: QuarantinedVipRow = decode_strict(payload, "a released virtual IP")?;
                 let address = row
                     .address
                     .parse()
                     .map_err(|error| DecodeError::malformed("a released virtual IP", error))?;
-                self.vip_pool.rest(address, row.released);
+                self.vip_pool.quarantine(address, row.released);
                 Ok(())
             }
-            table::TOKEN => self.load_token(message(payload, "a token")?),
+            table::TOKEN => self.load_token(decode_strict(payload, "a token")?),
             table::SEALED => {
-                let sealed: Sealed = message(payload, "a sealed secret")?;
+                let sealed: SealedSecret = decode_strict(payload, "a sealed secret")?;
                 self.sealed.insert(sealed.name.clone(), Arc::new(sealed));
                 Ok(())
             }
             table::ISSUER => {
-                let issuer: Issuer = message(payload, "an issuer")?;
+                let issuer: Issuer = decode_strict(payload, "an issuer")?;
                 self.issuers.insert(issuer.serial.clone(), Arc::new(issuer));
                 Ok(())
             }
             table::ISSUANCE_RECORD => {
-                let record: IssuanceRecord = message(payload, "an issuance record")?;
+                let record: IssuanceRecord = decode_strict(payload, "an issuance record")?;
                 self.issuance
                     .records
                     .insert(record.number, Arc::new(record));
                 Ok(())
             }
             table::MEMBER => {
-                let member: Member = message(payload, "a member")?;
+                let member: Member = decode_strict(payload, "a member")?;
                 self.members.insert(member.id, Arc::new(member));
                 Ok(())
             }
-            table::CLIENT => self.load_client(message(payload, "a client session")?),
+            table::CLIENT => self.load_client(decode_strict(payload, "a client session")?),
             table::OBSERVED => {
-                let row: ObservedRow = message(payload, "the observed Kubernetes state")?;
-                known::<Kind>(row.key.kind, "kind")?;
+                let row: ObservedRow = decode_strict(payload, "the observed Kubernetes state")?;
+                check_enum::<Kind>(row.key.kind, "kind")?;
                 self.observed.insert(row.key, row.source);
                 Ok(())
             }
             table::REVOCATION => {
-                let revocation: Revocation = message(payload, "a revocation")?;
+                let revocation: Revocation = decode_strict(payload, "a revocation")?;
                 self.put_revocation(revocation);
                 Ok(())
             }
             table::ROLLOUT => {
-                let rollout = Rollout::new(message(payload, "a rollout")?, &self.mesh)?;
+                let rollout = Rollout::new(decode_strict(payload, "a rollout")?, &self.mesh)?;
                 self.mesh.rollout = Some(Arc::new(rollout));
                 Ok(())
             }
@@ -214,7 +214,7 @@ impl State {
             });
         }
         for root in &row.roots {
-            known::<RootPhase>(root.phase, "root phase")?;
+            check_enum::<RootPhase>(root.phase, "root phase")?;
         }
         self.mesh.index = row.index;
         self.mesh.incarnation = row.incarnation;
@@ -223,12 +223,12 @@ impl State {
         self.mesh.roots = Arc::new(row.roots);
         self.mesh.roots_changed_at = row.roots_changed_at;
         self.mesh.revoked_at = row.revoked_at;
-        self.mesh.kubernetes = row.kubernetes.into_iter().collect();
+        self.mesh.k8s_namespaces = row.k8s_namespaces.into_iter().collect();
         Ok(())
     }
 
     fn load_object(&mut self, row: ObjectRow) -> Result<(), DecodeError> {
-        known::<Kind>(row.key.kind, "kind")?;
+        check_enum::<Kind>(row.key.kind, "kind")?;
         let object = AnyObject::from_json(row.key.kind(), &row.json)
             .map_err(|error| DecodeError::malformed("an object", error))?;
         self.mesh
@@ -252,7 +252,7 @@ impl State {
     }
 
     fn load_instance(&mut self, row: InstanceRow) -> Result<(), DecodeError> {
-        check_instance(&row.instance)?;
+        check_instance_enums(&row.instance)?;
         self.mesh.put_instance(row.instance, row.changed_at);
         Ok(())
     }
@@ -269,19 +269,19 @@ impl State {
         self.observed_term = row.observed_term;
     }
 
-    fn load_token(&mut self, token: Token) -> Result<(), DecodeError> {
-        known::<TokenPurpose>(token.purpose, "token purpose")?;
-        self.tokens_by_end
-            .insert((token.forgotten_at(), token.id.clone()));
+    fn load_token(&mut self, token: TokenRecord) -> Result<(), DecodeError> {
+        check_enum::<TokenPurpose>(token.purpose, "token purpose")?;
+        self.tokens_by_expiry
+            .insert((token.retained_until(), token.id.clone()));
         self.tokens.insert(token.id.clone(), Arc::new(token));
         Ok(())
     }
 
     fn load_client(&mut self, row: ClientRow) -> Result<(), DecodeError> {
-        let applied = Applied::decode(row.applied)?;
+        let applied = ApplyResult::decode(row.applied)?;
         self.clients_by_index
             .insert((row.log_index, row.client.clone()));
-        let client = Client {
+        let client = ClientSession {
             sequence: row.sequence,
             log_index: row.log_index,
             applied,
@@ -291,7 +291,7 @@ impl State {
     }
 }
 
-fn put_row(bytes: &mut Vec<u8>, row: &Row) {
+fn put_row(bytes: &mut Vec<u8>, row: &EncodedRow) {
     bytes.put_u16(row.table);
     bytes.put_u16(ROW_VERSION);
     bytes.put_u32(
@@ -312,7 +312,7 @@ fn read_row(reader: &mut impl Read) -> Result<(u16, Bytes), DecodeError> {
         "snapshot row version",
     )?;
     let length = u32::from_be_bytes([l0, l1, l2, l3]);
-    if length > ROW_BYTES {
+    if length > MAX_ROW_BYTES {
         return Err(DecodeError::Inconsistent(format!(
             "a row of {length} bytes"
         )));
@@ -323,7 +323,7 @@ fn read_row(reader: &mut impl Read) -> Result<(u16, Bytes), DecodeError> {
 }
 
 /// The rows that the hash covers.
-fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = Row> + '_ {
+fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
     let header = MeshRow {
         index: mesh.index,
         incarnation: mesh.incarnation,
@@ -331,23 +331,25 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = Row> + '_ {
         trust_domain: mesh.trust_domain.to_string(),
         roots: mesh.roots.to_vec(),
         roots_changed_at: mesh.roots_changed_at,
-        kubernetes: mesh.kubernetes.iter().cloned().collect(),
+        k8s_namespaces: mesh.k8s_namespaces.iter().cloned().collect(),
         revoked_at: mesh.revoked_at,
     };
     let objects = Kind::ALL.into_iter().flat_map(|kind| {
-        mesh.stored_of(kind).into_iter().map(move |(name, stored)| {
-            let key = ObjectKey::new(kind, name.clone());
-            let (json, author) = (stored.json.to_string(), stored.author.to_string());
-            row(
-                table::OBJECT,
-                &ObjectRow {
-                    key,
-                    json,
-                    changed_at: stored.changed_at,
-                    author,
-                },
-            )
-        })
+        mesh.list_stored(kind)
+            .into_iter()
+            .map(move |(name, stored)| {
+                let key = ObjectKey::new(kind, name.clone());
+                let (json, author) = (stored.json.to_string(), stored.author.to_string());
+                row(
+                    table::OBJECT,
+                    &ObjectRow {
+                        key,
+                        json,
+                        changed_at: stored.changed_at,
+                        author,
+                    },
+                )
+            })
     });
     let vips = mesh.vips.iter().map(|(service, vip)| {
         let v6 = Bytes::copy_from_slice(&vip.v6.octets());
@@ -386,7 +388,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = Row> + '_ {
         .chain(rollout)
 }
 
-fn state_rows(state: &State) -> impl Iterator<Item = Row> + '_ {
+fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
     let header = StateRow {
         log_index: state.log_index,
         time_millis: state.time_millis,
@@ -398,15 +400,19 @@ fn state_rows(state: &State) -> impl Iterator<Item = Row> + '_ {
         next_vip_v6: state.vip_pool.next_v6,
         observed_term: state.observed_term,
     };
-    let resting = state.vip_pool.resting.iter().map(|(address, released)| {
-        row(
-            table::RESTING_VIP,
-            &RestingVipRow {
-                address: address.to_string(),
-                released: *released,
-            },
-        )
-    });
+    let quarantined = state
+        .vip_pool
+        .quarantined
+        .iter()
+        .map(|(address, released)| {
+            row(
+                table::QUARANTINED_VIP,
+                &QuarantinedVipRow {
+                    address: address.to_string(),
+                    released: *released,
+                },
+            )
+        });
     let tokens = state
         .tokens
         .values()
@@ -428,9 +434,9 @@ fn state_rows(state: &State) -> impl Iterator<Item = Row> + '_ {
         .members
         .values()
         .map(|member| row(table::MEMBER, &**member));
-    let clients = state.clients.iter().map(|(client, answer)| {
+    let clients = state.clients.iter().map(|(client, cached)| {
         let (sequence, log_index, applied) =
-            (answer.sequence, answer.log_index, answer.applied.encode());
+            (cached.sequence, cached.log_index, cached.applied.encode());
         row(
             table::CLIENT,
             &ClientRow {
@@ -448,7 +454,7 @@ fn state_rows(state: &State) -> impl Iterator<Item = Row> + '_ {
     mesh_rows(&state.mesh)
         .chain(std::iter::once(row(table::STATE, &header)))
         .chain(observed)
-        .chain(resting)
+        .chain(quarantined)
         .chain(tokens)
         .chain(sealed)
         .chain(issuers)

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::{
-    Applied, FIRST_LEVEL, IssuanceRecord, Issuer, Mesh, ObjectKey, Sealed, Source, Token,
-    issuance::Issuance, vip::VipPool,
+    ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, ObjectKey, SealedSecret,
+    TokenRecord, issuance::IssuanceLog, vip::VipPool,
 };
 
 /// The state after one log entry. Cheap to clone.
@@ -17,21 +17,21 @@ pub struct State {
     pub(super) cluster_id: Arc<str>,
     pub(super) mesh: Mesh,
     pub(super) vip_pool: VipPool,
-    pub(super) tokens: OrdMap<String, Arc<Token>>,
+    pub(super) tokens: OrdMap<String, Arc<TokenRecord>>,
     /// Derived from `tokens`: the first to be forgotten first.
-    pub(super) tokens_by_end: OrdSet<(i64, String)>,
+    pub(super) tokens_by_expiry: OrdSet<(i64, String)>,
     /// Derived from the mesh's deny list: the first to end first.
-    pub(super) revocations_by_end: OrdSet<(i64, String)>,
+    pub(super) revocations_by_expiry: OrdSet<(i64, String)>,
     pub(super) trust_revision: u64,
-    pub(super) sealed: OrdMap<String, Arc<Sealed>>,
+    pub(super) sealed: OrdMap<String, Arc<SealedSecret>>,
     pub(super) issuers: OrdMap<String, Arc<Issuer>>,
-    pub(super) issuance: Issuance,
+    pub(super) issuance: IssuanceLog,
     pub(super) members: OrdMap<u64, Arc<Member>>,
     /// The latest term in which Kubernetes was observed.
     pub(super) observed_term: u64,
     /// What the objects of Kubernetes' namespaces were made from.
-    pub(super) observed: OrdMap<ObjectKey, Source>,
-    pub(super) clients: OrdMap<String, Arc<Client>>,
+    pub(super) observed: OrdMap<ObjectKey, K8sSource>,
+    pub(super) clients: OrdMap<String, Arc<ClientSession>>,
     /// Derived from `clients`: the first to be forgotten first.
     pub(super) clients_by_index: OrdSet<(u64, String)>,
 }
@@ -70,10 +70,10 @@ pub struct Member {
 
 /// A writer's last answer.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Client {
+pub(super) struct ClientSession {
     pub(super) sequence: u64,
     pub(super) log_index: u64,
-    pub(super) applied: Applied,
+    pub(super) applied: ApplyResult,
 }
 
 impl Default for State {
@@ -88,12 +88,12 @@ impl Default for State {
             },
             vip_pool: VipPool::default(),
             tokens: OrdMap::new(),
-            tokens_by_end: OrdSet::new(),
-            revocations_by_end: OrdSet::new(),
+            tokens_by_expiry: OrdSet::new(),
+            revocations_by_expiry: OrdSet::new(),
             trust_revision: 0,
             sealed: OrdMap::new(),
             issuers: OrdMap::new(),
-            issuance: Issuance::default(),
+            issuance: IssuanceLog::default(),
             members: OrdMap::new(),
             observed_term: 0,
             observed: OrdMap::new(),
@@ -130,7 +130,7 @@ impl State {
     }
 
     /// Join tokens by id.
-    pub const fn tokens(&self) -> &OrdMap<String, Arc<Token>> {
+    pub const fn tokens(&self) -> &OrdMap<String, Arc<TokenRecord>> {
         &self.tokens
     }
 
@@ -140,7 +140,7 @@ impl State {
     }
 
     /// Sealed secrets by name.
-    pub const fn sealed(&self) -> &OrdMap<String, Arc<Sealed>> {
+    pub const fn sealed(&self) -> &OrdMap<String, Arc<SealedSecret>> {
         &self.sealed
     }
 
@@ -150,12 +150,12 @@ impl State {
     }
 
     /// The record of certificates.
-    pub const fn issuance(&self) -> &Issuance {
+    pub const fn issuance(&self) -> &IssuanceLog {
         &self.issuance
     }
 
     /// The certificates that are good at this time, in Unix seconds: neither ended nor revoked.
-    pub fn good_certificates(&self, now: i64) -> impl Iterator<Item = &IssuanceRecord> {
+    pub fn valid_certificates(&self, now: i64) -> impl Iterator<Item = &IssuanceRecord> {
         let records = self.issuance.records_from(0).map(|record| &**record);
         records.filter(move |record| {
             let revoked = self.mesh.revocation(&record.leaf_sha256, &record.spiffe_id);
@@ -180,14 +180,14 @@ impl State {
     }
 
     /// What the objects of Kubernetes' namespaces were made from.
-    pub const fn observed(&self) -> &OrdMap<ObjectKey, Source> {
+    pub const fn observed(&self) -> &OrdMap<ObjectKey, K8sSource> {
         &self.observed
     }
 
     /// The answer to a write that was applied before, for whoever wants to know before proposing it again.
-    pub fn answered(&self, client: &str, sequence: u64) -> Option<&Applied> {
-        let answer = self.clients.get(client)?;
-        (answer.sequence == sequence).then_some(&answer.applied)
+    pub fn cached_result(&self, client: &str, sequence: u64) -> Option<&ApplyResult> {
+        let session = self.clients.get(client)?;
+        (session.sequence == sequence).then_some(&session.applied)
     }
 
     /// What a new cluster starts from when this state is restored: another cluster and a higher incarnation, without
@@ -211,7 +211,7 @@ impl State {
     }
 
     /// SHA-256 over the canonical encoding of the mesh: equal on all controllers at equal mesh index.
-    pub fn hash(&self) -> [u8; 32] {
+    pub fn mesh_hash(&self) -> [u8; 32] {
         super::snapshot::mesh_hash(&self.mesh)
     }
 

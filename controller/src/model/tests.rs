@@ -13,18 +13,18 @@ mod trust;
 use xds_api::node::LEVEL;
 
 use super::{
-    Applied, Command, Instance, InstancePort, Kind, Name, ObjectKey, Proposal, State,
+    ApplyResult, Command, Instance, InstancePort, Kind, Name, ObjectKey, Proposal, State,
     command::{DeleteObject, HealthChange, Initialize, PutObject, ReportHealth, WriteObjects},
 };
 
 /// A state with a list of commands applied, one entry each.
-pub(crate) struct Log {
+pub(crate) struct TestLog {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) time_millis: u64,
 }
 
-impl Log {
+impl TestLog {
     pub(crate) fn new() -> Self {
         let mut log = Self {
             state: State::default(),
@@ -36,16 +36,16 @@ impl Log {
             trust_domain: "test.mesh".to_owned(),
             incarnation: 7,
         }))
-        .accepted()
+        .into_result()
         .unwrap();
         log
     }
 
-    pub(crate) fn run(&mut self, command: Command) -> Applied {
+    pub(crate) fn run(&mut self, command: Command) -> ApplyResult {
         self.run_as("", 0, command)
     }
 
-    pub(crate) fn run_as(&mut self, client: &str, sequence: u64, command: Command) -> Applied {
+    pub(crate) fn run_as(&mut self, client: &str, sequence: u64, command: Command) -> ApplyResult {
         self.index += 1;
         let proposal = Proposal {
             author: "spiffe://test.mesh/admin/ann".to_owned(),
@@ -59,18 +59,18 @@ impl Log {
     }
 
     /// Puts objects, given as YAML.
-    pub(crate) fn put(&mut self, yaml: &str) -> Applied {
+    pub(crate) fn put(&mut self, yaml: &str) -> ApplyResult {
         self.run(puts(yaml))
     }
 
     /// Raises the feature level to one that this binary supports.
     pub(crate) fn set_level(&mut self, level: u32) {
         let command = Command::SetLevel(super::command::SetLevel { level });
-        self.run(command).accepted().unwrap();
+        self.run(command).into_result().unwrap();
     }
 
     /// Brings the mesh to the level of the next release, which this binary cannot read from a log.
-    pub(crate) fn raise(&mut self) {
+    pub(crate) fn raise_level(&mut self) {
         self.state.mesh.level = LEVEL + 1;
     }
 
@@ -85,10 +85,12 @@ impl Log {
         let report = ReportHealth {
             changes: vec![change],
         };
-        self.run(Command::ReportHealth(report)).accepted().unwrap();
+        self.run(Command::ReportHealth(report))
+            .into_result()
+            .unwrap();
     }
 
-    pub(crate) fn delete(&mut self, kind: Kind, namespace: &str, name: &str) -> Applied {
+    pub(crate) fn delete(&mut self, kind: Kind, namespace: &str, name: &str) -> ApplyResult {
         let delete = DeleteObject {
             key: ObjectKey::new(kind, Name::new(namespace, name)),
             expected: None,
@@ -101,15 +103,15 @@ impl Log {
 }
 
 pub(crate) fn puts(yaml: &str) -> Command {
-    let reading = crate::manifest::read([("test.yaml", yaml)]);
-    assert!(reading.problems.is_empty(), "{:?}", reading.problems);
-    let put = |written: &crate::manifest::Written| PutObject {
-        key: written.key.clone(),
-        json: written.object.to_json(),
+    let parsed = crate::manifest::read([("test.yaml", yaml)]);
+    assert!(parsed.problems.is_empty(), "{:?}", parsed.problems);
+    let put = |item: &crate::manifest::ParsedObject| PutObject {
+        key: item.key.clone(),
+        json: item.object.to_json(),
         expected: None,
     };
     Command::WriteObjects(WriteObjects {
-        puts: reading.objects.iter().map(put).collect(),
+        puts: parsed.objects.iter().map(put).collect(),
         deletes: vec![],
     })
 }

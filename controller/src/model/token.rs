@@ -19,7 +19,7 @@ pub enum TokenPurpose {
 
 /// A join token. The secret is not here, only its hash.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Token {
+pub struct TokenRecord {
     /// Public; stands in the token and in lists.
     #[prost(string, tag = "1")]
     pub id: String,
@@ -46,22 +46,22 @@ pub struct Token {
     pub author: String,
 }
 
-impl Token {
+impl TokenRecord {
     /// Whether this is its secret. The comparison takes the same time wherever they differ.
     fn has_secret(&self, secret: &[u8]) -> bool {
         verify_slices_are_equal(&self.secret_sha256, &sha256(secret)).is_ok()
     }
 
     /// When it is forgotten: until then a used or expired token is told from an unknown one.
-    pub const fn forgotten_at(&self) -> i64 {
+    pub const fn retained_until(&self) -> i64 {
         self.expires_at
-            .saturating_add(super::limits::TOKEN_KEPT_SECONDS)
+            .saturating_add(super::limits::TOKEN_RETENTION_SECONDS)
     }
 }
 
 /// Why a token that somebody shows is good for nothing here. Unknown ids and wrong secrets read alike: the id is no secret, but need not be confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UnfitToken {
+pub enum InvalidToken {
     /// Not known, or not with this secret.
     #[error(
         "unknown join token {0}: it was revoked, expired more than a day ago, or belongs to another mesh; create a new one with `maille token create`"
@@ -84,20 +84,20 @@ impl State {
     ///
     /// # Errors
     /// It is none of this cluster's, or for another purpose.
-    pub fn shown_token(
+    pub fn lookup_token(
         &self,
-        shown: &JoinToken,
+        token: &JoinToken,
         purpose: TokenPurpose,
-    ) -> Result<&Token, UnfitToken> {
-        let known = self.tokens.get(&shown.id);
-        let known = known.filter(|known| known.has_secret(&shown.secret));
-        let known = known.ok_or_else(|| UnfitToken::Unknown(shown.id.clone()))?;
-        if known.purpose() == purpose {
-            return Ok(known);
+    ) -> Result<&TokenRecord, InvalidToken> {
+        let record = self.tokens.get(&token.id);
+        let record = record.filter(|record| record.has_secret(&token.secret));
+        let record = record.ok_or_else(|| InvalidToken::Unknown(token.id.clone()))?;
+        if record.purpose() == purpose {
+            return Ok(record);
         }
         Err(match purpose {
-            TokenPurpose::Controller => UnfitToken::NotController(shown.id.clone()),
-            _ => UnfitToken::NotWorkload(shown.id.clone()),
+            TokenPurpose::Controller => InvalidToken::NotController(token.id.clone()),
+            _ => InvalidToken::NotWorkload(token.id.clone()),
         })
     }
 }

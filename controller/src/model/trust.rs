@@ -30,7 +30,7 @@ pub struct Root {
     pub since: i64,
     /// Its key as the root before it certifies it, DER, for who knows only that one; empty where there is none.
     #[prost(bytes = "bytes", tag = "4")]
-    pub crossed: Bytes,
+    pub cross_signed: Bytes,
 }
 
 impl Root {
@@ -42,7 +42,7 @@ impl Root {
 
 /// A secret that was encrypted before it was proposed.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Sealed {
+pub struct SealedSecret {
     /// What it is, for example `data-key` or `root/<fingerprint>`.
     #[prost(string, tag = "1")]
     pub name: String,

@@ -8,7 +8,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use super::{
     Mesh, Name,
     kinds::mesh_settings::VipRange,
-    limits::{EXPIRIES_PER_ENTRY, VIP_QUARANTINE_ENTRIES},
+    limits::{MAX_EXPIRIES_PER_ENTRY, VIP_QUARANTINE_ENTRIES},
 };
 
 /// A service's virtual addresses.
@@ -46,7 +46,7 @@ pub struct VipPool {
     pub(super) next_v4: u64,
     pub(super) next_v6: u64,
     /// Address → the log index at which it was given back.
-    pub(super) resting: OrdMap<IpAddr, u64>,
+    pub(super) quarantined: OrdMap<IpAddr, u64>,
     /// Derived from `resting`: the first to be free again first.
     pub(super) by_release: OrdSet<(u64, IpAddr)>,
 }
@@ -58,10 +58,10 @@ pub(super) struct RangeFull(pub(super) &'static str);
 impl VipPool {
     /// Gives every service without addresses in the present ranges new ones, and takes back those that are not needed. Where a range is full, those that
     /// are left get none.
-    pub(super) fn settle(
+    pub(super) fn reconcile(
         &mut self,
         mesh: &mut Mesh,
-        touched: &[Name],
+        changed: &[Name],
         ranges_changed: bool,
         log_index: u64,
     ) -> Result<(), RangeFull> {
@@ -72,47 +72,47 @@ impl VipPool {
         let ranges = ranges(&settings);
         let all: Vec<Name>;
         let names = if ranges_changed {
-            all = mesh.services.keys().chain(touched).cloned().collect();
+            all = mesh.services.keys().chain(changed).cloned().collect();
             all.as_slice()
         } else {
-            touched
+            changed
         };
-        let mut settled = Ok(());
+        let mut result = Ok(());
         for name in names {
-            let wanted = mesh.services.contains_key(name);
-            let held = mesh.vips.get(name).copied();
-            let fits =
-                held.is_some_and(|vip| ranges.0.contains(&vip.v4) && ranges.1.contains(&vip.v6));
-            if wanted == held.is_some() && (fits || !wanted) {
+            let is_needed = mesh.services.contains_key(name);
+            let current = mesh.vips.get(name).copied();
+            let in_range =
+                current.is_some_and(|vip| ranges.0.contains(&vip.v4) && ranges.1.contains(&vip.v6));
+            if is_needed == current.is_some() && (in_range || !is_needed) {
                 continue;
             }
-            if let Some(vip) = held {
+            if let Some(vip) = current {
                 self.release(mesh, name, vip, log_index);
             }
-            if wanted && settled.is_ok() {
-                settled = self.assign(mesh, name, ranges);
+            if is_needed && result.is_ok() {
+                result = self.assign(mesh, name, ranges);
             }
         }
-        settled
+        result
     }
 
     /// Lets addresses go that have rested long enough. Answers whether there were any.
     pub(super) fn expire(&mut self, log_index: u64) -> bool {
-        let before = self.resting.len();
-        for _ in 0..EXPIRIES_PER_ENTRY {
+        let before = self.quarantined.len();
+        for _ in 0..MAX_EXPIRIES_PER_ENTRY {
             match self.by_release.get_min().copied() {
                 Some((released, address)) if released + VIP_QUARANTINE_ENTRIES <= log_index => {
                     self.by_release.remove(&(released, address));
-                    self.resting.remove(&address);
+                    self.quarantined.remove(&address);
                 }
                 _ => break,
             }
         }
-        self.resting.len() < before
+        self.quarantined.len() < before
     }
 
-    pub(super) fn rest(&mut self, address: IpAddr, released: u64) {
-        self.resting.insert(address, released);
+    pub(super) fn quarantine(&mut self, address: IpAddr, released: u64) {
+        self.quarantined.insert(address, released);
         self.by_release.insert((released, address));
     }
 
@@ -120,7 +120,7 @@ impl VipPool {
         mesh.vips.remove(name);
         for address in vip.addresses() {
             mesh.vip_owners.remove(&address);
-            self.rest(address, log_index);
+            self.quarantine(address, log_index);
         }
     }
 
@@ -131,33 +131,34 @@ impl VipPool {
         ranges: (Ipv4Net, Ipv6Net),
     ) -> Result<(), RangeFull> {
         let (v4, v6) = ranges;
-        let taken = |address: IpAddr| {
-            mesh.vip_owners.contains_key(&address) || self.resting.contains_key(&address)
+        let is_taken = |address: IpAddr| {
+            mesh.vip_owners.contains_key(&address) || self.quarantined.contains_key(&address)
         };
-        let occupied = mesh.vip_owners.len() + self.resting.len();
+        let occupied = mesh.vip_owners.len() + self.quarantined.len();
 
         // Network and broadcast addresses are left out, for whoever treats the range as a subnet.
         let hosts = (1u64 << (32 - v4.prefix_len())) - 2;
-        let at = |offset: u64| {
+        let address_at = |offset: u64| {
             Ipv4Addr::from_bits(v4.addr().to_bits() + u32::try_from(offset + 1).unwrap_or(1))
         };
         let offset = first_free(self.next_v4, hosts, occupied, |offset| {
-            taken(at(offset).into())
+            is_taken(address_at(offset).into())
         })
         .ok_or(RangeFull("vipRange.v4"))?;
-        let v4_address = at(offset);
+        let v4_address = address_at(offset);
         self.next_v4 = (offset + 1) % hosts;
 
         let hosts = u64::MAX
             >> 64u32
                 .saturating_sub(128 - u32::from(v6.prefix_len()))
                 .min(63);
-        let at = |offset: u64| Ipv6Addr::from_bits(v6.addr().to_bits() + u128::from(offset) + 1);
+        let address_at =
+            |offset: u64| Ipv6Addr::from_bits(v6.addr().to_bits() + u128::from(offset) + 1);
         let offset = first_free(self.next_v6, hosts - 1, occupied, |offset| {
-            taken(at(offset).into())
+            is_taken(address_at(offset).into())
         })
         .ok_or(RangeFull("vipRange.v6"))?;
-        let v6_address = at(offset);
+        let v6_address = address_at(offset);
         self.next_v6 = (offset + 1) % (hosts - 1);
 
         let vip = Vip {
@@ -173,9 +174,14 @@ impl VipPool {
 }
 
 /// The first offset from `start` on, around the end, that is not taken. Gives up after more tries than can be taken.
-fn first_free(start: u64, hosts: u64, occupied: usize, taken: impl Fn(u64) -> bool) -> Option<u64> {
+fn first_free(
+    start: u64,
+    hosts: u64,
+    occupied: usize,
+    is_taken: impl Fn(u64) -> bool,
+) -> Option<u64> {
     let tries = hosts.min(occupied as u64 + 1);
     (0..tries)
         .map(|step| (start % hosts + step) % hosts)
-        .find(|offset| !taken(*offset))
+        .find(|offset| !is_taken(*offset))
 }

@@ -7,21 +7,23 @@ use std::str;
 use bytes::Bytes;
 use xds_api::maille::v1::SecretsResponse;
 
-use super::init::{InitError, PEER_CA_LIFETIME, check_free, check_trust_domain, term, write};
+use super::init::{
+    InitError, PEER_CA_LIFETIME, check_unused, validate_trust_domain, validity_for, write,
+};
 use super::names;
-use super::secrets::{Secrets, SecretsError, read, read_secret, text};
-use crate::pki::{self, Names, P256Key};
+use super::secrets::{ClusterSecrets, SecretsError, read, read_secret, read_text};
+use crate::pki::{self, P256Key, SubjectNames};
 
 /// The secrets of a new cluster, with this key-encryption key.
 pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse, InitError> {
-    check_trust_domain(trust_domain)?;
+    validate_trust_domain(trust_domain)?;
     let cluster_id = uuid::Uuid::new_v4().to_string();
     let key = P256Key::generate()?;
-    let names = Names {
+    let names = SubjectNames {
         common_name: format!("Maille peer CA {cluster_id}"),
-        ..Names::default()
+        ..SubjectNames::default()
     };
-    let ca = pki::self_signed(&names, term(PEER_CA_LIFETIME), &key)?;
+    let ca = pki::self_signed(&names, validity_for(PEER_CA_LIFETIME), &key)?;
     Ok(SecretsResponse {
         cluster_id,
         trust_domain: trust_domain.to_owned(),
@@ -32,14 +34,14 @@ pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse
 }
 
 /// All that another controller needs of `directory`.
-pub fn copy_of(directory: &Path) -> Result<SecretsResponse, SecretsError> {
+pub fn read_bundle(directory: &Path) -> Result<SecretsResponse, SecretsError> {
     // Nothing damaged is passed on.
-    Secrets::load(directory)?;
+    ClusterSecrets::load(directory)?;
     let secret =
         |name: &str| read_secret(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
     Ok(SecretsResponse {
-        cluster_id: text(&directory.join(names::CLUSTER_ID))?,
-        trust_domain: text(&directory.join(names::TRUST_DOMAIN))?,
+        cluster_id: read_text(&directory.join(names::CLUSTER_ID))?,
+        trust_domain: read_text(&directory.join(names::TRUST_DOMAIN))?,
         peer_ca_certificate: read(&directory.join(names::CA_CERTIFICATE))?.into(),
         peer_ca_key: secret(names::CA_KEY)?,
         key_encryption_key: secret(names::KEK)?,
@@ -47,23 +49,25 @@ pub fn copy_of(directory: &Path) -> Result<SecretsResponse, SecretsError> {
 }
 
 /// The files of a secrets directory: name, mode, content.
-pub fn files_of(copy: &SecretsResponse) -> [(&'static str, u32, Bytes); 5] {
+pub fn bundle_files(bundle: &SecretsResponse) -> [(&'static str, u32, Bytes); 5] {
     let line = |text: &str| Bytes::from(format!("{text}\n"));
     [
         (
             names::CA_CERTIFICATE,
             0o444,
-            copy.peer_ca_certificate.clone(),
+            bundle.peer_ca_certificate.clone(),
         ),
-        (names::CA_KEY, 0o400, copy.peer_ca_key.clone()),
-        (names::KEK, 0o400, copy.key_encryption_key.clone()),
-        (names::CLUSTER_ID, 0o444, line(&copy.cluster_id)),
-        (names::TRUST_DOMAIN, 0o444, line(&copy.trust_domain)),
+        (names::CA_KEY, 0o400, bundle.peer_ca_key.clone()),
+        (names::KEK, 0o400, bundle.key_encryption_key.clone()),
+        (names::CLUSTER_ID, 0o444, line(&bundle.cluster_id)),
+        (names::TRUST_DOMAIN, 0o444, line(&bundle.trust_domain)),
     ]
 }
 
 /// The secrets from files that are kept elsewhere than in a directory; the name of the first that is missing, or no text, where one is.
-pub fn copy_from(file: impl Fn(&str) -> Option<Bytes>) -> Result<SecretsResponse, &'static str> {
+pub fn bundle_from_files(
+    file: impl Fn(&str) -> Option<Bytes>,
+) -> Result<SecretsResponse, &'static str> {
     let bytes = |name: &'static str| file(name).ok_or(name);
     let text = |name: &'static str| -> Result<String, &'static str> {
         let bytes = bytes(name)?;
@@ -80,8 +84,8 @@ pub fn copy_from(file: impl Fn(&str) -> Option<Bytes>) -> Result<SecretsResponse
 }
 
 /// The same in place of an older copy, where there is one; nobody may be reading it.
-pub fn replace_copy(directory: &Path, copy: &SecretsResponse) -> Result<(), InitError> {
-    for (name, ..) in files_of(copy) {
+pub fn replace_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), InitError> {
+    for (name, ..) in bundle_files(bundle) {
         let path = directory.join(name);
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
@@ -90,13 +94,13 @@ pub fn replace_copy(directory: &Path, copy: &SecretsResponse) -> Result<(), Init
             _ => {}
         }
     }
-    write_copy(directory, copy)
+    write_bundle(directory, bundle)
 }
 
 /// Makes `directory` from what another controller handed out; all of it, or nothing.
-pub fn write_copy(directory: &Path, copy: &SecretsResponse) -> Result<(), InitError> {
-    check_free(directory)?;
-    let files = files_of(copy);
+pub fn write_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), InitError> {
+    check_unused(directory)?;
+    let files = bundle_files(bundle);
     let files = files
         .iter()
         .map(|(name, mode, bytes)| (*name, *mode, &bytes[..]));

@@ -8,11 +8,11 @@ use std::time::Duration;
 use rustls::{ClientConfig, ServerConfig};
 use tracing::{debug, warn};
 
-use super::secrets::{Secrets, SecretsError};
-use super::verify::{Accepted, PeerIdentity, PeerVerifier};
-use crate::pki::{self, BACKDATE, Names, P256Key, Purpose, Term, now};
+use super::secrets::{ClusterSecrets, SecretsError};
+use super::verify::{AcceptPolicy, PeerIdentity, PeerVerifier};
+use crate::pki::{self, BACKDATE_SECS, CertificatePurpose, P256Key, SubjectNames, Validity, now};
 use crate::supervise::Stage;
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 use crate::tls::{self, ALPN_H2, RotatingCertificate};
 
 /// The DNS name in every peer certificate: what peers and the CLI expect, whatever address they dialled.
@@ -21,9 +21,9 @@ pub const SERVER_NAME: &str = "maille-controller";
 const LIFETIME: i64 = 24 * 3600;
 /// After so long the certificate is made anew and the secrets are read again, seconds: far below the lifetime, so that many
 /// failures in a row (a secret store that is away) hurt nobody.
-const RENEWAL: i64 = 3600;
+const RENEW_AFTER: i64 = 3600;
 /// How often the clock is looked at: somebody may set it.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The two TLS configurations between controllers. Cheap to clone; both renew by themselves.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ struct Inner {
     identity: PeerIdentity,
     certificate: Arc<RotatingCertificate>,
     /// When the certificate was made, Unix seconds by the clock of that time.
-    made_at: AtomicI64,
+    issued_at: AtomicI64,
     peers: Arc<PeerVerifier>,
     admins: Arc<PeerVerifier>,
 }
@@ -50,7 +50,7 @@ impl PeerTls {
     /// Makes this controller's first certificate. `directory` is the secrets directory, read again at each renewal;
     /// `data_directory_id` binds the certificate to the data directory.
     pub fn new(
-        secrets: &Secrets,
+        secrets: &ClusterSecrets,
         directory: &Path,
         name: &str,
         data_directory_id: &str,
@@ -60,26 +60,27 @@ impl PeerTls {
             name: name.to_owned(),
             directory: data_directory_id.to_owned(),
         };
-        let accepted = Accepted::Peers(identity.cluster_id.clone());
-        let damaged = |reason| SecretsError::Damaged {
+        let allowed = AcceptPolicy::Peers(identity.cluster_id.clone());
+        let corrupt = |reason| SecretsError::Corrupt {
             path: directory.join(super::names::CA_CERTIFICATE),
             reason,
         };
-        let peers = PeerVerifier::new(secrets.roots(), accepted).map_err(damaged)?;
-        let admins = PeerVerifier::new(secrets.roots(), Accepted::Anybody).map_err(damaged)?;
+        let peers = PeerVerifier::new(secrets.roots(), allowed).map_err(corrupt)?;
+        let admins =
+            PeerVerifier::new(secrets.roots(), AcceptPolicy::AnyIdentity).map_err(corrupt)?;
         let certificate = RotatingCertificate::empty();
         let inner = Arc::new(Inner {
             directory: directory.to_owned(),
             identity,
             certificate,
-            made_at: AtomicI64::default(),
+            issued_at: AtomicI64::default(),
             peers,
             admins,
         });
         inner.renew(secrets, now())?;
         Ok(Self {
-            server: Arc::new(inner.server(&inner.peers)),
-            client: Arc::new(inner.client()),
+            server: Arc::new(inner.server_config(&inner.peers)),
+            client: Arc::new(inner.client_config()),
             inner,
         })
     }
@@ -90,38 +91,38 @@ impl PeerTls {
     }
 
     /// Keeps the certificate fresh until the stage stops.
-    pub fn keep_fresh(&self, stage: &Stage) {
+    pub fn start_renewal(&self, stage: &Stage) {
         let (peer_tls, stopping) = (self.clone(), stage.stopping());
-        stage.vital("peer certificate", async move {
-            let mut last_failure = String::new();
+        stage.spawn_critical("peer certificate", async move {
+            let mut last_error = String::new();
             loop {
                 tokio::select! {
                     () = stopping.cancelled() => return,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
-                let failure = match peer_tls.look(now()) {
+                let error = match peer_tls.renew_if_due(now()) {
                     Ok(()) => String::new(),
-                    Err(failure) => full_text(&failure),
+                    Err(error) => error_chain(&error),
                 };
-                if !failure.is_empty() && failure != last_failure {
+                if !error.is_empty() && error != last_error {
                     warn!(
-                        failure,
+                        failure = error,
                         "cannot renew the peer certificate; keeping the current one"
                     );
                 }
-                last_failure = failure;
+                last_error = error;
             }
         });
     }
 
     /// Makes the certificate anew where it is due by a clock that says `now`, Unix seconds.
-    pub(super) fn look(&self, now: i64) -> Result<(), SecretsError> {
-        let made_at = self.inner.made_at.load(Ordering::Relaxed);
+    pub(super) fn renew_if_due(&self, now: i64) -> Result<(), SecretsError> {
+        let issued_at = self.inner.issued_at.load(Ordering::Relaxed);
         // A clock that was set back may stand before the certificate's first second.
-        if (made_at - BACKDATE..made_at + RENEWAL).contains(&now) {
+        if (issued_at - BACKDATE_SECS..issued_at + RENEW_AFTER).contains(&now) {
             return Ok(());
         }
-        let secrets = Secrets::load(&self.inner.directory)?;
+        let secrets = ClusterSecrets::load(&self.inner.directory)?;
         self.inner.renew(&secrets, now)?;
         debug!("renewed the peer certificate");
         Ok(())
@@ -130,44 +131,44 @@ impl PeerTls {
 
 /// For the admin port: the same certificate and roots, and any client that chains to them. Who it is decides each call.
 pub fn admin_server_config(peer_tls: &PeerTls) -> Arc<ServerConfig> {
-    Arc::new(peer_tls.inner.server(&peer_tls.inner.admins))
+    Arc::new(peer_tls.inner.server_config(&peer_tls.inner.admins))
 }
 
 impl Inner {
-    fn renew(&self, secrets: &Secrets, now: i64) -> Result<(), SecretsError> {
-        let damaged = |path: &str, reason: String| SecretsError::Damaged {
+    fn renew(&self, secrets: &ClusterSecrets, now: i64) -> Result<(), SecretsError> {
+        let corrupt = |path: &str, reason: String| SecretsError::Corrupt {
             path: self.directory.join(path),
             reason,
         };
         let (ca, ca_key) = secrets.signer();
-        let names = Names {
+        let names = SubjectNames {
             common_name: self.identity.name.clone(),
             uris: vec![self.identity.uri()],
             dns: vec![SERVER_NAME.to_owned()],
-            ..Names::default()
+            ..SubjectNames::default()
         };
-        let term = Term {
-            not_before: now - BACKDATE,
+        let validity = Validity {
+            not_before: now - BACKDATE_SECS,
             not_after: now + LIFETIME,
         };
-        let make = || -> Result<_, Box<dyn std::error::Error>> {
+        let issue = || -> Result<_, Box<dyn std::error::Error>> {
             let key = P256Key::generate()?;
-            let leaf = pki::issue(&names, Purpose::Leaf, term, &key, ca, ca_key)?;
+            let leaf = pki::issue(&names, CertificatePurpose::Leaf, validity, &key, ca, ca_key)?;
             Ok((leaf, key))
         };
         let (leaf, key) =
-            make().map_err(|failure| damaged(super::names::CA_KEY, failure.to_string()))?;
+            issue().map_err(|error| corrupt(super::names::CA_KEY, error.to_string()))?;
         for verifier in [&self.peers, &self.admins] {
             verifier
                 .replace_roots(secrets.roots())
-                .map_err(|reason| damaged(super::names::CA_CERTIFICATE, reason))?;
+                .map_err(|reason| corrupt(super::names::CA_CERTIFICATE, reason))?;
         }
         self.certificate.set(vec![leaf], key);
-        self.made_at.store(now, Ordering::Relaxed);
+        self.issued_at.store(now, Ordering::Relaxed);
         Ok(())
     }
 
-    fn server(&self, verifier: &Arc<PeerVerifier>) -> ServerConfig {
+    fn server_config(&self, verifier: &Arc<PeerVerifier>) -> ServerConfig {
         let mut config = ServerConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
             .expect("aws-lc speaks TLS 1.3")
@@ -179,7 +180,7 @@ impl Inner {
         config
     }
 
-    fn client(&self) -> ClientConfig {
+    fn client_config(&self) -> ClientConfig {
         let mut config = ClientConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
             .expect("aws-lc speaks TLS 1.3")

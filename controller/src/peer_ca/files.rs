@@ -6,15 +6,15 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// A directory under a temporary name, removed again unless it is finished.
-pub(super) struct NewDirectory {
+pub(super) struct AtomicDirectory {
     partial: PathBuf,
     target: PathBuf,
     finished: bool,
 }
 
-impl NewDirectory {
+impl AtomicDirectory {
     /// Begins `target`, whose parents are made where they are missing.
-    pub(super) fn begin(target: &Path) -> io::Result<Self> {
+    pub(super) fn create(target: &Path) -> io::Result<Self> {
         let mut partial = target.as_os_str().to_owned();
         partial.push(format!(".partial-{}", uuid::Uuid::new_v4().simple()));
         let partial = PathBuf::from(partial);
@@ -51,7 +51,7 @@ impl NewDirectory {
     }
 }
 
-impl Drop for NewDirectory {
+impl Drop for AtomicDirectory {
     fn drop(&mut self) {
         if !self.finished {
             // The failure that brought us here is the one worth telling.
@@ -66,10 +66,10 @@ fn parent(path: &Path) -> Option<&Path> {
 }
 
 /// Whether the path is free: absent, or an empty directory.
-pub(super) fn is_free(path: &Path) -> io::Result<bool> {
+pub(super) fn is_absent_or_empty(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(entries.next().is_none()),
-        Err(failure) if failure.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(failure) => Err(failure),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
     }
 }

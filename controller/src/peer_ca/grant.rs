@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use crate::pki::Facts;
+use crate::pki::CertificateInfo;
 
 /// What stands before the role in the subject's organization: another CA's organizations mean nothing here.
-const PREFIX: &str = "maille:";
+const ROLE_PREFIX: &str = "maille:";
 /// Between namespaces in the organization's unit; no name has one.
 const SEPARATOR: char = ',';
 
@@ -35,23 +35,23 @@ impl Role {
 }
 
 impl fmt::Display for Role {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.name())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
     }
 }
 
 /// A role, in all namespaces or in some.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Grant {
+pub struct AdminGrant {
     /// How much.
     pub role: Role,
     /// Where; empty: everywhere.
     pub namespaces: Vec<String>,
 }
 
-impl Grant {
+impl AdminGrant {
     /// Everything, everywhere.
-    pub fn everything() -> Self {
+    pub fn full_access() -> Self {
         Self {
             role: Role::Admin,
             namespaces: Vec::new(),
@@ -59,26 +59,26 @@ impl Grant {
     }
 
     /// What a certificate grants; nothing where it says nothing that is known.
-    pub fn of(facts: &Facts) -> Option<Self> {
-        let name = facts.organization.strip_prefix(PREFIX)?;
+    pub fn from_certificate(info: &CertificateInfo) -> Option<Self> {
+        let name = info.organization.strip_prefix(ROLE_PREFIX)?;
         let role = Role::ALL.into_iter().find(|role| role.name() == name)?;
-        let namespaces = facts.unit.split(SEPARATOR).filter(|one| !one.is_empty());
+        let namespaces = info.unit.split(SEPARATOR).filter(|name| !name.is_empty());
         let namespaces: Vec<String> = namespaces.map(str::to_owned).collect();
         // Who may do everything is not held back by namespaces: such a certificate is a mistake.
         (role != Role::Admin || namespaces.is_empty()).then_some(Self { role, namespaces })
     }
 
     /// Whether it can be granted; if not, what to do.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn validate(&self) -> Result<(), String> {
         if self.role == Role::Admin && !self.namespaces.is_empty() {
             return Err(
                 "the role `admin` applies to all namespaces; omit `--namespace`, or use the role `editor`"
                     .to_owned(),
             );
         }
-        let label = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let wrong = |name: &&String| name.is_empty() || !name.chars().all(label);
-        match self.namespaces.iter().find(wrong) {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let is_invalid = |name: &&String| name.is_empty() || !name.chars().all(is_allowed);
+        match self.namespaces.iter().find(is_invalid) {
             Some(name) => Err(format!(
                 "`{name}` is not a valid namespace: use a–z, 0–9 and `-`"
             )),
@@ -87,7 +87,7 @@ impl Grant {
     }
 
     pub(super) fn organization(&self) -> String {
-        format!("{PREFIX}{}", self.role)
+        format!("{ROLE_PREFIX}{}", self.role)
     }
 
     pub(super) fn unit(&self) -> String {
@@ -95,7 +95,7 @@ impl Grant {
     }
 
     /// Whether it reaches a namespace.
-    pub fn reaches(&self, namespace: &str) -> bool {
-        self.namespaces.is_empty() || self.namespaces.iter().any(|one| one == namespace)
+    pub fn covers(&self, namespace: &str) -> bool {
+        self.namespaces.is_empty() || self.namespaces.iter().any(|name| name == namespace)
     }
 }

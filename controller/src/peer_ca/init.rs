@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::bundle::{new_secrets, write_copy};
-use super::files::{NewDirectory, is_free};
-use super::grant::Grant;
-use super::secrets::{Secrets, SecretsError};
-use crate::pki::{self, CertificateError, KeyError, Names, P256Key, Purpose, Term};
+use super::bundle::{new_secrets, write_bundle};
+use super::files::{AtomicDirectory, is_absent_or_empty};
+use super::grant::AdminGrant;
+use super::secrets::{ClusterSecrets, SecretsError};
+use crate::pki::{
+    self, CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
+};
 
 /// The peer CA outlives several generations of hosts; it rotates by a second certificate in its list.
 pub(super) const PEER_CA_LIFETIME: i64 = 10 * 365 * 86_400;
@@ -65,7 +67,7 @@ pub enum InitError {
 
 /// What `init` made.
 #[derive(Debug, Clone)]
-pub struct Initialized {
+pub struct InitOutput {
     /// The new cluster's id.
     pub cluster_id: String,
     /// The first administrator.
@@ -74,11 +76,11 @@ pub struct Initialized {
 
 /// Whom an administrator's certificate is for, and where it goes.
 #[derive(Debug, Clone)]
-pub struct AdminCertificate {
+pub struct AdminCertificateSpec {
     /// The last part of `spiffe://<trust domain>/admin/<name>`.
     pub name: String,
     /// What its holder may do.
-    pub grant: Grant,
+    pub grant: AdminGrant,
     /// The directory to write: `client.crt`, `client.key`, `ca.crt`, `endpoints`.
     pub directory: PathBuf,
     /// `host:port` of admin ports, one a line in `endpoints`.
@@ -99,27 +101,27 @@ pub struct AdminFiles {
 pub fn init(
     secrets: &Path,
     trust_domain: &str,
-    admin: &AdminCertificate,
-    keep_kek_of: Option<&Path>,
-) -> Result<Initialized, InitError> {
-    check_free(secrets)?;
-    check_free(&admin.directory)?;
-    check_admin_name(&admin.name)?;
-    let kek = match keep_kek_of {
-        Some(old) => Secrets::load(old)?.kek_bytes(),
+    admin: &AdminCertificateSpec,
+    kek_source: Option<&Path>,
+) -> Result<InitOutput, InitError> {
+    check_unused(secrets)?;
+    check_unused(&admin.directory)?;
+    validate_admin_name(&admin.name)?;
+    let kek = match kek_source {
+        Some(old) => ClusterSecrets::load(old)?.kek_bytes(),
         None => new_kek(),
     };
-    let made = new_secrets(trust_domain, &kek)?;
-    write_copy(secrets, &made)?;
+    let generated = new_secrets(trust_domain, &kek)?;
+    write_bundle(secrets, &generated)?;
     match write_admin_certificate(secrets, admin) {
-        Ok(admin_id) => Ok(Initialized {
-            cluster_id: made.cluster_id,
+        Ok(admin_id) => Ok(InitOutput {
+            cluster_id: generated.cluster_id,
             admin_id,
         }),
-        Err(failure) => {
+        Err(error) => {
             // Nothing half done: without the administrator's certificate a second `init` would be refused.
             std::fs::remove_dir_all(secrets).ok();
-            Err(failure)
+            Err(error)
         }
     }
 }
@@ -132,29 +134,29 @@ pub fn new_kek() -> Zeroizing<[u8; 32]> {
 /// Makes one more administrator's certificate from existing secrets and answers its SPIFFE id.
 pub fn write_admin_certificate(
     secrets: &Path,
-    admin: &AdminCertificate,
+    admin: &AdminCertificateSpec,
 ) -> Result<String, InitError> {
-    check_free(&admin.directory)?;
-    let secrets = Secrets::load(secrets)?;
-    let made = admin_files(&secrets, &admin.name, &admin.grant, &admin.endpoints)?;
-    let files = made.files.iter();
+    check_unused(&admin.directory)?;
+    let secrets = ClusterSecrets::load(secrets)?;
+    let generated = admin_files(&secrets, &admin.name, &admin.grant, &admin.endpoints)?;
+    let files = generated.files.iter();
     let files = files.map(|(name, mode, bytes)| (*name, *mode, &bytes[..]));
     write(&admin.directory, files)?;
-    Ok(made.id)
+    Ok(generated.id)
 }
 
 /// The same without a directory. `endpoints` are admin ports, `host:port`.
 pub fn admin_files(
-    secrets: &Secrets,
+    secrets: &ClusterSecrets,
     name: &str,
-    grant: &Grant,
+    grant: &AdminGrant,
     endpoints: &[String],
 ) -> Result<AdminFiles, InitError> {
-    check_admin_name(name)?;
-    grant.check().map_err(InitError::Grant)?;
+    validate_admin_name(name)?;
+    grant.validate().map_err(InitError::Grant)?;
     let id = format!("spiffe://{}/admin/{name}", secrets.trust_domain());
     let key = P256Key::generate()?;
-    let names = Names {
+    let names = SubjectNames {
         common_name: name.to_owned(),
         organization: grant.organization(),
         unit: grant.unit(),
@@ -164,8 +166,8 @@ pub fn admin_files(
     let (ca, ca_key) = secrets.signer();
     let leaf = pki::issue(
         &names,
-        Purpose::Leaf,
-        term(ADMIN_LIFETIME),
+        CertificatePurpose::Leaf,
+        validity_for(ADMIN_LIFETIME),
         &key,
         ca,
         ca_key,
@@ -181,13 +183,13 @@ pub fn admin_files(
     Ok(AdminFiles { id, files })
 }
 
-pub(super) fn check_free(path: &Path) -> Result<(), InitError> {
-    match is_free(path) {
+pub(super) fn check_unused(path: &Path) -> Result<(), InitError> {
+    match is_absent_or_empty(path) {
         Ok(true) => Ok(()),
         Ok(false) => Err(InitError::Exists {
             path: path.to_owned(),
         }),
-        Err(failure) if failure.kind() == io::ErrorKind::NotADirectory => Err(InitError::Exists {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Err(InitError::Exists {
             path: path.to_owned(),
         }),
         Err(source) => Err(InitError::Write {
@@ -197,10 +199,10 @@ pub(super) fn check_free(path: &Path) -> Result<(), InitError> {
     }
 }
 
-pub(super) fn check_trust_domain(domain: &str) -> Result<(), InitError> {
-    let fits =
+pub(super) fn validate_trust_domain(domain: &str) -> Result<(), InitError> {
+    let is_allowed =
         |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-' | '_');
-    if domain.is_empty() || domain.len() > 255 || !domain.chars().all(fits) {
+    if domain.is_empty() || domain.len() > 255 || !domain.chars().all(is_allowed) {
         return Err(InitError::TrustDomain {
             domain: domain.to_owned(),
         });
@@ -208,10 +210,10 @@ pub(super) fn check_trust_domain(domain: &str) -> Result<(), InitError> {
     Ok(())
 }
 
-fn check_admin_name(name: &str) -> Result<(), InitError> {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+fn validate_admin_name(name: &str) -> Result<(), InitError> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let only_dots = name.chars().all(|c| c == '.');
-    if only_dots || name.len() > 63 || !name.chars().all(fits) {
+    if only_dots || name.len() > 63 || !name.chars().all(is_allowed) {
         return Err(InitError::AdminName {
             name: name.to_owned(),
         });
@@ -223,23 +225,23 @@ pub(super) fn write<'a>(
     path: &Path,
     files: impl Iterator<Item = (&'a str, u32, &'a [u8])>,
 ) -> Result<(), InitError> {
-    let all = || {
-        let directory = NewDirectory::begin(path)?;
+    let write_all = || {
+        let directory = AtomicDirectory::create(path)?;
         for (name, mode, bytes) in files {
             directory.write(name, mode, bytes)?;
         }
         directory.finish()
     };
-    all().map_err(|source| InitError::Write {
+    write_all().map_err(|source| InitError::Write {
         path: path.to_owned(),
         source,
     })
 }
 
-pub(super) fn term(lifetime: i64) -> Term {
+pub(super) fn validity_for(lifetime: i64) -> Validity {
     let now = pki::now();
-    Term {
-        not_before: now - pki::BACKDATE,
+    Validity {
+        not_before: now - pki::BACKDATE_SECS,
         not_after: now + lifetime,
     }
 }

@@ -30,7 +30,7 @@ pub enum SecretsError {
         "cannot read {path} as user {user}: permission denied; make the controller's user the \
          owner of the directory (with the Debian packages: `chown -R maille: {directory}`)"
     )]
-    Closed {
+    PermissionDenied {
         /// What cannot be read.
         path: PathBuf,
         /// The secrets directory.
@@ -48,7 +48,7 @@ pub enum SecretsError {
     },
     /// Others on this host could read a secret.
     #[error("{path} has mode {mode:04o}, so other users can read it; run `chmod 0400 {path}`")]
-    Open {
+    InsecureMode {
         /// Which.
         path: PathBuf,
         /// Its mode.
@@ -58,7 +58,7 @@ pub enum SecretsError {
     #[error(
         "{path} is corrupt ({reason}); copy the secrets directory again from another controller or from your backup"
     )]
-    Damaged {
+    Corrupt {
         /// Which.
         path: PathBuf,
         /// In what way.
@@ -84,14 +84,14 @@ impl Kek {
 }
 
 impl fmt::Debug for Kek {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Kek")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Kek")
     }
 }
 
 /// A secrets directory in memory.
 #[derive(Debug)]
-pub struct Secrets {
+pub struct ClusterSecrets {
     cluster_id: String,
     trust_domain: String,
     kek: Kek,
@@ -99,24 +99,24 @@ pub struct Secrets {
     key: P256Key,
 }
 
-impl Secrets {
+impl ClusterSecrets {
     /// Reads and checks a directory.
     pub fn load(directory: &Path) -> Result<Self, SecretsError> {
         let roots_path = directory.join(names::CA_CERTIFICATE);
-        let is_there = roots_path.try_exists();
-        if !is_there.map_err(|source| unreadable(&roots_path, source))? {
+        let exists = roots_path.try_exists();
+        if !exists.map_err(|source| read_error(&roots_path, source))? {
             return Err(SecretsError::Missing {
                 path: directory.to_owned(),
             });
         }
         let roots =
-            pki::parse_pem(&read(&roots_path)?).map_err(|failure| damaged(&roots_path, failure))?;
+            pki::parse_pem(&read(&roots_path)?).map_err(|error| corrupt(&roots_path, error))?;
         let key_path = directory.join(names::CA_KEY);
         let key = P256Key::from_pem(&read_secret(&key_path)?)
-            .map_err(|failure| damaged(&key_path, failure))?;
-        let signer = pki::parse(&roots[0]).map_err(|failure| damaged(&roots_path, failure))?;
-        if signer.key_sha256 != pki::fingerprint(key.public_info()) {
-            return Err(damaged(
+            .map_err(|error| corrupt(&key_path, error))?;
+        let signer = pki::parse(&roots[0]).map_err(|error| corrupt(&roots_path, error))?;
+        if signer.key_sha256 != pki::fingerprint(key.spki()) {
+            return Err(corrupt(
                 &key_path,
                 "the key does not match the first certificate in peer-ca.crt",
             ));
@@ -124,17 +124,17 @@ impl Secrets {
         let kek_path = directory.join(names::KEK);
         let kek = read_secret(&kek_path)?;
         let kek: [u8; 32] = kek.as_slice().try_into().map_err(|_| {
-            damaged(
+            corrupt(
                 &kek_path,
                 format!("its length is {} instead of 32 bytes", kek.len()),
             )
         })?;
         let id_path = directory.join(names::CLUSTER_ID);
-        let cluster_id = text(&id_path)?;
+        let cluster_id = read_text(&id_path)?;
         if uuid::Uuid::parse_str(&cluster_id).is_err() {
-            return Err(damaged(&id_path, "it does not contain a UUID"));
+            return Err(corrupt(&id_path, "it does not contain a UUID"));
         }
-        let trust_domain = text(&directory.join(names::TRUST_DOMAIN))?;
+        let trust_domain = read_text(&directory.join(names::TRUST_DOMAIN))?;
         Ok(Self {
             cluster_id,
             trust_domain,
@@ -180,13 +180,13 @@ impl Secrets {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, SecretsError> {
-    fs::read(path).map_err(|source| unreadable(path, source))
+    fs::read(path).map_err(|source| read_error(path, source))
 }
 
-pub(super) fn unreadable(path: &Path, source: io::Error) -> SecretsError {
+pub(super) fn read_error(path: &Path, source: io::Error) -> SecretsError {
     let path = path.to_owned();
     match (source.kind(), path.parent()) {
-        (io::ErrorKind::PermissionDenied, Some(directory)) => SecretsError::Closed {
+        (io::ErrorKind::PermissionDenied, Some(directory)) => SecretsError::PermissionDenied {
             directory: directory.to_owned(),
             path,
             user: rustix::process::geteuid().as_raw(),
@@ -195,17 +195,17 @@ pub(super) fn unreadable(path: &Path, source: io::Error) -> SecretsError {
     }
 }
 
-pub(super) fn text(path: &Path) -> Result<String, SecretsError> {
+pub(super) fn read_text(path: &Path) -> Result<String, SecretsError> {
     let bytes = read(path)?;
-    let text = String::from_utf8(bytes).map_err(|failure| damaged(path, failure))?;
+    let text = String::from_utf8(bytes).map_err(|error| corrupt(path, error))?;
     Ok(text.trim().to_owned())
 }
 
 pub(super) fn read_secret(path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretsError> {
-    let metadata = fs::metadata(path).map_err(|source| unreadable(path, source))?;
+    let metadata = fs::metadata(path).map_err(|source| read_error(path, source))?;
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(SecretsError::Open {
+        return Err(SecretsError::InsecureMode {
             path: path.to_owned(),
             mode,
         });
@@ -213,8 +213,8 @@ pub(super) fn read_secret(path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretsErro
     Ok(Zeroizing::new(read(path)?))
 }
 
-fn damaged(path: &Path, reason: impl fmt::Display) -> SecretsError {
-    SecretsError::Damaged {
+fn corrupt(path: &Path, reason: impl fmt::Display) -> SecretsError {
+    SecretsError::Corrupt {
         path: path.to_owned(),
         reason: reason.to_string(),
     }

@@ -11,93 +11,101 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::*;
 use crate::pki;
 
-fn make(at: &Path) -> Initialized {
-    let admin = AdminCertificate {
+fn init_cluster(dir: &Path) -> InitOutput {
+    let admin = AdminCertificateSpec {
         name: "ada".to_owned(),
-        grant: Grant::everything(),
-        directory: at.join("admin"),
+        grant: AdminGrant::full_access(),
+        directory: dir.join("admin"),
         endpoints: vec!["127.0.0.1:4702".to_owned()],
     };
-    init(&at.join("secrets"), "mesh.local", &admin, None).unwrap()
+    init(&dir.join("secrets"), "mesh.local", &admin, None).unwrap()
 }
 
-fn tls_of(at: &Path, name: &str) -> PeerTls {
-    let directory = at.join("secrets");
-    PeerTls::new(&Secrets::load(&directory).unwrap(), &directory, name, "d1").unwrap()
+fn load_tls(dir: &Path, name: &str) -> PeerTls {
+    let directory = dir.join("secrets");
+    PeerTls::new(
+        &ClusterSecrets::load(&directory).unwrap(),
+        &directory,
+        name,
+        "d1",
+    )
+    .unwrap()
 }
 
 /// What the server says of the client, or why there was no handshake.
-async fn shake(
+async fn handshake(
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
-) -> Result<pki::Facts, String> {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let serving = async {
+) -> Result<pki::CertificateInfo, String> {
+    let (client_io, server_io) = tokio::io::duplex(1 << 16);
+    let accept_side = async {
         let mut io = TlsAcceptor::from(server)
-            .accept(far)
+            .accept(server_io)
             .await
             .map_err(|e| e.to_string())?;
         io.write_all(b"!").await.map_err(|e| e.to_string())?;
-        let facts = pki::parse(&io.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
-        Ok(facts)
+        let info = pki::parse(&io.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
+        Ok(info)
     };
-    let calling = async {
+    let connect_side = async {
         let name = ServerName::try_from(SERVER_NAME).unwrap();
         let mut io = TlsConnector::from(client)
-            .connect(name, near)
+            .connect(name, client_io)
             .await
             .map_err(|e| e.to_string())?;
         io.read_u8().await.map_err(|e| e.to_string())
     };
-    let (served, called) = tokio::join!(serving, calling);
-    called?;
-    served
+    let (accepted, connected) = tokio::join!(accept_side, connect_side);
+    connected?;
+    accepted
 }
 
 #[tokio::test]
-async fn controllers_of_one_cluster_know_each_other_by_cluster_name_and_directory() {
-    let here = tempfile::tempdir().unwrap();
-    let made = make(here.path());
-    let (one, two) = (tls_of(here.path(), "c1"), tls_of(here.path(), "c2"));
-    let facts = shake(one.server.clone(), two.client.clone()).await.unwrap();
-    let seen = PeerIdentity::of(&facts).unwrap();
+async fn peers_are_identified_by_cluster_name_and_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let created = init_cluster(dir.path());
+    let (one, two) = (load_tls(dir.path(), "c1"), load_tls(dir.path(), "c2"));
+    let info = handshake(one.server.clone(), two.client.clone())
+        .await
+        .unwrap();
+    let identity = PeerIdentity::from_certificate(&info).unwrap();
     assert_eq!(
         PeerIdentity {
-            cluster_id: made.cluster_id,
+            cluster_id: created.cluster_id,
             name: "c2".to_owned(),
             directory: "d1".to_owned()
         },
-        seen
+        identity
     );
 }
 
 #[tokio::test]
-async fn another_clusters_controller_is_refused() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    make(here.path());
-    make(there.path());
-    let refused = shake(
-        tls_of(here.path(), "c1").server,
-        tls_of(there.path(), "c1").client,
+async fn controller_of_another_cluster_is_rejected() {
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    init_cluster(dir.path());
+    init_cluster(other_dir.path());
+    let error = handshake(
+        load_tls(dir.path(), "c1").server,
+        load_tls(other_dir.path(), "c1").client,
     )
     .await;
-    refused.unwrap_err();
+    error.unwrap_err();
 }
 
 #[tokio::test]
-async fn a_clock_that_is_set_costs_a_controller_its_peers_until_the_next_look() {
-    let here = tempfile::tempdir().unwrap();
-    make(here.path());
-    let (one, two) = (tls_of(here.path(), "c1"), tls_of(here.path(), "c2"));
+async fn clock_jump_breaks_peer_tls_until_the_next_renewal_check() {
+    let dir = tempfile::tempdir().unwrap();
+    init_cluster(dir.path());
+    let (one, two) = (load_tls(dir.path(), "c1"), load_tls(dir.path(), "c2"));
     let now = crate::pki::now();
-    for wrong_by in [2 * 3600, -30 * 3600] {
-        one.look(now + wrong_by).unwrap();
-        let refused = shake(one.server.clone(), two.client.clone()).await;
-        refused.unwrap_err();
+    for skew in [2 * 3600, -30 * 3600] {
+        one.renew_if_due(now + skew).unwrap();
+        let error = handshake(one.server.clone(), two.client.clone()).await;
+        error.unwrap_err();
         // The clock is set right.
-        one.look(now).unwrap();
-        let taken = shake(one.server.clone(), two.client.clone()).await;
-        taken.unwrap();
+        one.renew_if_due(now).unwrap();
+        let accepted = handshake(one.server.clone(), two.client.clone()).await;
+        accepted.unwrap();
     }
 }
 
@@ -105,10 +113,10 @@ async fn a_clock_that_is_set_costs_a_controller_its_peers_until_the_next_look() 
 fn client(
     chain: Vec<CertificateDer<'static>>,
     key: pki::P256Key,
-    authority: &CertificateDer<'static>,
+    ca: &CertificateDer<'static>,
 ) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(authority.clone()).unwrap();
+    roots.add(ca.clone()).unwrap();
     let certificate = crate::tls::RotatingCertificate::empty();
     certificate.set(chain, key);
     let mut client = rustls::ClientConfig::builder_with_provider(crate::tls::provider())
@@ -121,117 +129,129 @@ fn client(
 }
 
 #[tokio::test]
-async fn an_administrator_may_call_the_admin_port_and_not_the_peer_port() {
-    let here = tempfile::tempdir().unwrap();
-    make(here.path());
-    let peer_tls = tls_of(here.path(), "c1");
-    let read = |name: &str| std::fs::read(here.path().join("admin").join(name)).unwrap();
+async fn admin_certificate_works_on_admin_port_but_not_peer_port() {
+    let dir = tempfile::tempdir().unwrap();
+    init_cluster(dir.path());
+    let peer_tls = load_tls(dir.path(), "c1");
+    let read = |name: &str| std::fs::read(dir.path().join("admin").join(name)).unwrap();
     let chain = pki::parse_pem(&read("client.crt")).unwrap();
     let key = pki::P256Key::from_pem(&read("client.key")).unwrap();
     let client = client(chain, key, &pki::parse_pem(&read("ca.crt")).unwrap()[0]);
 
-    let facts = shake(admin_server_config(&peer_tls), client.clone())
+    let info = handshake(admin_server_config(&peer_tls), client.clone())
         .await
         .unwrap();
-    assert_eq!(Some("spiffe://mesh.local/admin/ada"), facts.spiffe_id());
-    assert_eq!(Some(Grant::everything()), Grant::of(&facts));
-    shake(peer_tls.server.clone(), client).await.unwrap_err();
+    assert_eq!(Some("spiffe://mesh.local/admin/ada"), info.spiffe_id());
+    assert_eq!(
+        Some(AdminGrant::full_access()),
+        AdminGrant::from_certificate(&info)
+    );
+    handshake(peer_tls.server.clone(), client)
+        .await
+        .unwrap_err();
 }
 
 #[tokio::test]
-async fn a_person_may_call_the_admin_port_with_hundreds_of_groups_and_is_nobody_else() {
-    let here = tempfile::tempdir().unwrap();
-    make(here.path());
-    let secrets = Secrets::load(&here.path().join("secrets")).unwrap();
+async fn k8s_user_certificate_holds_many_groups_and_grants_no_other_identity() {
+    let dir = tempfile::tempdir().unwrap();
+    init_cluster(dir.path());
+    let secrets = ClusterSecrets::load(&dir.path().join("secrets")).unwrap();
     // All of it is up to somebody else than this mesh.
-    let person = |groups: usize| Person {
+    let person = |groups: usize| K8sUser {
         name: "spiffe://mesh.local/admin/ada".to_owned(),
         uid: "\"7\"".to_owned(),
         groups: vec!["maille:admin".to_owned(); groups],
         extra: [("scopes".to_owned(), vec!["read".to_owned()])].into(),
     };
     let key = pki::P256Key::generate().unwrap();
-    let made = person_certificate(&secrets, &person(2000), &key).unwrap();
-    let chain = pki::parse_pem(made.as_bytes()).unwrap();
+    let created = user_certificate(&secrets, &person(2000), &key).unwrap();
+    let chain = pki::parse_pem(created.as_bytes()).unwrap();
     assert_eq!(chain[1..], *secrets.roots());
     let client = client(chain, key, &secrets.roots()[0]);
 
-    let peer_tls = tls_of(here.path(), "c1");
-    let facts = shake(admin_server_config(&peer_tls), client.clone());
-    let facts = facts.await.unwrap();
-    assert_eq!(Person::of(&facts), Some(person(2000)));
-    assert_eq!((Grant::of(&facts), facts.spiffe_id()), (None, None));
-    shake(peer_tls.server.clone(), client).await.unwrap_err();
+    let peer_tls = load_tls(dir.path(), "c1");
+    let info = handshake(admin_server_config(&peer_tls), client.clone());
+    let info = info.await.unwrap();
+    assert_eq!(K8sUser::from_certificate(&info), Some(person(2000)));
+    assert_eq!(
+        (AdminGrant::from_certificate(&info), info.spiffe_id()),
+        (None, None)
+    );
+    handshake(peer_tls.server.clone(), client)
+        .await
+        .unwrap_err();
 
     let key = pki::P256Key::generate().unwrap();
-    let refused = person_certificate(&secrets, &person(3000), &key).unwrap_err();
-    assert!(
-        refused.to_string().contains("can hold at most"),
-        "{refused}"
-    );
+    let error = user_certificate(&secrets, &person(3000), &key).unwrap_err();
+    assert!(error.to_string().contains("can hold at most"), "{error}");
 }
 
 #[test]
-fn init_overwrites_nothing_and_leaves_nothing_half_done() {
-    let here = tempfile::tempdir().unwrap();
-    make(here.path());
-    let again = AdminCertificate {
+fn init_never_overwrites_and_leaves_no_partial_output() {
+    let dir = tempfile::tempdir().unwrap();
+    init_cluster(dir.path());
+    let second_admin = AdminCertificateSpec {
         name: "ada".to_owned(),
-        grant: Grant::everything(),
-        directory: here.path().join("admin2"),
+        grant: AdminGrant::full_access(),
+        directory: dir.path().join("admin2"),
         endpoints: vec![],
     };
-    let refused = init(&here.path().join("secrets"), "mesh.local", &again, None)
-        .unwrap_err()
-        .to_string();
-    assert!(refused.contains("init never overwrites"), "{refused}");
+    let error = init(
+        &dir.path().join("secrets"),
+        "mesh.local",
+        &second_admin,
+        None,
+    )
+    .unwrap_err()
+    .to_string();
+    assert!(error.contains("init never overwrites"), "{error}");
 
-    let in_the_way = AdminCertificate {
-        directory: here.path().join("admin"),
-        ..again.clone()
+    let existing_dir = AdminCertificateSpec {
+        directory: dir.path().join("admin"),
+        ..second_admin.clone()
     };
     init(
-        &here.path().join("secrets2"),
+        &dir.path().join("secrets2"),
         "mesh.local",
-        &in_the_way,
+        &existing_dir,
         None,
     )
     .unwrap_err();
-    let bad_name = AdminCertificate {
+    let bad_name = AdminCertificateSpec {
         name: "a/b".to_owned(),
-        grant: Grant::everything(),
-        ..again
+        grant: AdminGrant::full_access(),
+        ..second_admin
     };
-    init(&here.path().join("secrets2"), "mesh.local", &bad_name, None).unwrap_err();
-    let mut left: Vec<_> = std::fs::read_dir(here.path())
+    init(&dir.path().join("secrets2"), "mesh.local", &bad_name, None).unwrap_err();
+    let mut remaining: Vec<_> = std::fs::read_dir(dir.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name())
         .collect();
-    left.sort();
-    assert_eq!(vec!["admin", "secrets"], left);
+    remaining.sort();
+    assert_eq!(vec!["admin", "secrets"], remaining);
 }
 
 #[test]
-fn a_restored_cluster_keeps_the_key_that_opens_its_root_and_gets_everything_else_anew() {
-    let here = tempfile::tempdir().unwrap();
-    make(here.path());
-    let admin = AdminCertificate {
+fn init_for_restore_keeps_the_kek_and_regenerates_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    init_cluster(dir.path());
+    let admin = AdminCertificateSpec {
         name: "ada".to_owned(),
-        grant: Grant::everything(),
-        directory: here.path().join("admin2"),
+        grant: AdminGrant::full_access(),
+        directory: dir.path().join("admin2"),
         endpoints: vec![],
     };
-    let old = here.path().join("secrets");
+    let old = dir.path().join("secrets");
     init(
-        &here.path().join("secrets2"),
+        &dir.path().join("secrets2"),
         "mesh.local",
         &admin,
         Some(&old),
     )
     .unwrap();
     let (old, new) = (
-        Secrets::load(&old).unwrap(),
-        Secrets::load(&here.path().join("secrets2")).unwrap(),
+        ClusterSecrets::load(&old).unwrap(),
+        ClusterSecrets::load(&dir.path().join("secrets2")).unwrap(),
     );
     assert_eq!(old.kek().bytes(), new.kek().bytes());
     assert_ne!(old.cluster_id(), new.cluster_id());
@@ -239,13 +259,13 @@ fn a_restored_cluster_keeps_the_key_that_opens_its_root_and_gets_everything_else
 }
 
 #[test]
-fn secrets_that_are_missing_open_or_damaged_are_refused_with_the_remedy() {
+fn missing_exposed_or_corrupt_secrets_are_rejected_with_a_remedy() {
     use std::os::unix::fs::PermissionsExt;
-    let here = tempfile::tempdir().unwrap();
-    let secrets = here.path().join("secrets");
+    let dir = tempfile::tempdir().unwrap();
+    let secrets = dir.path().join("secrets");
     let check = |expected: &str| {
-        let refused = Secrets::load(&secrets).unwrap_err().to_string();
-        assert!(refused.contains(expected), "{refused}");
+        let error = ClusterSecrets::load(&secrets).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     };
     check("create them once with `maille-controller init`");
     // What cannot be looked at may be there: nobody is told to make a second cluster.
@@ -253,10 +273,10 @@ fn secrets_that_are_missing_open_or_damaged_are_refused_with_the_remedy() {
     check("cannot read");
     std::fs::remove_file(&secrets).unwrap();
     let denied = std::io::ErrorKind::PermissionDenied.into();
-    let closed = super::secrets::unreadable(&secrets.join(names::KEK), denied).to_string();
+    let message = super::secrets::read_error(&secrets.join(names::KEK), denied).to_string();
     let remedy = format!("chown -R maille: {}", secrets.display());
-    assert!(closed.contains(&remedy), "{closed}");
-    make(here.path());
+    assert!(message.contains(&remedy), "{message}");
+    init_cluster(dir.path());
     let kek = secrets.join(names::KEK);
     std::fs::set_permissions(&kek, std::fs::Permissions::from_mode(0o644)).unwrap();
     check("chmod 0400");
@@ -267,28 +287,31 @@ fn secrets_that_are_missing_open_or_damaged_are_refused_with_the_remedy() {
 }
 
 #[test]
-fn a_role_and_its_namespaces_stand_in_the_certificate() {
-    let here = tempfile::tempdir().unwrap();
-    make(here.path());
+fn role_and_namespaces_are_stored_in_the_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    init_cluster(dir.path());
     let check = |role, namespaces: &[&str], expected: bool| {
-        let grant = Grant {
+        let grant = AdminGrant {
             role,
-            namespaces: namespaces.iter().map(|&one| one.to_owned()).collect(),
+            namespaces: namespaces
+                .iter()
+                .map(|&namespace| namespace.to_owned())
+                .collect(),
         };
-        let admin = AdminCertificate {
+        let admin = AdminCertificateSpec {
             name: "bob".to_owned(),
             grant: grant.clone(),
-            directory: here.path().join(format!("{role}-{}", namespaces.len())),
+            directory: dir.path().join(format!("{role}-{}", namespaces.len())),
             endpoints: Vec::new(),
         };
-        let written = write_admin_certificate(&here.path().join("secrets"), &admin);
-        assert_eq!(written.is_ok(), expected, "{written:?}");
+        let result = write_admin_certificate(&dir.path().join("secrets"), &admin);
+        assert_eq!(result.is_ok(), expected, "{result:?}");
         if !expected {
             return;
         }
         let pem = std::fs::read(admin.directory.join("client.crt")).unwrap();
-        let facts = pki::parse(&pki::parse_pem(&pem).unwrap()[0]).unwrap();
-        assert_eq!(Grant::of(&facts), Some(grant), "{facts:?}");
+        let info = pki::parse(&pki::parse_pem(&pem).unwrap()[0]).unwrap();
+        assert_eq!(AdminGrant::from_certificate(&info), Some(grant), "{info:?}");
     };
     check(Role::Viewer, &[], true);
     check(Role::Editor, &["shop", "bench"], true);

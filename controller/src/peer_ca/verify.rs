@@ -13,7 +13,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::pki::Facts;
+use crate::pki::CertificateInfo;
 use crate::{pki, tls};
 
 const SCHEME: &str = "maille-peer://";
@@ -38,8 +38,8 @@ impl PeerIdentity {
     }
 
     /// Reads it from a certificate; none where the certificate is an administrator's or somebody else's.
-    pub fn of(facts: &Facts) -> Option<Self> {
-        let [uri] = facts.uris.as_slice() else {
+    pub fn from_certificate(info: &CertificateInfo) -> Option<Self> {
+        let [uri] = info.uris.as_slice() else {
             return None;
         };
         let mut parts = uri.strip_prefix(SCHEME)?.split('/').map(str::to_owned);
@@ -54,33 +54,33 @@ impl PeerIdentity {
 
 /// Whom a port or a caller accepts, of those who chain to the peer CA.
 #[derive(Debug, Clone)]
-pub(super) enum Accepted {
+pub(super) enum AcceptPolicy {
     /// Controllers of this cluster.
     Peers(String),
     /// Anybody; each call is judged by its identity.
-    Anybody,
+    AnyIdentity,
 }
 
 /// Verifies against roots that can change while servers and clients use it.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
-    accepted: Accepted,
-    roots: ArcSwap<Roots>,
+    policy: AcceptPolicy,
+    roots: ArcSwap<RootVerifiers>,
 }
 
 #[derive(Debug)]
-struct Roots {
+struct RootVerifiers {
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
 }
 
-impl Roots {
+impl RootVerifiers {
     fn new(certificates: &[CertificateDer<'static>]) -> Result<Self, String> {
         let mut store = RootCertStore::empty();
         for certificate in certificates {
             store
                 .add(certificate.clone())
-                .map_err(|failure| failure.to_string())?;
+                .map_err(|error| error.to_string())?;
         }
         let store = Arc::new(store);
         let clients =
@@ -88,8 +88,8 @@ impl Roots {
                 .build();
         let servers = WebPkiServerVerifier::builder_with_provider(store, tls::provider()).build();
         Ok(Self {
-            clients: clients.map_err(|failure| failure.to_string())?,
-            servers: servers.map_err(|failure| failure.to_string())?,
+            clients: clients.map_err(|error| error.to_string())?,
+            servers: servers.map_err(|error| error.to_string())?,
         })
     }
 }
@@ -97,26 +97,26 @@ impl Roots {
 impl PeerVerifier {
     pub(super) fn new(
         roots: &[CertificateDer<'static>],
-        accepted: Accepted,
+        policy: AcceptPolicy,
     ) -> Result<Arc<Self>, String> {
         Ok(Arc::new(Self {
-            accepted,
-            roots: ArcSwap::from_pointee(Roots::new(roots)?),
+            policy,
+            roots: ArcSwap::from_pointee(RootVerifiers::new(roots)?),
         }))
     }
 
     pub(super) fn replace_roots(&self, roots: &[CertificateDer<'static>]) -> Result<(), String> {
-        self.roots.store(Arc::new(Roots::new(roots)?));
+        self.roots.store(Arc::new(RootVerifiers::new(roots)?));
         Ok(())
     }
 
-    fn check(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
-        let Accepted::Peers(cluster_id) = &self.accepted else {
+    fn check_identity(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
+        let AcceptPolicy::Peers(cluster_id) = &self.policy else {
             return Ok(());
         };
-        let facts = pki::parse(leaf)
+        let info = pki::parse(leaf)
             .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        match PeerIdentity::of(&facts) {
+        match PeerIdentity::from_certificate(&info) {
             Some(peer) if peer.cluster_id == *cluster_id => Ok(()),
             _ => Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
@@ -141,7 +141,7 @@ impl ClientCertVerifier for PeerVerifier {
             .load()
             .clients
             .verify_client_cert(leaf, intermediates, now)?;
-        self.check(leaf)?;
+        self.check_identity(leaf)?;
         Ok(verified)
     }
 
@@ -188,7 +188,7 @@ impl ServerCertVerifier for PeerVerifier {
                 .load()
                 .servers
                 .verify_server_cert(leaf, intermediates, name, ocsp, now)?;
-        self.check(leaf)?;
+        self.check_identity(leaf)?;
         Ok(verified)
     }
 

@@ -18,12 +18,12 @@ use super::fingerprint;
 use crate::model::Mesh;
 
 /// Certificates are good from so many seconds before they are made: clocks differ.
-pub const BACKDATE: i64 = 300;
+pub const BACKDATE_SECS: i64 = 300;
 
 /// Unix seconds by this host's clock.
 pub fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_secs().cast_signed())
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.map_or(0, |elapsed| elapsed.as_secs().cast_signed())
 }
 
 /// A certificate could not be made or read.
@@ -31,7 +31,7 @@ pub fn now() -> i64 {
 pub enum CertificateError {
     /// Making or signing failed.
     #[error("cannot create the certificate for {subject}")]
-    Make {
+    Create {
         /// Whose.
         subject: String,
         /// Why.
@@ -47,20 +47,20 @@ pub enum CertificateError {
 
 /// What a certificate is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CertificatePurpose {
     /// Signs intermediates (and, for the peer CA, leaves), and the root that comes after it.
     Root,
     /// Certifies a root's key to those who know only the root before it.
-    Crossed,
+    CrossSigned,
     /// Signs leaves.
-    Issuing,
+    Intermediate,
     /// Proves an identity as client and server.
     Leaf,
 }
 
 /// The names in a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct SubjectNames {
     /// For people; a workload leaf's is `<namespace>/<workload>`.
     pub common_name: String,
     /// The subject's organization and its unit, where they mean something (an administrator's role; the unit in a pod's leaf is its UID); may be empty.
@@ -75,23 +75,23 @@ pub struct Names {
 
 /// From when until when, Unix seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Term {
+pub struct Validity {
     /// The first second.
     pub not_before: i64,
     /// The last.
     pub not_after: i64,
 }
 
-impl Term {
+impl Validity {
     /// Whether a third of it is left, or less: time for what comes after.
-    pub const fn is_late(self, now: i64) -> bool {
+    pub const fn needs_renewal(self, now: i64) -> bool {
         3 * (self.not_after - now) < self.not_after - self.not_before
     }
 }
 
 /// What others need to know of a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateInfo {
     /// The subject, as text.
     pub subject: String,
     /// The subject's common name; empty where it has none.
@@ -105,7 +105,7 @@ pub struct Facts {
     /// Hex, without leading zeroes.
     pub serial: String,
     /// Validity.
-    pub term: Term,
+    pub validity: Validity,
     /// Whether it may sign others, issuing certificates among them.
     pub is_ca: bool,
     /// SHA-256 of its SubjectPublicKeyInfo.
@@ -114,11 +114,11 @@ pub struct Facts {
     pub sha256: [u8; 32],
 }
 
-impl Facts {
+impl CertificateInfo {
     /// Its SPIFFE id: exactly one URI name, and that one a SPIFFE id (X.509-SVID, section 2).
     pub fn spiffe_id(&self) -> Option<&str> {
         match self.uris.as_slice() {
-            [only] if only.starts_with("spiffe://") => Some(only),
+            [uri] if uri.starts_with("spiffe://") => Some(uri),
             _ => None,
         }
     }
@@ -138,10 +138,14 @@ pub fn random_serial() -> [u8; 16] {
     serial
 }
 
-fn params(names: &Names, purpose: Purpose, term: Term) -> Result<CertificateParams, rcgen::Error> {
+fn params(
+    names: &SubjectNames,
+    purpose: CertificatePurpose,
+    validity: Validity,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::default();
-    params.not_before = at(term.not_before).into();
-    params.not_after = at(term.not_after).into();
+    params.not_before = system_time(validity.not_before).into();
+    params.not_after = system_time(validity.not_after).into();
     params.serial_number = Some(SerialNumber::from_slice(&random_serial()));
     params.distinguished_name = DistinguishedName::new();
     for (kind, name) in [
@@ -164,15 +168,15 @@ fn params(names: &Names, purpose: Purpose, term: Term) -> Result<CertificatePara
             .push(SanType::DnsName(name.as_str().try_into()?));
     }
     // How many others may stand between it and a leaf.
-    let reach = match purpose {
-        Purpose::Root => Some(2),
-        Purpose::Crossed => Some(1),
-        Purpose::Issuing => Some(0),
-        Purpose::Leaf => None,
+    let path_len = match purpose {
+        CertificatePurpose::Root => Some(2),
+        CertificatePurpose::CrossSigned => Some(1),
+        CertificatePurpose::Intermediate => Some(0),
+        CertificatePurpose::Leaf => None,
     };
-    match reach {
-        Some(reach) => {
-            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(reach));
+    match path_len {
+        Some(path_len) => {
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_len));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         }
         None => {
@@ -184,94 +188,100 @@ fn params(names: &Names, purpose: Purpose, term: Term) -> Result<CertificatePara
             ];
         }
     }
-    params.use_authority_key_identifier_extension = purpose != Purpose::Root;
+    params.use_authority_key_identifier_extension = purpose != CertificatePurpose::Root;
     Ok(params)
 }
 
-fn at(unix_seconds: i64) -> SystemTime {
+fn system_time(unix_seconds: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(unix_seconds.max(0).unsigned_abs())
 }
 
 /// A certificate that signs itself.
 pub fn self_signed(
-    names: &Names,
-    term: Term,
+    names: &SubjectNames,
+    validity: Validity,
     key: &impl SigningKey,
 ) -> Result<CertificateDer<'static>, CertificateError> {
-    let made = params(names, Purpose::Root, term).and_then(|params| params.self_signed(key));
-    made.map(|certificate| certificate.der().clone())
-        .map_err(|source| failed(names, source))
+    let result = params(names, CertificatePurpose::Root, validity)
+        .and_then(|params| params.self_signed(key));
+    result
+        .map(|certificate| certificate.der().clone())
+        .map_err(|source| create_error(names, source))
 }
 
 /// A certificate for `public_key`, signed by the holder of `issuer_key`.
 pub fn issue(
-    names: &Names,
-    purpose: Purpose,
-    term: Term,
+    names: &SubjectNames,
+    purpose: CertificatePurpose,
+    validity: Validity,
     public_key: &impl PublicKeyData,
     issuer: &CertificateDer<'_>,
     issuer_key: &impl SigningKey,
 ) -> Result<CertificateDer<'static>, CertificateError> {
-    let make = || {
+    let sign = || {
         let issuer = Issuer::from_ca_cert_der(issuer, issuer_key)?;
-        params(names, purpose, term)?.signed_by(public_key, &issuer)
+        params(names, purpose, validity)?.signed_by(public_key, &issuer)
     };
-    make()
+    sign()
         .map(|certificate| certificate.der().clone())
-        .map_err(|source| failed(names, source))
+        .map_err(|source| create_error(names, source))
 }
 
 /// A root's key, certified by the root before it. Whoever knows only that one trusts what the new one has signed, where this stands in the chain.
 pub fn cross_signed(
     root: &CertificateDer<'_>,
     key: &impl PublicKeyData,
-    before: &CertificateDer<'_>,
-    before_key: &impl SigningKey,
+    old_root: &CertificateDer<'_>,
+    old_root_key: &impl SigningKey,
 ) -> Result<CertificateDer<'static>, CertificateError> {
-    let (facts, limit) = (parse(root)?, parse(before)?.term);
-    let term = Term {
-        not_before: facts.term.not_before,
-        not_after: facts.term.not_after.min(limit.not_after),
+    let (info, limit) = (parse(root)?, parse(old_root)?.validity);
+    let validity = Validity {
+        not_before: info.validity.not_before,
+        not_after: info.validity.not_after.min(limit.not_after),
     };
-    let make = || {
-        let issuer = Issuer::from_ca_cert_der(before, before_key)?;
-        let mut params = params(&Names::default(), Purpose::Crossed, term)?;
+    let sign = || {
+        let issuer = Issuer::from_ca_cert_der(old_root, old_root_key)?;
+        let mut params = params(
+            &SubjectNames::default(),
+            CertificatePurpose::CrossSigned,
+            validity,
+        )?;
         params.distinguished_name = subject(root)?;
         params.signed_by(key, &issuer)
     };
-    let made = make().map(|certificate| certificate.der().clone());
-    made.map_err(|source| CertificateError::Make {
-        subject: facts.subject,
+    let result = sign().map(|certificate| certificate.der().clone());
+    result.map_err(|source| CertificateError::Create {
+        subject: info.subject,
         source,
     })
 }
 
 /// A certificate's subject with its texts encoded as they are there: chains are found by comparing bytes.
 fn subject(certificate: &CertificateDer<'_>) -> Result<DistinguishedName, rcgen::Error> {
-    let unfit = || rcgen::Error::CouldNotParseCertificate;
-    let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| unfit())?;
+    let invalid = || rcgen::Error::CouldNotParseCertificate;
+    let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| invalid())?;
     let mut name = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
-        let kind: Vec<u64> = attribute.attr_type().iter().ok_or_else(unfit)?.collect();
-        let text = attribute.as_str().map_err(|_| unfit())?;
+        let kind: Vec<u64> = attribute.attr_type().iter().ok_or_else(invalid)?.collect();
+        let text = attribute.as_str().map_err(|_| invalid())?;
         let value = match attribute.attr_value().header.tag() {
             Tag::Utf8String => DnValue::Utf8String(text.to_owned()),
             Tag::PrintableString => DnValue::PrintableString(text.try_into()?),
             Tag::Ia5String => DnValue::Ia5String(text.try_into()?),
-            _ => return Err(unfit()),
+            _ => return Err(invalid()),
         };
         name.push(DnType::from_oid(&kind), value);
     }
     Ok(name)
 }
 
-fn failed(names: &Names, source: rcgen::Error) -> CertificateError {
+fn create_error(names: &SubjectNames, source: rcgen::Error) -> CertificateError {
     let subject = names.uris.first().unwrap_or(&names.common_name).clone();
-    CertificateError::Make { subject, source }
+    CertificateError::Create { subject, source }
 }
 
 /// Reads what others need to know of a certificate.
-pub fn parse(der: &[u8]) -> Result<Facts, CertificateError> {
+pub fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
     let (rest, certificate) =
         X509Certificate::from_der(der).map_err(|e| CertificateError::Parse(e.to_string()))?;
     if !rest.is_empty() {
@@ -296,16 +306,17 @@ pub fn parse(der: &[u8]) -> Result<Facts, CertificateError> {
     };
     let constraints = certificate.basic_constraints().ok().flatten();
     // With a path length of 0 it signs leaves alone.
-    let is_ca =
-        constraints.is_some_and(|one| one.value.ca && one.value.path_len_constraint != Some(0));
-    Ok(Facts {
+    let is_ca = constraints.is_some_and(|constraints| {
+        constraints.value.ca && constraints.value.path_len_constraint != Some(0)
+    });
+    Ok(CertificateInfo {
         subject: subject.to_string(),
         common_name: text(subject.iter_common_name().next()),
         organization: text(subject.iter_organization().next()),
         unit: text(subject.iter_organizational_unit().next()),
         uris,
         serial: format!("{:x}", certificate.serial),
-        term: Term {
+        validity: Validity {
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
         },
@@ -317,23 +328,23 @@ pub fn parse(der: &[u8]) -> Result<Facts, CertificateError> {
 
 /// All certificates of a PEM text, at least one.
 pub fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match read {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    match parsed {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) => Err(CertificateError::Pem("no certificates found".to_owned())),
-        Err(failure) => Err(CertificateError::Pem(failure.to_string())),
+        Err(error) => Err(CertificateError::Pem(error.to_string())),
     }
 }
 
 /// Certificates as one PEM text.
 pub fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
-    let all = certificates.iter();
-    all.map(|certificate| pem::certificate(certificate))
+    let iter = certificates.iter();
+    iter.map(|certificate| pem::certificate(certificate))
         .collect()
 }
 
 /// Everybody who is trusted in the mesh, as one PEM text; empty where it has no root yet.
-pub fn bundle(mesh: &Mesh) -> String {
+pub fn trust_bundle(mesh: &Mesh) -> String {
     let roots = mesh.roots().iter();
     roots
         .map(|root| pem::certificate(&root.certificate))
@@ -348,32 +359,49 @@ mod tests {
 
     /// Names are compared by their bytes, and other authorities encode theirs otherwise.
     #[test]
-    fn who_knows_only_the_root_before_trusts_what_a_cross_signed_one_has_issued() {
+    fn cross_signed_root_is_trusted_by_verifiers_of_the_old_root() {
         let keys = [(); 4].map(|()| P256Key::generate().unwrap());
-        let [before_key, root_key, issuing_key, leaf_key] = &keys;
+        let [old_root_key, root_key, issuing_key, leaf_key] = &keys;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let now = now.as_secs().cast_signed();
-        let term = Term {
+        let validity = Validity {
             not_before: now - 10,
             not_after: now + 1000,
         };
-        let named = |name: &str| Names {
+        let named = |name: &str| SubjectNames {
             common_name: name.to_owned(),
-            ..Names::default()
+            ..SubjectNames::default()
         };
-        let before = self_signed(&named("before"), term, before_key).unwrap();
-        let mut root = params(&Names::default(), Purpose::Root, term).unwrap();
+        let old_root = self_signed(&named("before"), validity, old_root_key).unwrap();
+        let mut root =
+            params(&SubjectNames::default(), CertificatePurpose::Root, validity).unwrap();
         let name = DnValue::PrintableString("after".try_into().unwrap());
         root.distinguished_name.push(DnType::CommonName, name);
         let root = root.self_signed(root_key).unwrap().der().clone();
-        let crossed = cross_signed(&root, root_key, &before, before_key).unwrap();
+        let cross_cert = cross_signed(&root, root_key, &old_root, old_root_key).unwrap();
         let names = named("issuer");
-        let issuing = issue(&names, Purpose::Issuing, term, issuing_key, &root, root_key).unwrap();
+        let issuing = issue(
+            &names,
+            CertificatePurpose::Intermediate,
+            validity,
+            issuing_key,
+            &root,
+            root_key,
+        )
+        .unwrap();
         let names = named("leaf");
-        let leaf = issue(&names, Purpose::Leaf, term, leaf_key, &issuing, issuing_key).unwrap();
+        let leaf = issue(
+            &names,
+            CertificatePurpose::Leaf,
+            validity,
+            leaf_key,
+            &issuing,
+            issuing_key,
+        )
+        .unwrap();
 
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(before).unwrap();
+        roots.add(old_root).unwrap();
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
             roots.into(),
             crate::tls::provider(),
@@ -383,36 +411,44 @@ mod tests {
             let now = rustls_pki_types::UnixTime::now();
             verifier.verify_client_cert(&leaf, chain, now).is_ok()
         };
-        assert!(is_trusted(&[issuing.clone(), crossed]));
+        assert!(is_trusted(&[issuing.clone(), cross_cert]));
         assert!(!is_trusted(&[issuing, root]));
     }
 
     #[test]
-    fn a_leaf_carries_its_one_uri_and_its_term_and_survives_pem() {
+    fn leaf_keeps_its_uri_and_validity_and_round_trips_through_pem() {
         let (root_key, leaf_key) = (P256Key::generate().unwrap(), P256Key::generate().unwrap());
-        let term = Term {
+        let validity = Validity {
             not_before: 1_800_000_000,
             not_after: 1_800_086_400,
         };
-        let root_names = Names {
+        let root_names = SubjectNames {
             common_name: "root".to_owned(),
-            ..Names::default()
+            ..SubjectNames::default()
         };
-        let root = self_signed(&root_names, term, &root_key).unwrap();
-        let names = Names {
+        let root = self_signed(&root_names, validity, &root_key).unwrap();
+        let names = SubjectNames {
             uris: vec!["spiffe://mesh.local/ns/a/sa/b".to_owned()],
-            ..Names::default()
+            ..SubjectNames::default()
         };
-        let leaf = issue(&names, Purpose::Leaf, term, &leaf_key, &root, &root_key).unwrap();
+        let leaf = issue(
+            &names,
+            CertificatePurpose::Leaf,
+            validity,
+            &leaf_key,
+            &root,
+            &root_key,
+        )
+        .unwrap();
 
-        let facts = parse(&leaf).unwrap();
-        assert_eq!(Some("spiffe://mesh.local/ns/a/sa/b"), facts.spiffe_id());
-        assert_eq!(term, facts.term);
-        assert_eq!(32, facts.serial.len());
-        assert_eq!(fingerprint(leaf_key.public_info()), facts.key_sha256);
-        assert!(!facts.is_ca && parse(&root).unwrap().is_ca);
-        let issuing = Purpose::Issuing;
-        let issuer = issue(&root_names, issuing, term, &leaf_key, &root, &root_key).unwrap();
+        let info = parse(&leaf).unwrap();
+        assert_eq!(Some("spiffe://mesh.local/ns/a/sa/b"), info.spiffe_id());
+        assert_eq!(validity, info.validity);
+        assert_eq!(32, info.serial.len());
+        assert_eq!(fingerprint(leaf_key.spki()), info.key_sha256);
+        assert!(!info.is_ca && parse(&root).unwrap().is_ca);
+        let issuing = CertificatePurpose::Intermediate;
+        let issuer = issue(&root_names, issuing, validity, &leaf_key, &root, &root_key).unwrap();
         assert!(!parse(&issuer).unwrap().is_ca, "it signs leaves alone");
         assert_eq!(
             vec![leaf.clone(), root.clone()],

@@ -30,7 +30,7 @@ pub enum KeyError {
 pub struct P256Key {
     pair: Arc<EcdsaKeyPair>,
     public: Arc<[u8]>,
-    public_info: Arc<[u8]>,
+    spki: Arc<[u8]>,
 }
 
 impl P256Key {
@@ -38,14 +38,14 @@ impl P256Key {
     pub fn generate() -> Result<Self, KeyError> {
         let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)
             .map_err(|_| KeyError::Generate)?;
-        Self::of(pair)
+        Self::from_pair(pair)
     }
 
     /// Reads a PKCS#8 document.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, KeyError> {
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, der)
             .map_err(|_| KeyError::Format)?;
-        Self::of(pair)
+        Self::from_pair(pair)
     }
 
     /// Reads the PEM form of a PKCS#8 document.
@@ -55,12 +55,12 @@ impl P256Key {
         Self::from_pkcs8(der.secret_pkcs8_der())
     }
 
-    fn of(pair: EcdsaKeyPair) -> Result<Self, KeyError> {
+    fn from_pair(pair: EcdsaKeyPair) -> Result<Self, KeyError> {
         let public = Arc::from(pair.public_key().as_ref());
         let info = pair.public_key().as_der().map_err(|_| KeyError::Format)?;
         Ok(Self {
             public,
-            public_info: Arc::from(info.as_ref()),
+            spki: Arc::from(info.as_ref()),
             pair: Arc::new(pair),
         })
     }
@@ -78,8 +78,8 @@ impl P256Key {
     }
 
     /// SubjectPublicKeyInfo, DER.
-    pub fn public_info(&self) -> &[u8] {
-        &self.public_info
+    pub fn spki(&self) -> &[u8] {
+        &self.spki
     }
 
     fn sign_message(&self, message: &[u8]) -> Option<Vec<u8>> {
@@ -89,8 +89,8 @@ impl P256Key {
 }
 
 impl fmt::Debug for P256Key {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("P256Key")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("P256Key")
     }
 }
 
@@ -119,7 +119,7 @@ impl SigningKey for P256Key {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(SubjectPublicKeyInfoDer::from(self.public_info()))
+        Some(SubjectPublicKeyInfoDer::from(self.spki()))
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
@@ -144,10 +144,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_survives_its_pem_form_and_says_nothing_of_itself() {
+    fn key_round_trips_through_pem_and_is_redacted_in_debug() {
         let key = P256Key::generate().unwrap();
-        let again = P256Key::from_pem(key.to_pem().unwrap().as_bytes()).unwrap();
-        assert_eq!(key.public_info(), again.public_info());
+        let decoded = P256Key::from_pem(key.to_pem().unwrap().as_bytes()).unwrap();
+        assert_eq!(key.spki(), decoded.spki());
         assert_eq!("P256Key", format!("{key:?}"));
         assert!(
             P256Key::from_pem(b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n")

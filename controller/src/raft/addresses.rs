@@ -15,10 +15,10 @@ use super::types::{NodeId, Peer};
 
 /// The addresses of the members, by directory ID.
 #[derive(Debug, Default)]
-pub(super) struct AddressBook(BTreeMap<String, Entry>);
+pub(super) struct AddressBook(BTreeMap<String, AddressEntry>);
 
 #[derive(Debug)]
-struct Entry {
+struct AddressEntry {
     /// The address in the Raft membership.
     recorded: String,
     /// The address that calls go to.
@@ -54,7 +54,7 @@ impl AddressBook {
         });
         for peer in members.values() {
             let entry = self.0.entry(peer.directory.clone());
-            entry.or_insert_with(|| Entry {
+            entry.or_insert_with(|| AddressEntry {
                 recorded: peer.address.clone(),
                 current: peer.address.clone(),
                 announced: None,
@@ -93,9 +93,11 @@ impl AddressBook {
     ) -> Vec<Sighting<'a>> {
         let mut sightings = Vec::new();
         for (directory, entry) in &mut self.0 {
-            let claims = responses.iter().filter(|one| one.directory == *directory);
+            let claims = responses
+                .iter()
+                .filter(|response| response.directory == *directory);
             let (here, elsewhere): (Vec<_>, Vec<_>) =
-                claims.partition(|one| one.peer_address == entry.current);
+                claims.partition(|response| response.peer_address == entry.current);
             let Some(&other) = elsewhere.first() else {
                 continue;
             };

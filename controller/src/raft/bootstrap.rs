@@ -14,127 +14,133 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tonic::Code;
 use xds_api::maille::v1 as proto;
 
-use self::decide::{Founder, Step, judge};
-use super::core::{Core, Stores, leadership};
-use super::network::{Connections, Purpose, in_time};
+use self::decide::{BootstrapPeer, BootstrapStep, decide};
+use super::core::{RaftNode, Stores, leadership};
+use super::network::{ChannelKind, PeerConnections, with_timeout};
 use super::types::{NodeId, Payload, Peer};
 use super::{
-    Raft, RaftError, Settings, discovery, fast_failover, issuance_archive, maintenance, payload,
-    propose,
+    Raft, RaftError, RaftSettings, discovery, fast_failover, issuance_archive, maintenance,
+    payload, propose,
 };
 use crate::model::LEVELS;
-use crate::store::directory::{Directory, Membership};
-use crate::telemetry::full_text;
+use crate::store::directory::{DataDirectory, DirectoryMembership};
+use crate::telemetry::error_chain;
 
 /// Between two rounds of asking.
-const ROUND: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a peer may take to answer.
-const HELLO_LIMIT: Duration = Duration::from_secs(2);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a join may take: the leader writes three entries.
-const JOIN_LIMIT: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rounds between two lines in the log that say the same.
-const ROUNDS_PER_LINE: u32 = 25;
+const ROUNDS_PER_LOG: u32 = 25;
 
 impl Raft {
     /// Becomes a member and stays one until the stage stops.
-    pub(super) async fn form(self, stores: Stores) {
+    pub(super) async fn bootstrap(self, stores: Stores) {
         let stopping = self.0.stage.stopping();
-        let formed = tokio::select! {
+        let result = tokio::select! {
             () = stopping.cancelled() => return,
-            formed = self.become_member(stores) => formed,
+            result = self.become_member(stores) => result,
         };
-        match formed {
-            Ok(core) => self.watch(core).await,
+        match result {
+            Ok(core) => self.publish_status(core).await,
             Err(error) => {
-                let text = full_text(&error);
+                let text = error_chain(&error);
                 tracing::error!(
                     error = text,
                     "this controller cannot participate in the cluster"
                 );
                 self.0.waiting_for.send_replace(text.clone());
-                (self.0.settings.on_failure.0)(&crate::store::StoreError::Refused(text));
+                (self.0.settings.on_failure.0)(&crate::store::StoreError::Rejected(text));
                 stopping.cancelled().await;
             }
         }
     }
 
-    async fn become_member(&self, stores: Stores) -> Result<Arc<Core>, RaftError> {
-        if let Some(node) = self.known_member(&stores)? {
-            let answers = self.ask_all(HELLO_LIMIT).await;
-            self.check_life(node, stores.last().index, &answers)?;
-            self.check_copy(node, &stores, &answers)?;
-            answers.iter().for_each(|answer| self.0.held.learn(answer));
+    async fn become_member(&self, stores: Stores) -> Result<Arc<RaftNode>, RaftError> {
+        if let Some(node) = self.stored_node_id(&stores)? {
+            let responses = self.hello_peers(HELLO_TIMEOUT).await;
+            self.check_epoch(node, stores.last_position().index, &responses)?;
+            self.check_rollback(node, &stores, &responses)?;
+            responses
+                .iter()
+                .for_each(|response| self.0.match_indexes.merge(response));
             return self.start_core(stores, node, None).await;
         }
         if let Some(token) = self.0.settings.join_token.clone() {
             let node = self.join(&token).await?;
-            self.remember(node)?;
+            self.persist_node_id(node)?;
             return self.start_core(stores, node, None).await;
         }
-        match self.find_or_found().await {
-            Step::Outside(_) => {
+        match self.discover_cluster().await {
+            BootstrapStep::Join(_) => {
                 let node = self.join("").await?;
-                self.remember(node)?;
+                self.persist_node_id(node)?;
                 self.start_core(stores, node, None).await
             }
-            Step::Found(members) => {
-                let own = self.0.directory.id().to_string();
+            BootstrapStep::Initialize(members) => {
+                let directory_id = self.0.directory.id().to_string();
                 let node = members
                     .iter()
-                    .find(|(_, peer)| peer.directory == own)
+                    .find(|(_, peer)| peer.directory == directory_id)
                     .map(|(id, _)| *id);
                 let node = node.ok_or_else(|| {
-                    RaftError::Refused("this controller is not one of the bootstrap members".into())
+                    RaftError::Rejected(
+                        "this controller is not one of the bootstrap members".into(),
+                    )
                 })?;
                 let core = self.start_core(stores, node, Some(members)).await?;
-                self.remember(node)?;
+                self.persist_node_id(node)?;
                 Ok(core)
             }
-            Step::Member(node) => {
-                self.remember(node)?;
+            BootstrapStep::Member(node) => {
+                self.persist_node_id(node)?;
                 self.start_core(stores, node, None).await
             }
-            Step::Wait(why) | Step::Refuse(why) => Err(RaftError::Refused(why)),
+            BootstrapStep::Wait(reason) | BootstrapStep::Fail(reason) => {
+                Err(RaftError::Rejected(reason))
+            }
         }
     }
 
     /// Whether the directory says, or its log shows, that it is a member.
-    fn known_member(&self, stores: &Stores) -> Result<Option<NodeId>, RaftError> {
-        if let Some(known) = self.0.directory.identity().membership {
-            if known.cluster != self.0.settings.cluster {
+    fn stored_node_id(&self, stores: &Stores) -> Result<Option<NodeId>, RaftError> {
+        if let Some(stored) = self.0.directory.identity().membership {
+            if stored.cluster != self.0.settings.cluster {
                 return Err(RaftError::Store(crate::store::StoreError::Foreign {
                     path: self.0.directory.path().to_path_buf(),
-                    what: "cluster",
-                    found: known.cluster,
+                    kind: "cluster",
+                    found: stored.cluster,
                     expected: self.0.settings.cluster.clone(),
                 }));
             }
-            return Ok(Some(known.node));
+            return Ok(Some(stored.node));
         }
         // A founder that was cut off between writing the first entry and its identity.
         let first = stores.log.read(0..1, usize::MAX)?;
         let Some(first) = first.into_iter().next() else {
             return Ok(None);
         };
-        let Ok(entry) = payload::load(first) else {
+        let Ok(entry) = payload::from_stored(first) else {
             return Ok(None);
         };
         let Payload::Membership(founders) = entry.payload else {
             return Ok(None);
         };
-        let own = self.0.directory.id().to_string();
+        let directory_id = self.0.directory.id().to_string();
         let node = founders
             .nodes()
-            .find(|(_, peer)| peer.directory == own)
+            .find(|(_, peer)| peer.directory == directory_id)
             .map(|(id, _)| *id);
         if let Some(node) = node {
-            self.remember(node)?;
+            self.persist_node_id(node)?;
         }
         Ok(node)
     }
 
-    fn remember(&self, node: NodeId) -> Result<(), RaftError> {
-        let membership = Membership {
+    fn persist_node_id(&self, node: NodeId) -> Result<(), RaftError> {
+        let membership = DirectoryMembership {
             cluster: self.0.settings.cluster.clone(),
             node,
         };
@@ -145,10 +151,10 @@ impl Raft {
         &self,
         stores: Stores,
         node: NodeId,
-        found: Option<BTreeMap<NodeId, Peer>>,
-    ) -> Result<Arc<Core>, RaftError> {
+        initial_members: Option<BTreeMap<NodeId, Peer>>,
+    ) -> Result<Arc<RaftNode>, RaftError> {
         let (settings, directory) = (&self.0.settings, &self.0.directory);
-        let core = Core::start(
+        let core = RaftNode::start(
             settings,
             directory,
             stores,
@@ -158,9 +164,9 @@ impl Raft {
         )
         .await?;
         let core = Arc::new(core);
-        if let Some(members) = found {
-            let founded = core.engine.initialize(members).await;
-            founded.map_err(|error| RaftError::Engine(error.to_string()))?;
+        if let Some(members) = initial_members {
+            let result = core.engine.initialize(members).await;
+            result.map_err(|error| RaftError::Engine(error.to_string()))?;
             tracing::info!(node, "bootstrapped the cluster");
         }
         self.0.core.send_replace(Some(core.clone()));
@@ -173,29 +179,31 @@ impl Raft {
             .take();
         if let Some(queue) = queue {
             let stopping = self.0.stage.stopping();
-            let batching = propose::run(self.clone(), core.clone(), queue, stopping);
-            self.0.stage.vital_on(&self.0.handle, "proposals", batching);
+            let batcher = propose::run(self.clone(), core.clone(), queue, stopping);
+            self.0
+                .stage
+                .spawn_critical_on(&self.0.handle, "proposals", batcher);
         }
-        self.0.stage.vital_on(
+        self.0.stage.spawn_critical_on(
             &self.0.handle,
             "succession",
             fast_failover::run(
                 core.clone(),
-                settings.timing.election_most,
+                settings.timing.election_max,
                 self.0.stage.stopping(),
             ),
         );
-        self.0.stage.vital_on(
+        self.0.stage.spawn_critical_on(
             &self.0.handle,
             "issuance records",
             issuance_archive::run(self.clone(), core.clone()),
         );
-        self.0.stage.vital_on(
+        self.0.stage.spawn_critical_on(
             &self.0.handle,
             "peer discovery",
             discovery::run(self.clone(), core.clone()),
         );
-        self.0.stage.vital_on(
+        self.0.stage.spawn_critical_on(
             &self.0.handle,
             "leader duties",
             maintenance::run(self.clone(), core.clone()),
@@ -204,49 +212,49 @@ impl Raft {
     }
 
     /// Publishes who leads; lets this node stand for election once it may; ends when Raft does.
-    async fn watch(&self, core: Arc<Core>) {
+    async fn publish_status(&self, core: Arc<RaftNode>) {
         let stopping = self.0.stage.stopping();
-        let votes_from = tokio::time::Instant::from_std(core.votes_from);
+        let may_vote_at = tokio::time::Instant::from_std(core.may_vote_at);
         let mut metrics = core.engine.metrics();
-        let mut may_stand = false;
+        let mut elections_enabled = false;
         loop {
             // They change several times an entry: nothing is cloned.
-            let (leads, learns, stopped) = {
-                let now = metrics.borrow_and_update();
+            let (latest, catching_up, stopped) = {
+                let snapshot = metrics.borrow_and_update();
                 (
-                    leadership(&now),
-                    maintenance::learns(&now),
-                    now.running_state.clone().err(),
+                    leadership(&snapshot),
+                    maintenance::awaits_promotion(&snapshot),
+                    snapshot.running_state.clone().err(),
                 )
             };
             if let Some(fatal) = stopped {
                 if !stopping.is_cancelled() {
                     let text = format!("Raft has stopped: {fatal}");
-                    (self.0.settings.on_failure.0)(&crate::store::StoreError::Refused(text));
+                    (self.0.settings.on_failure.0)(&crate::store::StoreError::Rejected(text));
                 }
                 stopping.cancelled().await;
                 return;
             }
+            self.0.is_leader.send_if_modified(|current| {
+                std::mem::replace(current, latest.is_leader) != latest.is_leader
+            });
             self.0
-                .leads
-                .send_if_modified(|is| std::mem::replace(is, leads.is_leader) != leads.is_leader);
-            self.0
-                .learns
-                .send_if_modified(|is| std::mem::replace(is, learns) != learns);
-            let term = leads.is_leader.then_some(leads.term);
+                .is_catching_up
+                .send_if_modified(|current| std::mem::replace(current, catching_up) != catching_up);
+            let term = latest.is_leader.then_some(latest.term);
             self.0
                 .term
-                .send_if_modified(|is| std::mem::replace(is, term) != term);
-            self.0.leadership.send_if_modified(|is| {
-                let is_new = *is != leads;
-                *is = leads.clone();
+                .send_if_modified(|current| std::mem::replace(current, term) != term);
+            self.0.leadership.send_if_modified(|current| {
+                let is_new = *current != latest;
+                *current = latest.clone();
                 is_new
             });
             tokio::select! {
                 () = stopping.cancelled() => return,
-                () = tokio::time::sleep_until(votes_from), if !may_stand => {
+                () = tokio::time::sleep_until(may_vote_at), if !elections_enabled => {
                     core.engine.runtime_config().elect(true);
-                    may_stand = true;
+                    elections_enabled = true;
                 }
                 changed = metrics.changed() => if changed.is_err() { return },
             }
@@ -254,38 +262,44 @@ impl Raft {
     }
 
     /// Asks the peers until this directory is a member or may found the cluster.
-    async fn find_or_found(&self) -> Step {
+    async fn discover_cluster(&self) -> BootstrapStep {
         let mut round = 0u32;
         loop {
-            let answers = self.ask_all(HELLO_LIMIT).await;
-            let why = match self.judge(&answers, round) {
-                Step::Wait(why) => why,
-                Step::Outside(why) if !self.0.settings.peers_are_members => why,
+            let responses = self.hello_peers(HELLO_TIMEOUT).await;
+            let reason = match self.next_step(&responses, round) {
+                BootstrapStep::Wait(reason) => reason,
+                BootstrapStep::Join(reason) if !self.0.settings.peers_are_members => reason,
                 step => return step,
             };
-            if round.is_multiple_of(ROUNDS_PER_LINE) {
-                tracing::info!("waiting for {why}");
+            if round.is_multiple_of(ROUNDS_PER_LOG) {
+                tracing::info!("waiting for {reason}");
             }
             round += 1;
-            self.0.waiting_for.send_replace(why);
-            tokio::time::sleep(ROUND).await;
+            self.0.waiting_for.send_replace(reason);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// What the peers say of themselves, of those that answer in time.
-    pub(super) async fn ask_all(&self, limit: Duration) -> Vec<proto::HelloResponse> {
-        let own = &self.0;
-        greet(&own.settings, &own.directory, &own.connections, limit).await
+    pub(super) async fn hello_peers(&self, timeout: Duration) -> Vec<proto::HelloResponse> {
+        let inner = &self.0;
+        broadcast_hello(
+            &inner.settings,
+            &inner.directory,
+            &inner.connections,
+            timeout,
+        )
+        .await
     }
 
-    fn judge(&self, answers: &[proto::HelloResponse], round: u32) -> Step {
+    fn next_step(&self, responses: &[proto::HelloResponse], round: u32) -> BootstrapStep {
         let settings = &self.0.settings;
-        let own = Founder {
+        let local = BootstrapPeer {
             name: settings.name.clone(),
             directory: self.0.directory.id().to_string(),
             address: settings.advertise.peers.clone(),
         };
-        judge(&own, settings.bootstrap_expect, answers, round)
+        decide(&local, settings.bootstrap_expect, responses, round)
     }
 
     /// Asks the peers to be taken in, until one of them does or refuses for good. Without a token it must be named by them.
@@ -312,23 +326,23 @@ impl Raft {
                 .iter()
                 .filter(|address| **address != settings.advertise.peers)
             {
-                if let Some(node) = self.join_at(address, request.clone()).await? {
+                if let Some(node) = self.join_via(address, request.clone()).await? {
                     return Ok(node);
                 }
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn join_at(
+    async fn join_via(
         &self,
         address: &str,
         request: proto::JoinRequest,
     ) -> Result<Option<NodeId>, RaftError> {
-        let Ok(mut client) = self.0.connections.client(address, Purpose::Calls) else {
+        let Ok(mut client) = self.0.connections.client(address, ChannelKind::Control) else {
             return Ok(None);
         };
-        match in_time(JOIN_LIMIT, client.join(request)).await {
+        match with_timeout(JOIN_TIMEOUT, client.join(request)).await {
             Ok(joined) => match joined.answer {
                 Some(proto::join_response::Answer::Joined(joined)) => Ok(Some(joined.node)),
                 _ => Ok(None),
@@ -337,7 +351,7 @@ impl Raft {
                 Code::InvalidArgument
                 | Code::AlreadyExists
                 | Code::PermissionDenied
-                | Code::FailedPrecondition => Err(RaftError::Refused(format!(
+                | Code::FailedPrecondition => Err(RaftError::Rejected(format!(
                     "the cluster rejected this controller: {}",
                     status.message()
                 ))),
@@ -351,29 +365,30 @@ impl Raft {
 }
 
 /// Says hello to every other peer that the settings name; answers what came in time. Must be called within the runtime that drives the connections.
-pub(super) async fn greet(
-    settings: &Settings,
-    directory: &Directory,
-    connections: &Connections,
-    limit: Duration,
+pub(super) async fn broadcast_hello(
+    settings: &RaftSettings,
+    directory: &DataDirectory,
+    connections: &PeerConnections,
+    timeout: Duration,
 ) -> Vec<proto::HelloResponse> {
     let others = settings
         .peers
         .iter()
         .filter(|address| **address != settings.advertise.peers);
-    let asked = others.map(|address| say_hello(settings, directory, connections, address, limit));
-    join_all(asked).await.into_iter().flatten().collect()
+    let requests =
+        others.map(|address| send_hello(settings, directory, connections, address, timeout));
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// What the peer at an address says of itself, if it does in time. Must be called as `greet` must.
-pub(super) async fn say_hello(
-    settings: &Settings,
-    directory: &Directory,
-    connections: &Connections,
+pub(super) async fn send_hello(
+    settings: &RaftSettings,
+    directory: &DataDirectory,
+    connections: &PeerConnections,
     address: &str,
-    limit: Duration,
+    timeout: Duration,
 ) -> Option<proto::HelloResponse> {
-    let mut client = connections.client(address, Purpose::Calls).ok()?;
+    let mut client = connections.client(address, ChannelKind::Control).ok()?;
     let request = proto::HelloRequest {
         cluster_id: settings.cluster.clone(),
         name: settings.name.clone(),
@@ -381,8 +396,8 @@ pub(super) async fn say_hello(
         peer_address: settings.advertise.peers.clone(),
         expect: settings.bootstrap_expect,
     };
-    match in_time(limit, client.hello(request)).await {
-        Ok(answer) => Some(answer),
+    match with_timeout(timeout, client.hello(request)).await {
+        Ok(response) => Some(response),
         Err(status) => {
             tracing::debug!(address, %status, "a peer did not respond to discovery");
             None

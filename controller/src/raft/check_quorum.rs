@@ -14,85 +14,99 @@ use tokio::sync::oneshot;
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
-use super::core::Core;
-use super::network::in_time;
-use super::propose::Refused;
+use super::core::RaftNode;
+use super::network::with_timeout;
+use super::propose::LeaderError;
 use super::types::{NodeId, stored_vote};
 use crate::store::log::Vote;
 
 /// How long a voter may take: it looks at its own vote.
-const LIMIT: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// What is said where a leader is left without a majority.
-pub(super) const NO_MAJORITY: &str = "the leader cannot reach a quorum of controllers; check `maille members`. If a majority have lost their disks, see docs/guides/backup-and-restore.md";
+pub(super) const NO_QUORUM: &str = "the leader cannot reach a quorum of controllers; check `maille members`. If a majority have lost their disks, see docs/guides/backup-and-restore.md";
 
 impl Raft {
     /// Returns once a majority of the voters has said, after the call, that it has voted for nobody later than `vote`. What had been committed under
     /// a later leader before the call would have had one of them.
-    pub(super) async fn confirm(&self, core: &Core, vote: Vote) -> Result<(), Refused> {
+    pub(super) async fn confirm_leadership(
+        &self,
+        core: &RaftNode,
+        vote: Vote,
+    ) -> Result<(), LeaderError> {
         let membership = core.membership();
         let mut confirmed = BTreeSet::from([core.node]);
         let others = membership.voter_ids().filter(|id| *id != core.node);
-        let mut asked: FuturesUnordered<_> = others
+        let mut pending: FuturesUnordered<_> = others
             .collect::<BTreeSet<NodeId>>()
             .into_iter()
             .map(async |id| {
-                let answer = self.ask_voter(core, id, vote).await;
-                answer.is_some_and(|answer| answer.confirmed).then_some(id)
+                let response = self.probe_voter(core, id, vote).await;
+                response
+                    .is_some_and(|response| response.confirmed)
+                    .then_some(id)
             })
             .collect();
         loop {
             let mut configs = membership.get_joint_config().iter();
-            if configs.all(|voters| majority(voters, &confirmed)) {
+            if configs.all(|voters| is_majority(voters, &confirmed)) {
                 return Ok(());
             }
-            match asked.next().await {
-                Some(one) => confirmed.extend(one),
-                None => return Err(Refused::Unavailable(NO_MAJORITY.into())),
+            match pending.next().await {
+                Some(voter) => confirmed.extend(voter),
+                None => return Err(LeaderError::Unavailable(NO_QUORUM.into())),
             }
         }
     }
 
     /// What time it is at these voters, but for this controller and those that do not say, in Unix milliseconds.
-    pub(super) async fn clocks(&self, core: &Core, voters: &BTreeSet<NodeId>) -> Vec<u64> {
-        let answers = self.ask_voters(core, voters).await;
-        let clocks = answers.into_iter().map(|answer| answer.time_millis);
+    pub(super) async fn voter_clocks(
+        &self,
+        core: &RaftNode,
+        voters: &BTreeSet<NodeId>,
+    ) -> Vec<u64> {
+        let responses = self.probe_voters(core, voters).await;
+        let clocks = responses.into_iter().map(|response| response.time_millis);
         clocks.filter(|time| *time != 0).collect()
     }
 
     /// How many of these voters are there at this moment. What a leader has heard of them may be older than a death.
-    pub(super) async fn present(&self, core: &Core, voters: &BTreeSet<NodeId>) -> usize {
-        let others = self.ask_voters(core, voters).await.len();
+    pub(super) async fn count_reachable(
+        &self,
+        core: &RaftNode,
+        voters: &BTreeSet<NodeId>,
+    ) -> usize {
+        let others = self.probe_voters(core, voters).await.len();
         others + usize::from(voters.contains(&core.node))
     }
 
     /// The answers of these voters, but for this controller.
-    async fn ask_voters(
+    async fn probe_voters(
         &self,
-        core: &Core,
+        core: &RaftNode,
         voters: &BTreeSet<NodeId>,
     ) -> Vec<proto::ConfirmResponse> {
-        let Ok(vote) = own_vote(core).await else {
+        let Ok(vote) = current_vote(core).await else {
             return Vec::new();
         };
         let others = voters.iter().filter(|id| **id != core.node);
-        let answers = join_all(others.map(|id| self.ask_voter(core, *id, vote))).await;
-        answers.into_iter().flatten().collect()
+        let responses = join_all(others.map(|id| self.probe_voter(core, *id, vote))).await;
+        responses.into_iter().flatten().collect()
     }
 
-    async fn ask_voter(
+    async fn probe_voter(
         &self,
-        core: &Core,
+        core: &RaftNode,
         node: NodeId,
         vote: Vote,
     ) -> Option<proto::ConfirmResponse> {
-        let (mut client, envelope) = self.within(|| core.call(node))?;
+        let (mut client, envelope) = self.in_runtime(|| core.client_for(node))?;
         let request = proto::ConfirmRequest {
             envelope: Some(envelope),
             term: vote.term,
             leader: vote.node,
         };
-        match in_time(LIMIT, client.confirm(request)).await {
-            Ok(answer) => Some(answer),
+        match with_timeout(CONFIRM_TIMEOUT, client.confirm(request)).await {
+            Ok(response) => Some(response),
             Err(status) => {
                 tracing::debug!(node, %status, "a peer did not confirm leadership");
                 None
@@ -101,7 +115,7 @@ impl Raft {
     }
 }
 
-fn majority(voters: &BTreeSet<NodeId>, confirmed: &BTreeSet<NodeId>) -> bool {
+fn is_majority(voters: &BTreeSet<NodeId>, confirmed: &BTreeSet<NodeId>) -> bool {
     voters.intersection(confirmed).count() > voters.len() / 2
 }
 
@@ -109,20 +123,20 @@ fn majority(voters: &BTreeSet<NodeId>, confirmed: &BTreeSet<NodeId>) -> bool {
 ///
 /// Callers are often cancelled: a leader drops its remaining requests once a majority has confirmed
 /// it. openraft's `with_raft_state` logs an error in that case, so this uses its own channel.
-pub(super) async fn own_vote(core: &Core) -> Result<Vote, Refused> {
+pub(super) async fn current_vote(core: &RaftNode) -> Result<Vote, LeaderError> {
     let (sender, vote) = oneshot::channel();
     let request = core.engine.external_request(|state| {
         sender.send(stored_vote(state.vote_ref())).ok();
     });
     let sent = request.await;
-    sent.map_err(|fatal| Refused::Unavailable(fatal.to_string()))?;
+    sent.map_err(|fatal| LeaderError::Unavailable(fatal.to_string()))?;
     vote.await
-        .map_err(|_| Refused::Unavailable("Raft has stopped on this controller".into()))
+        .map_err(|_| LeaderError::Unavailable("Raft has stopped on this controller".into()))
 }
 
 /// Whether a voter with this vote has gone past a leader.
-pub(super) fn confirms(own: Vote, term: u64, leader: NodeId) -> bool {
-    (own.term, own.node) <= (term, leader)
+pub(super) fn confirms(local: Vote, term: u64, leader: NodeId) -> bool {
+    (local.term, local.node) <= (term, leader)
 }
 
 #[cfg(test)]
@@ -130,10 +144,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_half_of_the_voters_are_a_majority() {
-        let set = |all: &[NodeId]| all.iter().copied().collect::<BTreeSet<_>>();
+    fn majority_is_more_than_half_of_the_voters() {
+        let set = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
         let check = |voters: &[NodeId], confirmed: &[NodeId], expected| {
-            assert_eq!(majority(&set(voters), &set(confirmed)), expected);
+            assert_eq!(is_majority(&set(voters), &set(confirmed)), expected);
         };
         check(&[1, 2, 3], &[1], false);
         check(&[1, 2, 3], &[1, 3], true);
@@ -143,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_voted_for_somebody_later_does_not_confirm() {
+    fn voter_with_a_newer_vote_does_not_confirm() {
         let vote = |term, node| Vote {
             term,
             node,

@@ -7,46 +7,49 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
-use super::propose::{Refused, WRITE_LIMIT};
+use super::propose::{LeaderError, WRITE_TIMEOUT};
 use super::{Consistency, Raft, issuance_archive};
-use crate::consensus::{Agreement, AgreementError, Answers, Leading, Peers};
-use crate::model::{Applied, Command, IssuanceRecord, Proposal, State};
+use crate::consensus::{Consensus, ConsensusError, LeaderConsensus, PeerQueries, PeerResponses};
+use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, State};
 
-impl Leading for Raft {
+impl LeaderConsensus for Raft {
     fn term(&self) -> watch::Receiver<Option<u64>> {
         self.0.term.subscribe()
     }
 
-    fn propose_leading(
+    fn propose_as_leader(
         &self,
         proposal: Proposal,
-    ) -> BoxFuture<'static, Result<Applied, AgreementError>> {
+    ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>> {
         let raft = self.clone();
         Box::pin(async move {
-            if !*raft.0.leads.borrow() {
-                return Err(Refused::NotLeader.into());
+            if !*raft.0.is_leader.borrow() {
+                return Err(LeaderError::NotLeader.into());
             }
-            let deadline = Instant::now() + WRITE_LIMIT;
-            Ok(raft.propose_here(proposal, deadline).await?)
+            let deadline = Instant::now() + WRITE_TIMEOUT;
+            Ok(raft.propose_as_leader(proposal, deadline).await?)
         })
     }
 }
 
-impl Agreement for Raft {
+impl Consensus for Raft {
     fn state(&self) -> watch::Receiver<Arc<State>> {
         self.state()
     }
 
-    fn leads(&self) -> watch::Receiver<bool> {
-        self.0.leads.subscribe()
+    fn leader_watch(&self) -> watch::Receiver<bool> {
+        self.0.is_leader.subscribe()
     }
 
-    fn propose(&self, proposal: Proposal) -> BoxFuture<'static, Result<Applied, AgreementError>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>> {
         let raft = self.clone();
         Box::pin(async move { Self::propose(&raft, proposal).await })
     }
 
-    fn read(&self) -> BoxFuture<'static, Result<Arc<State>, AgreementError>> {
+    fn read(&self) -> BoxFuture<'static, Result<Arc<State>, ConsensusError>> {
         let raft = self.clone();
         Box::pin(async move { Ok(Self::read(&raft, Consistency::Consistent).await?.state) })
     }
@@ -54,42 +57,49 @@ impl Agreement for Raft {
     fn renew_leases(
         &self,
         leases: Vec<proto::LeaseId>,
-    ) -> BoxFuture<'static, Result<(), AgreementError>> {
+    ) -> BoxFuture<'static, Result<(), ConsensusError>> {
         let raft = self.clone();
-        Box::pin(async move { raft.pass_leases_on(leases).await })
+        Box::pin(async move { raft.forward_lease_renewals(leases).await })
     }
 
-    fn issued(&self, from: u64) -> BoxFuture<'static, Result<Vec<IssuanceRecord>, AgreementError>> {
+    fn issuance_records(
+        &self,
+        from: u64,
+    ) -> BoxFuture<'static, Result<Vec<IssuanceRecord>, ConsensusError>> {
         let raft = self.clone();
         Box::pin(async move {
             let core = raft.require_core()?;
-            let records = issuance_archive::some(&core, from).await;
-            records.map_err(|error| AgreementError::Unavailable(error.to_string()))
+            let records = issuance_archive::read_batch(&core, from).await;
+            records.map_err(|error| ConsensusError::Unavailable(error.to_string()))
         })
     }
 }
 
-impl Peers for Raft {
-    fn proxies(&self) -> BoxFuture<'static, Answers<Vec<proto::Proxy>>> {
+impl PeerQueries for Raft {
+    fn proxies(&self) -> BoxFuture<'static, PeerResponses<Vec<proto::Proxy>>> {
         let raft = self.clone();
-        Box::pin(async move { raft.ask_rosters().await })
+        Box::pin(async move { raft.query_clients().await })
     }
 
     fn streams(&self) -> BoxFuture<'static, Vec<u64>> {
         let raft = self.clone();
-        Box::pin(async move { raft.ask_streams().await })
+        Box::pin(async move { raft.query_stream_counts().await })
     }
 
-    fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, Answers<proto::Preview>> {
+    fn preview(
+        &self,
+        command: Command,
+        index: u64,
+    ) -> BoxFuture<'static, PeerResponses<proto::Preview>> {
         let raft = self.clone();
-        Box::pin(async move { raft.ask_previews(&command, index).await })
+        Box::pin(async move { raft.query_previews(&command, index).await })
     }
 
     fn loads(
         &self,
         request: proto::LoadsRequest,
-    ) -> BoxFuture<'static, Answers<proto::LoadsResponse>> {
+    ) -> BoxFuture<'static, PeerResponses<proto::LoadsResponse>> {
         let raft = self.clone();
-        Box::pin(async move { raft.ask_loads(&request).await })
+        Box::pin(async move { raft.query_loads(&request).await })
     }
 }

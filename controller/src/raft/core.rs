@@ -9,29 +9,29 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
 use super::RaftError;
-use super::divergence::Comparison;
+use super::divergence::DivergenceCheck;
 use super::log_store::LogStore;
-use super::network::{Network, Purpose};
-use super::settings::Settings;
-use super::state_machine::Machine;
+use super::network::{ChannelKind, Network};
+use super::settings::RaftSettings;
+use super::state_machine::StateMachine;
 use super::types::{Membership, NodeId, Peer, Types};
 use crate::model::State;
 use crate::store::StoreError;
 use crate::store::commit_hint::CommitHint;
-use crate::store::directory::Directory;
-use crate::store::log::{LogEngine, LogOptions, Position, path_in};
-use crate::store::snapshot::Snapshots;
+use crate::store::directory::DataDirectory;
+use crate::store::log::{LogEngine, LogOptions, Position, log_dir};
+use crate::store::snapshot::SnapshotStore;
 use crate::store::table::Tables;
 
-pub(super) type Engine = openraft::Raft<Types, Machine>;
-pub(super) type Metrics = openraft::RaftMetrics<Types>;
+pub(super) type Engine = openraft::Raft<Types, StateMachine>;
+pub(super) type EngineMetrics = openraft::RaftMetrics<Types>;
 
 /// What stands on the disk, opened and verified.
 #[derive(Debug)]
 pub(super) struct Stores {
     pub(super) log: Arc<dyn LogEngine>,
     pub(super) tables: Arc<Tables>,
-    pub(super) snapshots: Snapshots,
+    pub(super) snapshots: SnapshotStore,
 }
 
 /// Who leads, as this controller believes.
@@ -47,76 +47,79 @@ pub struct Leadership {
 
 /// A member that runs.
 #[derive(Debug)]
-pub(super) struct Core {
+pub(super) struct RaftNode {
     pub(super) engine: Engine,
     pub(super) node: NodeId,
     pub(super) directory: String,
     pub(super) network: Network,
     pub(super) stores: Stores,
     /// Until then votes are withheld: a vote that this node gave before it restarted may still be a leader's lease.
-    pub(super) votes_from: Instant,
+    pub(super) may_vote_at: Instant,
     /// Who votes, as far as it is agreed on: losing one of them is what the others can bear.
     pub(super) voters: watch::Sender<BTreeSet<NodeId>>,
-    pub(super) comparison: Arc<Comparison>,
+    pub(super) comparison: Arc<DivergenceCheck>,
     /// When a leader was last heard.
-    heard: Mutex<Instant>,
+    leader_contact: Mutex<Instant>,
     /// A stream of the leader's broke off in the middle.
-    pub(super) severed: Notify,
+    pub(super) leader_stream_broken: Notify,
 }
 
 impl Stores {
-    pub(super) fn open(settings: &Settings, directory: &Directory) -> Result<Self, StoreError> {
-        let media = directory.media().clone();
+    pub(super) fn open(
+        settings: &RaftSettings,
+        directory: &DataDirectory,
+    ) -> Result<Self, StoreError> {
+        let fs = directory.fs().clone();
         let path = directory.path();
         let options = LogOptions {
             segment_bytes: settings.segment_bytes,
             ..LogOptions::new(
-                path_in(path),
+                log_dir(path),
                 directory.id(),
-                media.clone(),
+                fs.clone(),
                 settings.on_failure.clone(),
             )
         };
-        let snapshots = Snapshots::open(&path.join("snapshots"), media.clone())?;
-        let tables = Tables::open(&path.join("tables"), media, settings.on_failure.clone())?;
+        let snapshots = SnapshotStore::open(&path.join("snapshots"), fs.clone())?;
+        let tables = Tables::open(&path.join("tables"), fs, settings.on_failure.clone())?;
         let log = (settings.open_log.0)(options)?;
         let stores = Self {
             log,
             tables: Arc::new(tables),
             snapshots,
         };
-        stores.check(path)?;
+        stores.validate(path)?;
         Ok(stores)
     }
 
     /// The last entry that is here: a snapshot may have come from a peer just before the end.
-    pub(super) fn last(&self) -> Position {
+    pub(super) fn last_position(&self) -> Position {
         let snapshot = self.snapshots.current();
         let covered = snapshot.and_then(|snapshot| snapshot.header().position);
         self.log.state().last.max(covered).unwrap_or_default()
     }
 
     /// What was purged from the log must be in a snapshot.
-    fn check(&self, path: &std::path::Path) -> Result<(), StoreError> {
+    fn validate(&self, path: &std::path::Path) -> Result<(), StoreError> {
         let purged = self.log.state().purged.map_or(0, |purged| purged.index);
         let covered = self
             .snapshots
             .current()
             .and_then(|snapshot| snapshot.header().position);
         if purged > covered.map_or(0, |covered| covered.index) {
-            let what = format!(
+            let message = format!(
                 "the log starts after entry {purged}, but no readable snapshot covers the entries up to it"
             );
-            return Err(StoreError::damaged(&path.join("snapshots"), what));
+            return Err(StoreError::corrupt(&path.join("snapshots"), message));
         }
         Ok(())
     }
 }
 
-impl Core {
+impl RaftNode {
     pub(super) async fn start(
-        settings: &Settings,
-        directory: &Directory,
+        settings: &RaftSettings,
+        directory: &DataDirectory,
         stores: Stores,
         node: NodeId,
         network: Network,
@@ -133,8 +136,8 @@ impl Core {
             Some(stores.snapshots.clone()),
         );
         let voters = watch::Sender::default();
-        let comparison = Arc::<Comparison>::default();
-        let machine = Machine::new(
+        let comparison = Arc::<DivergenceCheck>::default();
+        let machine = StateMachine::new(
             settings.cluster.clone(),
             stores.snapshots.clone(),
             stores.tables.clone(),
@@ -146,7 +149,7 @@ impl Core {
             .await
             .map_err(|fatal| RaftError::Engine(fatal.to_string()))?;
         let wait = if had_voted {
-            settings.timing.election_most
+            settings.timing.election_max
         } else {
             Duration::ZERO
         };
@@ -156,41 +159,41 @@ impl Core {
             directory: directory.id().to_string(),
             network,
             stores,
-            votes_from: Instant::now() + wait,
+            may_vote_at: Instant::now() + wait,
             voters,
             comparison,
-            heard: Mutex::new(Instant::now()),
-            severed: Notify::new(),
+            leader_contact: Mutex::new(Instant::now()),
+            leader_stream_broken: Notify::new(),
         })
     }
 
     pub(super) fn may_vote(&self) -> bool {
-        Instant::now() >= self.votes_from
+        Instant::now() >= self.may_vote_at
     }
 
     /// A leader has called.
-    pub(super) fn hear(&self) {
-        *self.heard.lock().expect("held for copies only") = Instant::now();
+    pub(super) fn record_leader_contact(&self) {
+        *self.leader_contact.lock().expect("held for copies only") = Instant::now();
     }
 
     /// A stream from `node` has broken off.
-    pub(super) fn sever(&self, node: NodeId) {
+    pub(super) fn on_stream_broken(&self, node: NodeId) {
         if self.metrics().current_leader == Some(node) {
-            self.severed.notify_one();
+            self.leader_stream_broken.notify_one();
         }
     }
 
     /// When a leader last called.
-    pub(super) fn heard_at(&self) -> Instant {
-        *self.heard.lock().expect("held for copies only")
+    pub(super) fn last_leader_contact(&self) -> Instant {
+        *self.leader_contact.lock().expect("held for copies only")
     }
 
     /// How long ago a leader has called.
-    pub(super) fn silence(&self) -> Duration {
-        self.heard_at().elapsed()
+    pub(super) fn since_leader_contact(&self) -> Duration {
+        self.last_leader_contact().elapsed()
     }
 
-    pub(super) fn metrics(&self) -> Metrics {
+    pub(super) fn metrics(&self) -> EngineMetrics {
         self.engine.metrics().borrow_watched().clone()
     }
 
@@ -202,8 +205,12 @@ impl Core {
     /// One member's address and directory. Asked at every call: nothing else is cloned.
     pub(super) fn peer(&self, node: NodeId) -> Option<Peer> {
         let metrics = self.engine.metrics();
-        let now = metrics.borrow_watched();
-        now.membership_config.membership().get_node(&node).cloned()
+        let current = metrics.borrow_watched();
+        current
+            .membership_config
+            .membership()
+            .get_node(&node)
+            .cloned()
     }
 
     pub(super) fn peers(&self) -> BTreeMap<NodeId, Peer> {
@@ -214,15 +221,15 @@ impl Core {
     }
 
     /// On a leader: its term, and the last entry that it knows a member to hold.
-    pub(super) fn held_by(&self, node: NodeId) -> Option<(u64, u64)> {
+    pub(super) fn match_index(&self, node: NodeId) -> Option<(u64, u64)> {
         let metrics = self.metrics();
-        let held = metrics.replication.as_ref()?.get(&node)?.as_ref()?;
-        let leads = metrics.vote.committed;
-        leads.then_some((metrics.vote.leader_id.term, held.index))
+        let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?;
+        let is_leader = metrics.vote.committed;
+        is_leader.then_some((metrics.vote.leader_id.term, matched.index))
     }
 
     /// A client for a member, and the envelope of a call to it.
-    pub(super) fn call(
+    pub(super) fn client_for(
         &self,
         node: NodeId,
     ) -> Option<(
@@ -233,13 +240,13 @@ impl Core {
         let client = self
             .network
             .connections
-            .member(&peer, Purpose::Calls)
+            .member_client(&peer, ChannelKind::Control)
             .ok()?;
-        Some((client, self.network.sender.envelope(node, &peer.directory)))
+        Some((client, self.network.local.envelope(node, &peer.directory)))
     }
 }
 
-pub(super) fn leadership(metrics: &Metrics) -> Leadership {
+pub(super) fn leadership(metrics: &EngineMetrics) -> Leadership {
     let is_leader = metrics.state == ServerState::Leader;
     Leadership {
         leader: metrics.current_leader,

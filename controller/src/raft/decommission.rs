@@ -9,65 +9,66 @@ use tonic::Code;
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
-use super::core::Core;
-use super::members::MembersError;
-use super::network::in_time;
-use super::status::silence;
+use super::core::RaftNode;
+use super::members::MembershipError;
+use super::network::with_timeout;
+use super::status::time_since_contact;
 use super::types::NodeId;
-use super::wire::Wish;
-use crate::consensus::AgreementError;
+use super::wire::LeaderRequest;
+use crate::consensus::ConsensusError;
 use crate::store::StoreError;
 
 /// How long leaving may take. Kubernetes kills after 30 s, and streams are still to end within them.
-const LEAVE_LIMIT: Duration = Duration::from_secs(15);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Before trying again: a leader may have changed, and a member may be back.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// After so long without a leader a controller asks whether it is a member at all: no election takes as long.
-const DOUBT_AFTER: Duration = Duration::from_secs(5);
+const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(5);
 /// How long a member may take to answer that.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Raft {
     /// Leaves the cluster for good; returns once that is agreed on. `stays` says by name which members do not go, too: one of them leads afterwards.
     ///
     /// # Errors
     /// This controller is a member still: the others would have no quorum without it, or did not answer in time.
-    pub async fn leave(&self, stays: impl Fn(&str) -> bool) -> Result<(), MembersError> {
+    pub async fn leave(&self, remains: impl Fn(&str) -> bool) -> Result<(), MembershipError> {
         if self.0.directory.identity().membership.is_none() {
             return Ok(());
         }
-        let deadline = Instant::now() + LEAVE_LIMIT;
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
         loop {
-            let tried = tokio::time::timeout_at(deadline, self.try_to_leave(&stays)).await;
-            let failure = match tried {
+            let result = tokio::time::timeout_at(deadline, self.try_leave(&remains)).await;
+            let error = match result {
                 Ok(Ok(())) => break,
-                Ok(Err(failure)) => failure,
-                Err(_) => AgreementError::Unknown("timed out waiting for a quorum".into()).into(),
+                Ok(Err(error)) => error,
+                Err(_) => ConsensusError::Unknown("timed out waiting for a quorum".into()).into(),
             };
-            if Instant::now() + AGAIN >= deadline {
-                return Err(failure);
+            if Instant::now() + RETRY_INTERVAL >= deadline {
+                return Err(error);
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        self.abandon_directory();
+        self.mark_directory_removed();
         Ok(())
     }
 
-    async fn try_to_leave(&self, stays: &impl Fn(&str) -> bool) -> Result<(), MembersError> {
+    async fn try_leave(&self, remains: &impl Fn(&str) -> bool) -> Result<(), MembershipError> {
         let core = self.require_core()?;
         if core.engine.is_leader() {
             let members = self.members().into_iter();
-            let heirs =
-                members.filter(|one| one.is_voter && one.is_reachable && stays(&one.member.name));
-            let heir = heirs.min_by_key(|one| one.lag).ok_or_else(|| {
-                MembersError::Refused("none of the remaining voters is reachable".into())
+            let candidates = members.filter(|status| {
+                status.is_voter && status.is_reachable && remains(&status.member.name)
+            });
+            let target = candidates.min_by_key(|status| status.lag).ok_or_else(|| {
+                MembershipError::Rejected("none of the remaining voters is reachable".into())
             })?;
-            self.transfer_leadership(Some(&heir.member.name)).await?;
+            self.transfer_leadership(Some(&target.member.name)).await?;
         }
-        self.wish(Wish::Remove(core.node)).await
+        self.send_to_leader(LeaderRequest::Remove(core.node)).await
     }
 
-    fn abandon_directory(&self) {
+    fn mark_directory_removed(&self) {
         if let Err(error) = self.0.directory.leave() {
             tracing::error!(
                 error = error.full_text(),
@@ -77,32 +78,34 @@ impl Raft {
     }
 
     /// Ends a controller that was removed while it was away, where members need no token: started again, it joins anew.
-    pub(super) async fn end_if_removed(&self, core: &Core) {
+    pub(super) async fn exit_if_removed(&self, core: &RaftNode) {
         let settings = &self.0.settings;
         let is_member = self.0.directory.identity().membership.is_some();
-        let doubts = settings.peers_are_members && is_member && silence(core) >= DOUBT_AFTER;
-        if doubts && self.is_removed(core).await {
-            self.abandon_directory();
+        let should_check = settings.peers_are_members
+            && is_member
+            && time_since_contact(core) >= REMOVAL_CHECK_AFTER;
+        if should_check && self.is_removed(core).await {
+            self.mark_directory_removed();
             let text = "this controller was removed from the cluster; restart it to rejoin as a new member";
-            (settings.on_failure.0)(&StoreError::Refused(text.into()));
+            (settings.on_failure.0)(&StoreError::Rejected(text.into()));
         }
     }
 
     /// Whether there is a leader, by a majority's word, that does not know this controller.
-    async fn is_removed(&self, core: &Core) -> bool {
-        let ask = async |node: NodeId| {
-            let Some((mut client, envelope)) = self.within(|| core.call(node)) else {
+    async fn is_removed(&self, core: &RaftNode) -> bool {
+        let probe = async |node: NodeId| {
+            let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(node)) else {
                 return false;
             };
             let request = proto::ReadIndexRequest {
                 envelope: Some(envelope),
                 quorum: true,
             };
-            let answer = in_time(ANSWER_LIMIT, client.read_index(request)).await;
-            answer.is_err_and(|status| status.code() == Code::NotFound)
+            let response = with_timeout(REMOVAL_CHECK_TIMEOUT, client.read_index(request)).await;
+            response.is_err_and(|status| status.code() == Code::NotFound)
         };
         let peers = core.peers().into_keys();
         let others = peers.filter(|node| *node != core.node);
-        join_all(others.map(ask)).await.contains(&true)
+        join_all(others.map(probe)).await.contains(&true)
     }
 }

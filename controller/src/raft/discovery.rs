@@ -15,14 +15,14 @@ use tokio::time::MissedTickBehavior;
 
 use super::Raft;
 use super::addresses::Sighting;
-use super::bootstrap::say_hello;
-use super::core::Core;
-use super::members::{MembersError, change_membership};
+use super::bootstrap::send_hello;
+use super::core::RaftNode;
+use super::members::{MembershipError, change_membership};
 use super::types::Peer;
 use crate::model::State;
 
 /// The interval between rounds. A controller in contact with its cluster sends nothing in a round.
-const ROUND: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a probe may take, including the connection. A member that is slower counts as gone from
 /// its address, so this allows for a lost packet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,8 +30,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADERLESS_AFTER: Duration = Duration::from_secs(1);
 
 /// Maintains the address book until the controller stops.
-pub(super) async fn run(raft: Raft, core: Arc<Core>) {
-    let mut rounds = tokio::time::interval(ROUND);
+pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
+    let mut rounds = tokio::time::interval(PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let discovering = async {
         loop {
@@ -44,7 +44,7 @@ pub(super) async fn run(raft: Raft, core: Arc<Core>) {
 }
 
 impl Raft {
-    async fn discover(&self, core: &Core) {
+    async fn discover(&self, core: &RaftNode) {
         let connections = &self.0.connections;
         let members = core.peers();
         connections.addresses().sync(&members);
@@ -58,11 +58,11 @@ impl Raft {
         self.probe(targets).await;
     }
 
-    fn has_lost_contact(&self, core: &Core) -> bool {
+    fn has_lost_contact(&self, core: &RaftNode) -> bool {
         if core.engine.is_leader() {
             self.members().iter().any(|member| !member.is_reachable)
         } else {
-            core.silence() >= LEADERLESS_AFTER
+            core.since_leader_contact() >= LEADERLESS_AFTER
         }
     }
 
@@ -72,10 +72,10 @@ impl Raft {
         targets.remove(&settings.advertise.peers);
         let probes = targets
             .iter()
-            .map(|address| say_hello(settings, directory, connections, address, PROBE_TIMEOUT));
+            .map(|address| send_hello(settings, directory, connections, address, PROBE_TIMEOUT));
         let mut responses: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
-        let own = directory.id().to_string();
-        responses.retain(|response| response.directory != own);
+        let local_id = directory.id().to_string();
+        responses.retain(|response| response.directory != local_id);
         let sightings = connections.addresses().observe(&responses);
         for sighting in sightings {
             match sighting {
@@ -97,9 +97,9 @@ impl Raft {
     /// On the leader: records the new address of each member that has moved in the membership.
     pub(super) async fn record_addresses(
         &self,
-        core: &Core,
+        core: &RaftNode,
         state: &State,
-    ) -> Result<(), MembersError> {
+    ) -> Result<(), MembershipError> {
         for (id, peer) in core.peers() {
             let address = if id == core.node {
                 self.0.settings.advertise.peers.clone()

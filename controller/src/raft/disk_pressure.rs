@@ -5,68 +5,72 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
-use super::core::Core;
-use super::members::MembersError;
-use super::network::in_time;
+use super::core::RaftNode;
+use super::members::MembershipError;
+use super::network::with_timeout;
 use super::types::NodeId;
-use super::wire::{Wish, encode_wish};
+use super::wire::{LeaderRequest, encode_leader_request};
 use super::{MemberStatus, Raft};
-use crate::store::disk_space::Room;
+use crate::store::disk_space::DiskUsage;
 
 /// How long the leader's disk must have been nearly full: at the limit it is so again and again, as segments of the log come and go.
-const CROWDED_FOR: Duration = Duration::from_secs(5);
+const DISK_FULL_GRACE: Duration = Duration::from_secs(5);
 /// How long a voter may take to look at its disk.
-const LIMIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Raft {
     /// Returns the free space of the data directory, if it can be read.
-    pub fn disk_space(&self) -> Option<Room> {
-        self.space().room().ok()
+    pub fn disk_space(&self) -> Option<DiskUsage> {
+        self.disk_monitor().usage().ok()
     }
 
     /// Whether this controller's disk has room for writes.
-    pub(super) fn has_room(&self) -> bool {
-        self.space().room().is_ok_and(|room| room.is_enough())
+    pub(super) fn has_disk_space(&self) -> bool {
+        self.disk_monitor()
+            .usage()
+            .is_ok_and(|usage| usage.accepts_writes())
     }
 
     /// Lets a voter lead that has room, where this leader has had none since the time that is kept in `crowded`.
-    pub(super) async fn make_way(
+    pub(super) async fn transfer_if_disk_full(
         &self,
-        core: &Core,
-        crowded: &mut Option<Instant>,
-    ) -> Result<(), MembersError> {
-        if self.has_room() {
-            *crowded = None;
+        core: &RaftNode,
+        full_since: &mut Option<Instant>,
+    ) -> Result<(), MembershipError> {
+        if self.has_disk_space() {
+            *full_since = None;
             return Ok(());
         }
-        if crowded.get_or_insert_with(Instant::now).elapsed() < CROWDED_FOR {
+        if full_since.get_or_insert_with(Instant::now).elapsed() < DISK_FULL_GRACE {
             return Ok(());
         }
-        *crowded = None;
-        let is_heir = |one: &MemberStatus| one.is_voter && one.is_reachable && one.id != core.node;
-        let mut heirs: Vec<_> = self.members().into_iter().filter(is_heir).collect();
-        heirs.sort_by_key(|one| one.lag);
-        for heir in heirs {
-            if self.would_lead(core, heir.id).await {
+        *full_since = None;
+        let is_candidate = |status: &MemberStatus| {
+            status.is_voter && status.is_reachable && status.id != core.node
+        };
+        let mut candidates: Vec<_> = self.members().into_iter().filter(is_candidate).collect();
+        candidates.sort_by_key(|status| status.lag);
+        for candidate in candidates {
+            if self.can_lead(core, candidate.id).await {
                 tracing::warn!(
-                    heir = heir.member.name,
+                    heir = candidate.member.name,
                     "this controller's disk is nearly full; transferring leadership. Free up disk space"
                 );
-                return self.begin_hand_over(core, Some(heir.id)).await;
+                return self.start_leader_transfer(core, Some(candidate.id)).await;
             }
         }
         Ok(())
     }
 
-    async fn would_lead(&self, core: &Core, node: NodeId) -> bool {
-        let Some((mut client, envelope)) = self.within(|| core.call(node)) else {
+    async fn can_lead(&self, core: &RaftNode, node: NodeId) -> bool {
+        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(node)) else {
             return false;
         };
         let request = proto::RaftMessage {
             envelope: Some(envelope),
-            payload: encode_wish(Wish::Lead),
+            payload: encode_leader_request(LeaderRequest::CanLead),
         };
-        in_time(LIMIT, client.transfer_leader(request))
+        with_timeout(PROBE_TIMEOUT, client.transfer_leader(request))
             .await
             .is_ok()
     }

@@ -13,64 +13,64 @@ use super::Raft;
 use crate::model::State;
 
 /// Between two digests. One takes about as long as a snapshot takes to encode.
-const EVERY_MILLIS: u64 = 10 * 60 * 1000;
+const DIGEST_INTERVAL_MILLIS: u64 = 10 * 60 * 1000;
 
 /// Whether all take a digest after the entry that moved the agreed time so, in Unix milliseconds.
 pub(super) const fn is_due(before: u64, after: u64) -> bool {
-    before / EVERY_MILLIS != after / EVERY_MILLIS
+    before / DIGEST_INTERVAL_MILLIS != after / DIGEST_INTERVAL_MILLIS
 }
 
 /// This controller's last digest, and what came of it.
 #[derive(Debug, Default)]
-pub(super) struct Comparison {
+pub(super) struct DivergenceCheck {
     /// The state whose digest is to be taken.
-    due: Mutex<Option<Arc<State>>>,
+    pending: Mutex<Option<Arc<State>>>,
     digest: Mutex<Option<proto::Digest>>,
-    differs: AtomicBool,
+    diverged: AtomicBool,
 }
 
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().expect("held for copies only")
 }
 
-impl Comparison {
+impl DivergenceCheck {
     /// Has a digest taken of a state. One that was not taken yet is left out: a log that is replayed would bring hundreds.
-    pub(super) fn put(&self, state: Arc<State>) {
-        *locked(&self.due) = Some(state);
+    pub(super) fn schedule(&self, state: Arc<State>) {
+        *lock(&self.pending) = Some(state);
     }
 
     /// Takes the digest that is due, where it holds nothing up.
-    pub(super) async fn take_digest(&self) {
-        let Some(state) = locked(&self.due).take() else {
+    pub(super) async fn compute_digest(&self) {
+        let Some(state) = lock(&self.pending).take() else {
             return;
         };
-        let taken = tokio::task::spawn_blocking(move || proto::Digest {
+        let task = tokio::task::spawn_blocking(move || proto::Digest {
             entry: state.log_index(),
             sha256: Bytes::copy_from_slice(&state.digest()),
         });
-        if let Ok(digest) = taken.await {
-            *locked(&self.digest) = Some(digest);
+        if let Ok(digest) = task.await {
+            *lock(&self.digest) = Some(digest);
         }
     }
 
     /// The last digest; none before the first.
     pub(super) fn digest(&self) -> Option<proto::Digest> {
-        locked(&self.digest).clone()
+        lock(&self.digest).clone()
     }
 
     /// Holds the last digest against the leader's, where both are of the same entry.
     pub(super) fn compare(&self, leader: &proto::HelloResponse) {
-        let (Some(own), Some(theirs)) = (self.digest(), &leader.digest) else {
+        let (Some(local), Some(remote)) = (self.digest(), &leader.digest) else {
             return;
         };
-        if own.entry != theirs.entry {
+        if local.entry != remote.entry {
             return;
         }
-        let differs = own != *theirs;
-        let is_known = self.differs.swap(differs, Ordering::Relaxed);
-        if differs && !is_known {
+        let diverged = local != *remote;
+        let was_diverged = self.diverged.swap(diverged, Ordering::Relaxed);
+        if diverged && !was_diverged {
             tracing::error!(
-                entry = own.entry,
+                entry = local.entry,
                 leader = leader.name,
                 "this controller's state has diverged from the leader's at the same log index, so \
                  their clients may receive different configuration; see \
@@ -87,9 +87,9 @@ impl Raft {
     }
 
     /// Whether this controller follows, and has made another state of the log than the leader.
-    pub fn differs(&self) -> bool {
+    pub fn has_diverged(&self) -> bool {
         let core = self.core();
-        let differs = core.is_some_and(|core| core.comparison.differs.load(Ordering::Relaxed));
-        differs && !*self.0.leads.borrow()
+        let diverged = core.is_some_and(|core| core.comparison.diverged.load(Ordering::Relaxed));
+        diverged && !*self.0.is_leader.borrow()
     }
 }

@@ -10,22 +10,22 @@ use std::time::Duration;
 use openraft::errors::Fatal;
 use tokio_util::sync::CancellationToken;
 
-use super::core::Core;
+use super::core::RaftNode;
 use super::types::{NodeId, Types};
 
 /// Between two voters' turns: longer than a round of votes, so that the first is mostly the only one.
-const TURN: Duration = Duration::from_millis(25);
+const STAGGER: Duration = Duration::from_millis(25);
 /// Before standing again: another voter's lease may have begun a little later.
-const AGAIN: Duration = Duration::from_millis(40);
+const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 /// How often to stand; after that openraft's timers have taken over.
-const ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 /// Waits for broken connections until this controller stops. `lease` is how long a leader may be silent.
-pub(super) async fn run(core: Arc<Core>, lease: Duration, stopping: CancellationToken) {
-    let succession = async {
+pub(super) async fn run(core: Arc<RaftNode>, lease: Duration, stopping: CancellationToken) {
+    let failover = async {
         loop {
-            core.severed.notified().await;
-            if let Err(fatal) = succeed(&core, lease).await {
+            core.leader_stream_broken.notified().await;
+            if let Err(fatal) = campaign(&core, lease).await {
                 tracing::debug!(%fatal, "Raft stopped during an election");
                 return;
             }
@@ -33,36 +33,37 @@ pub(super) async fn run(core: Arc<Core>, lease: Duration, stopping: Cancellation
     };
     tokio::select! {
         () = stopping.cancelled() => return,
-        () = succession => {}
+        () = failover => {}
     }
     stopping.cancelled().await;
 }
 
-async fn succeed(core: &Core, lease: Duration) -> Result<(), Fatal<Types>> {
+async fn campaign(core: &RaftNode, lease: Duration) -> Result<(), Fatal<Types>> {
     let Some(leader) = core.metrics().current_leader else {
         return Ok(());
     };
-    let from = (core.heard_at() + lease + turn(core, leader)).max(core.votes_from);
-    tokio::time::sleep_until(from.into()).await;
-    for _ in 0..ATTEMPTS {
+    let start =
+        (core.last_leader_contact() + lease + stagger_delay(core, leader)).max(core.may_vote_at);
+    tokio::time::sleep_until(start.into()).await;
+    for _ in 0..MAX_ATTEMPTS {
         let is_over = core.metrics().current_leader != Some(leader);
         // It, or another process in its place, goes on leading.
-        let is_alive = core.silence() < lease;
+        let is_alive = core.since_leader_contact() < lease;
         if is_over || is_alive {
             return Ok(());
         }
         core.engine.trigger().elect(true).await?;
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
 
 /// How long this voter lets others go first.
-fn turn(core: &Core, leader: NodeId) -> Duration {
+fn stagger_delay(core: &RaftNode, leader: NodeId) -> Duration {
     let membership = core.membership();
-    let before = membership
+    let rank = membership
         .voter_ids()
         .filter(|voter| *voter != leader && *voter < core.node)
         .count();
-    TURN * before as u32
+    STAGGER * rank as u32
 }

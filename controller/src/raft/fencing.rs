@@ -9,80 +9,83 @@ use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
 use super::check_quorum::confirms;
-use super::core::{Core, Stores};
-use super::match_index::who_remembers;
-use super::status::silence;
+use super::core::{RaftNode, Stores};
+use super::match_index::find_lost_entry;
+use super::status::time_since_contact;
 use super::types::NodeId;
 use super::{Raft, RaftError};
 use crate::store::StoreError;
 use crate::store::log::Vote;
 
 /// Entries of one life, at most: at a thousand a second they last for thirty years.
-const ENTRIES: u64 = 1_000_000_000_000;
+const ENTRIES_PER_EPOCH: u64 = 1_000_000_000_000;
 /// How long a peer may take to say who it is.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// After so long without a leader, or without a member, a controller asks; and again after as long.
-const DOUBT_AFTER: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// An outage of so long is one that nobody mends by waiting.
-const LONG: Duration = Duration::from_secs(30);
+const OUTAGE_WARN_AFTER: Duration = Duration::from_secs(30);
 /// Between two lines in the log that say so.
-const TELL_EVERY: Duration = Duration::from_secs(300);
+const OUTAGE_WARN_INTERVAL: Duration = Duration::from_secs(300);
 
 /// When a member that misses others last did something about it.
 #[derive(Debug, Default)]
-pub(super) struct Missing {
-    asked: Option<Instant>,
-    told: Option<Instant>,
+pub(super) struct PeerProbeTimers {
+    last_probe: Option<Instant>,
+    last_warning: Option<Instant>,
 }
 
 /// The first index of the life after that of `index`.
-pub(super) const fn next(index: u64) -> u64 {
-    (index / ENTRIES + 1) * ENTRIES
+pub(super) const fn next_epoch_start(index: u64) -> u64 {
+    (index / ENTRIES_PER_EPOCH + 1) * ENTRIES_PER_EPOCH
 }
 
-const fn life(index: u64) -> u64 {
-    index / ENTRIES
+const fn epoch(index: u64) -> u64 {
+    index / ENTRIES_PER_EPOCH
 }
 
 impl Raft {
     /// Refuses to go on where a peer is of a later life. `last` is the last entry in this controller's log.
-    pub(super) fn check_life(
+    pub(super) fn check_epoch(
         &self,
         node: NodeId,
         last: u64,
-        answers: &[proto::HelloResponse],
+        responses: &[proto::HelloResponse],
     ) -> Result<(), RaftError> {
-        let own = life(node.max(last));
-        let Some(later) = answers.iter().find(|answer| life(answer.node) > own) else {
+        let local_epoch = epoch(node.max(last));
+        let Some(newer) = responses
+            .iter()
+            .find(|response| epoch(response.node) > local_epoch)
+        else {
             return Ok(());
         };
-        Err(RaftError::Refused(format!(
+        Err(RaftError::Rejected(format!(
             "the cluster was recovered without this controller's data directory: {} at {} belongs \
              to the recovered cluster. The data in {} is no longer part of the mesh; move it away, \
              then join this controller again (see docs/guides/backup-and-restore.md)",
-            later.name,
-            later.peer_address,
+            newer.name,
+            newer.peer_address,
             self.0.directory.path().display()
         )))
     }
 
     /// Refuses to go on with an older copy of the disk. Only before this controller takes part: then what it holds stands still.
-    pub(super) fn check_copy(
+    pub(super) fn check_rollback(
         &self,
         node: NodeId,
         stores: &Stores,
-        answers: &[proto::HelloResponse],
+        responses: &[proto::HelloResponse],
     ) -> Result<(), RaftError> {
-        let last = stores.last();
-        let missing = who_misses(stores.log.state().vote, last.index, answers)
+        let last = stores.last_position();
+        let lost = find_leader_ahead(stores.log.state().vote, last.index, responses)
             .map(|leader| (leader, leader.your_last))
-            .or_else(|| who_remembers(node, last, answers));
-        let Some((other, held)) = missing else {
+            .or_else(|| find_lost_entry(node, last, responses));
+        let Some((other, lost_index)) = lost else {
             return Ok(());
         };
-        Err(RaftError::Refused(format!(
+        Err(RaftError::Rejected(format!(
             "{} is an older copy of this controller's data: its log ends at entry {} and lacks \
-             entry {held}, which {} at {} knows that this controller stored. The cluster relies on \
+             entry {lost_index}, which {} at {} knows that this controller stored. The cluster relies on \
              the missing entries. Move the directory away, remove this member (`maille members \
              remove`), and join it again (see docs/guides/backup-and-restore.md)",
             self.0.directory.path().display(),
@@ -93,45 +96,48 @@ impl Raft {
     }
 
     /// Looks after a member that misses others: says so, and ends it where they go on without it.
-    pub(super) async fn look_for_others(&self, core: &Core, missing: &mut Missing) {
-        let silent = silence(core);
-        let is_due = |last: Option<Instant>, pause| last.is_none_or(|last| last.elapsed() >= pause);
-        if silent >= LONG && is_due(missing.told, TELL_EVERY) {
-            missing.told = Some(Instant::now());
+    pub(super) async fn probe_lost_peers(&self, core: &RaftNode, timers: &mut PeerProbeTimers) {
+        let leaderless_for = time_since_contact(core);
+        let is_due =
+            |last: Option<Instant>, interval| last.is_none_or(|last| last.elapsed() >= interval);
+        if leaderless_for >= OUTAGE_WARN_AFTER && is_due(timers.last_warning, OUTAGE_WARN_INTERVAL)
+        {
+            timers.last_warning = Some(Instant::now());
             tracing::warn!(
-                seconds = silent.as_secs(),
+                seconds = leaderless_for.as_secs(),
                 "there is no leader: too few controllers can reach each other. Writes and \
                  certificate issuance are unavailable. Start the other controllers. If a majority \
                  have permanently lost their disks, see docs/guides/backup-and-restore.md"
             );
         }
-        let misses = match core.engine.is_leader() {
+        let has_lost_contact = match core.engine.is_leader() {
             true => self.members().iter().any(|member| !member.is_reachable),
-            false => silent >= DOUBT_AFTER,
+            false => leaderless_for >= PROBE_INTERVAL,
         };
-        if !misses || !is_due(missing.asked, DOUBT_AFTER) {
+        if !has_lost_contact || !is_due(timers.last_probe, PROBE_INTERVAL) {
             return;
         }
-        missing.asked = Some(Instant::now());
+        timers.last_probe = Some(Instant::now());
         let last = core.metrics().last_log_index.unwrap_or_default();
-        let answers = self.ask_all(ANSWER_LIMIT).await;
-        if let Err(error) = self.check_life(core.node, last, &answers) {
-            (self.0.settings.on_failure.0)(&StoreError::Refused(error.to_string()));
+        let responses = self.hello_peers(HELLO_TIMEOUT).await;
+        if let Err(error) = self.check_epoch(core.node, last, &responses) {
+            (self.0.settings.on_failure.0)(&StoreError::Rejected(error.to_string()));
         }
     }
 }
 
 /// The leader that knows more to be here than there is. What this controller told it was durable by then, and stays until a later leader replaces it: so
 /// whoever led before the last vote here does not count.
-fn who_misses(
+fn find_leader_ahead(
     vote: Option<Vote>,
     last: u64,
-    answers: &[proto::HelloResponse],
+    responses: &[proto::HelloResponse],
 ) -> Option<&proto::HelloResponse> {
-    let leads =
-        |one: &proto::HelloResponse| vote.is_none_or(|vote| confirms(vote, one.term, one.node));
-    let mut all = answers.iter();
-    all.find(|one| one.your_last > last && leads(one))
+    let is_current_leader = |response: &proto::HelloResponse| {
+        vote.is_none_or(|vote| confirms(vote, response.term, response.node))
+    };
+    let mut iter = responses.iter();
+    iter.find(|response| response.your_last > last && is_current_leader(response))
 }
 
 #[cfg(test)]
@@ -139,20 +145,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_leads_by_the_last_vote_can_miss_something() {
+    fn only_the_current_leader_can_detect_missing_entries() {
         let vote = Vote {
             term: 5,
             node: 2,
             committed: true,
         };
         let check = |term, node, your_last, expected| {
-            let answers = [proto::HelloResponse {
+            let responses = [proto::HelloResponse {
                 term,
                 node,
                 your_last,
                 ..Default::default()
             }];
-            let found = who_misses(Some(vote), 100, &answers);
+            let found = find_leader_ahead(Some(vote), 100, &responses);
             assert_eq!(found.is_some(), expected, "{term} {node} {your_last}");
         };
         check(5, 2, 101, true);
@@ -166,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn every_index_tells_its_life() {
-        for (index, following) in [
-            (0, ENTRIES),
-            (4_711, ENTRIES),
-            (ENTRIES, 2 * ENTRIES),
-            (ENTRIES + 5, 2 * ENTRIES),
+    fn every_index_identifies_its_epoch() {
+        for (index, expected) in [
+            (0, ENTRIES_PER_EPOCH),
+            (4_711, ENTRIES_PER_EPOCH),
+            (ENTRIES_PER_EPOCH, 2 * ENTRIES_PER_EPOCH),
+            (ENTRIES_PER_EPOCH + 5, 2 * ENTRIES_PER_EPOCH),
         ] {
-            assert_eq!(next(index), following);
-            assert_eq!(life(next(index)), life(index) + 1);
+            assert_eq!(next_epoch_start(index), expected);
+            assert_eq!(epoch(next_epoch_start(index)), epoch(index) + 1);
         }
     }
 }

@@ -12,122 +12,122 @@ use tonic::Status;
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
-use super::core::Core;
-use super::network::in_time;
-use super::state_machine::{blocking, issuance_row};
+use super::core::RaftNode;
+use super::network::with_timeout;
+use super::state_machine::{issuance_row, run_blocking};
 use super::types::NodeId;
 use crate::model::IssuanceRecord;
 use crate::store::table::{Row, Table};
 
 /// Records may take this part of the disk. In a mesh where tens of thousands of pods start a day those of three months would fill it, and then nothing could
 /// be written any more, and no certificate be issued.
-const DISK_PART: u64 = 4;
+const DISK_DIVISOR: u64 = 4;
 /// What a record takes there. sled may take twice that until it has tidied up.
 pub(super) const RECORD_BYTES: u64 = 500;
 /// Records that are read, fetched or forgotten at once.
-const STEP: usize = 1024;
+const BATCH_SIZE: usize = 1024;
 /// Between two steps, while there is something to do.
-const ROUND: Duration = Duration::from_millis(500);
+const BATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the oldest records are looked at where nothing is issued: they are kept for months.
-const IDLE: Duration = Duration::from_secs(60 * 60);
+const IDLE_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// After a step that failed, or one for which somebody must be asked who does not answer.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long another controller may take to read so many records.
-const CALL_LIMIT: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks after this controller's records until the stage stops.
-pub(super) async fn run(raft: Raft, core: Arc<Core>) {
+pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
     let stopping = raft.0.stage.stopping();
     let mut state = raft.state();
     let (mut next, mut issued) = (1, 0);
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         let step = async {
-            let first = raft.first_with_room(issued);
-            let forgot = raft.forget_records(&core, first, &mut is_told).await?;
-            let left = first.max(next)..issued + 1;
-            let reached = raft.complete_records(&core, left).await?;
-            Ok::<_, std::io::Error>((reached, forgot))
+            let first = raft.first_record_to_retain(issued);
+            let pruned = raft.prune_records(&core, first, &mut is_logged).await?;
+            let remaining = first.max(next)..issued + 1;
+            let reached = raft.backfill_records(&core, remaining).await?;
+            Ok::<_, std::io::Error>((reached, pruned))
         };
-        let (pause, is_idle) = match step.await {
-            Ok((reached, forgot)) => {
-                let has_moved = std::mem::replace(&mut next, reached) != reached;
-                (ROUND, !has_moved && !forgot)
+        let (delay, is_idle) = match step.await {
+            Ok((reached, pruned)) => {
+                let advanced = std::mem::replace(&mut next, reached) != reached;
+                (BATCH_INTERVAL, !advanced && !pruned)
             }
             Err(error) => {
                 tracing::debug!(%error, next, "issuance log maintenance failed; retrying later");
-                (PAUSE, false)
+                (RETRY_DELAY, false)
             }
         };
-        let rest = async {
+        let wait = async {
             if is_idle {
                 let more = state.wait_for(|state| state.issuance().count() >= next);
-                drop(tokio::time::timeout(IDLE, more).await);
+                drop(tokio::time::timeout(IDLE_INTERVAL, more).await);
             }
             // What is new reaches the table a little later than the state.
             let issued = state.borrow().issuance().count();
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             issued
         };
         tokio::select! {
             () = stopping.cancelled() => return,
-            now = rest => issued = now,
+            count = wait => issued = count,
         }
     }
 }
 
 impl Raft {
     /// The first record that there is room for, where so many were issued.
-    fn first_with_room(&self, issued: u64) -> u64 {
-        let part = || Some(self.space().room().ok()?.total / DISK_PART);
-        let room = self.0.settings.issuance_room.or_else(part);
-        let most = room.map_or(u64::MAX, |room| room / RECORD_BYTES);
-        issued.saturating_sub(most) + 1
+    fn first_record_to_retain(&self, issued: u64) -> u64 {
+        let disk_share = || Some(self.disk_monitor().usage().ok()?.total / DISK_DIVISOR);
+        let capacity = self.0.settings.issuance_max_bytes.or_else(disk_share);
+        let max_records = capacity.map_or(u64::MAX, |capacity| capacity / RECORD_BYTES);
+        issued.saturating_sub(max_records) + 1
     }
 
     /// Forgets the oldest records: those whose certificates ended long enough ago, and before `first` all that have ended. Answers whether there were any.
     /// `is_told`: the log says that some go before their time.
-    async fn forget_records(
+    async fn prune_records(
         &self,
-        core: &Core,
+        core: &RaftNode,
         first: u64,
-        is_told: &mut bool,
+        is_logged: &mut bool,
     ) -> std::io::Result<bool> {
         let now = self.0.state.borrow().time_seconds();
-        let until = now.saturating_sub_unsigned(self.0.settings.keep_issuance.as_secs());
-        let is_late = |record: &IssuanceRecord| record.not_after < until;
-        let is_old = |record: &&IssuanceRecord| {
-            is_late(record) || (record.number < first && record.not_after < now)
+        let cutoff = now.saturating_sub_unsigned(self.0.settings.issuance_retention.as_secs());
+        let is_past_retention = |record: &IssuanceRecord| record.not_after < cutoff;
+        let is_prunable = |record: &&IssuanceRecord| {
+            is_past_retention(record) || (record.number < first && record.not_after < now)
         };
-        let front = records(core, 0, 1).await?;
-        let Some(next) = front.iter().find(is_old) else {
+        let front = read_records(core, 0, 1).await?;
+        let Some(next) = front.iter().find(is_prunable) else {
             return Ok(false);
         };
-        if !is_late(next) && !std::mem::replace(is_told, true) {
+        if !is_past_retention(next) && !std::mem::replace(is_logged, true) {
             tracing::warn!(
                 "not enough disk space to retain certificate records for `keepIssuance`; the \
                  oldest records are removed from the issuance log early. Use a larger disk to \
                  retain more"
             );
         }
-        let oldest = records(core, 0, STEP).await?;
-        let gone = oldest.iter().take_while(is_old).map(|record| Row {
+        let oldest = read_records(core, 0, BATCH_SIZE).await?;
+        let deletions = oldest.iter().take_while(is_prunable).map(|record| Row {
             value: None,
             ..issuance_row(record)
         });
-        core.stores.tables.note(gone.collect());
+        core.stores.tables.write_deferred(deletions.collect());
         Ok(true)
     }
 
     /// Looks at the next records, before which nothing is missing that anybody has. Answers how far it came.
-    async fn complete_records(&self, core: &Core, next: Range<u64>) -> std::io::Result<u64> {
+    async fn backfill_records(&self, core: &RaftNode, next: Range<u64>) -> std::io::Result<u64> {
         if next.is_empty() {
             return Ok(next.start);
         }
-        let here = records(core, next.start, STEP).await?;
-        let missing = next.start..here.first().map_or(next.end, |record| record.number);
+        let local = read_records(core, next.start, BATCH_SIZE).await?;
+        let missing = next.start..local.first().map_or(next.end, |record| record.number);
         if missing.is_empty() {
-            return Ok(next.start + unbroken(&here) as u64);
+            return Ok(next.start + contiguous_len(&local) as u64);
         }
         let fetched = self.fetch_records(core, &missing).await;
         let fetched = fetched.map_err(std::io::Error::other)?;
@@ -141,7 +141,7 @@ impl Raft {
         }
         core.stores
             .tables
-            .note(fetched.iter().map(issuance_row).collect());
+            .write_deferred(fetched.iter().map(issuance_row).collect());
         Ok(reached)
     }
 
@@ -149,45 +149,46 @@ impl Raft {
     /// answer, it fails.
     async fn fetch_records(
         &self,
-        core: &Core,
+        core: &RaftNode,
         missing: &Range<u64>,
     ) -> Result<Vec<IssuanceRecord>, Status> {
         let others = core.peers().into_keys().filter(|id| *id != core.node);
-        let asked = others.map(|id| self.records_of(core, id, missing.start));
-        let begin = |one: &[IssuanceRecord]| one.first().map_or(u64::MAX, |first| first.number);
-        let (mut records, mut silent) = (Vec::new(), None);
-        for answer in join_all(asked).await {
-            match answer {
-                Ok(others) if begin(&others) < begin(&records) => records = others,
+        let requests = others.map(|id| self.fetch_records_from(core, id, missing.start));
+        let first_number =
+            |records: &[IssuanceRecord]| records.first().map_or(u64::MAX, |first| first.number);
+        let (mut records, mut failure) = (Vec::new(), None);
+        for response in join_all(requests).await {
+            match response {
+                Ok(others) if first_number(&others) < first_number(&records) => records = others,
                 Ok(_) => {}
-                Err(status) => silent = Some(status),
+                Err(status) => failure = Some(status),
             }
         }
-        if let Some(status) = silent
-            && begin(&records) > missing.start
+        if let Some(status) = failure
+            && first_number(&records) > missing.start
         {
             return Err(status);
         }
-        records.truncate(unbroken(&records));
+        records.truncate(contiguous_len(&records));
         records.retain(|record| missing.contains(&record.number));
         Ok(records)
     }
 
-    async fn records_of(
+    async fn fetch_records_from(
         &self,
-        core: &Core,
+        core: &RaftNode,
         node: NodeId,
         from: u64,
     ) -> Result<Vec<IssuanceRecord>, Status> {
-        let called = self.within(|| core.call(node));
+        let connection = self.in_runtime(|| core.client_for(node));
         let (mut client, envelope) =
-            called.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
+            connection.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
         let request = proto::IssuedHereRequest {
             envelope: Some(envelope),
             from,
         };
-        let answer = in_time(CALL_LIMIT, client.issued_here(request)).await?;
-        let records = answer.records.into_iter().map(IssuanceRecord::decode);
+        let response = with_timeout(RPC_TIMEOUT, client.issued_here(request)).await?;
+        let records = response.records.into_iter().map(IssuanceRecord::decode);
         records
             .collect::<Result<_, _>>()
             .map_err(|error| Status::internal(error.to_string()))
@@ -195,9 +196,13 @@ impl Raft {
 }
 
 /// Records from this number on, as far as they are kept here.
-async fn records(core: &Core, from: u64, limit: usize) -> std::io::Result<Vec<IssuanceRecord>> {
+async fn read_records(
+    core: &RaftNode,
+    from: u64,
+    limit: usize,
+) -> std::io::Result<Vec<IssuanceRecord>> {
     let tables = core.stores.tables.clone();
-    blocking(move || {
+    run_blocking(move || {
         let rows = tables.scan(Table::Issuance, &from.to_be_bytes(), limit)?;
         let records = rows.into_iter().map(|(_, row)| IssuanceRecord::decode(row));
         Ok(records.collect::<Result<Vec<_>, _>>()?)
@@ -206,18 +211,18 @@ async fn records(core: &Core, from: u64, limit: usize) -> std::io::Result<Vec<Is
 }
 
 /// As many as go at once.
-pub(super) async fn some(core: &Core, from: u64) -> std::io::Result<Vec<IssuanceRecord>> {
-    records(core, from, STEP).await
+pub(super) async fn read_batch(core: &RaftNode, from: u64) -> std::io::Result<Vec<IssuanceRecord>> {
+    read_records(core, from, BATCH_SIZE).await
 }
 
 /// Records as they go between controllers.
-pub(super) fn encoded(records: &[IssuanceRecord]) -> Vec<Bytes> {
-    let all = records.iter().map(|record| record.encode_to_vec().into());
-    all.collect()
+pub(super) fn encode_records(records: &[IssuanceRecord]) -> Vec<Bytes> {
+    let encoded = records.iter().map(|record| record.encode_to_vec().into());
+    encoded.collect()
 }
 
 /// How many records follow one another from the first on.
-fn unbroken(records: &[IssuanceRecord]) -> usize {
+fn contiguous_len(records: &[IssuanceRecord]) -> usize {
     let Some(first) = records.first() else {
         return 0;
     };

@@ -10,19 +10,19 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::payload;
-use super::types::{Entry, LogId, Types, Vote, log_id, position, stored_vote, vote};
+use super::types::{Entry, LogId, Types, Vote, from_stored_vote, log_id, position, stored_vote};
 use crate::store::StoreError;
 use crate::store::commit_hint::CommitHint;
-use crate::store::log::{Done, LogEngine, Position};
-use crate::store::snapshot::Snapshots;
+use crate::store::log::{Completion, LogEngine, Position};
+use crate::store::snapshot::SnapshotStore;
 use crate::store::table::{Row, Table, Tables};
 
 /// Bytes of entries that may wait for their sync. A disk that is slower than the network must slow the network down.
-const UNSYNCED_BYTES: usize = 64 << 20;
+const MAX_UNSYNCED_BYTES: usize = 64 << 20;
 /// Bytes of entries in one message to a follower, unless a single entry is larger.
-const MESSAGE_BYTES: usize = 4 << 20;
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// Where the last committed position is noted.
-const COMMITTED: &[u8] = b"committed";
+const COMMITTED_KEY: &[u8] = b"committed";
 
 /// The log as openraft sees it.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ pub(super) struct LogStore {
     tables: Arc<Tables>,
     commit_hint: Arc<CommitHint>,
     /// What a purge must be covered by; `None` only where openraft's own suite drives the log without snapshots.
-    snapshots: Option<Snapshots>,
+    snapshots: Option<SnapshotStore>,
     unsynced: Arc<Semaphore>,
 }
 
@@ -40,14 +40,14 @@ impl LogStore {
         engine: Arc<dyn LogEngine>,
         tables: Arc<Tables>,
         commit_hint: CommitHint,
-        snapshots: Option<Snapshots>,
+        snapshots: Option<SnapshotStore>,
     ) -> Self {
         Self {
             engine,
             tables,
             commit_hint: Arc::new(commit_hint),
             snapshots,
-            unsynced: Arc::new(Semaphore::new(UNSYNCED_BYTES)),
+            unsynced: Arc::new(Semaphore::new(MAX_UNSYNCED_BYTES)),
         }
     }
 
@@ -56,7 +56,7 @@ impl LogStore {
         let found = self.engine.read(range, limit)?;
         found
             .into_iter()
-            .map(|stored| payload::load(stored).map_err(io::Error::from))
+            .map(|stored| payload::from_stored(stored).map_err(io::Error::from))
             .collect()
     }
 }
@@ -80,7 +80,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.engine.state().vote.map(vote))
+        Ok(self.engine.state().vote.map(from_stored_vote))
     }
 
     async fn limited_get_log_entries(
@@ -88,7 +88,7 @@ impl RaftLogReader<Types> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.entries(start..end, MESSAGE_BYTES)
+        self.entries(start..end, MAX_MESSAGE_BYTES)
     }
 }
 
@@ -108,7 +108,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let (done, result) = answer();
+        let (done, result) = completion();
         self.engine.save_vote(stored_vote(vote), done);
         wait(result).await
     }
@@ -118,9 +118,9 @@ impl RaftLogStorage<Types> for LogStore {
             self.commit_hint.set(position(committed));
         }
         let value = committed.map(|id| encode(position(&id)).into());
-        self.tables.note(vec![Row {
+        self.tables.write_deferred(vec![Row {
             table: Table::Hints,
-            key: COMMITTED.into(),
+            key: COMMITTED_KEY.into(),
             value,
         }]);
         Ok(())
@@ -129,10 +129,10 @@ impl RaftLogStorage<Types> for LogStore {
     /// Returns the latest hint that is in the log, so that a restarted node serves its data again
     /// without a quorum. A hint can be ahead of the log if other nodes formed the quorum.
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let durable = self.tables.get(Table::Hints, COMMITTED)?;
+        let durable = self.tables.get(Table::Hints, COMMITTED_KEY)?;
         let durable = durable.and_then(|value| decode(&value));
         let mut committed = None;
-        for hint in [durable, self.commit_hint.found()].into_iter().flatten() {
+        for hint in [durable, self.commit_hint.initial()].into_iter().flatten() {
             let found = self.engine.read(hint.index..hint.index + 1, usize::MAX)?;
             if found.first().is_some_and(|entry| entry.position == hint) {
                 committed = committed.max(Some(hint));
@@ -146,15 +146,15 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<_> = entries.into_iter().map(payload::store).collect();
+        let entries: Vec<_> = entries.into_iter().map(payload::to_stored).collect();
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
-        let wanted = bytes.clamp(1, UNSYNCED_BYTES) as u32;
-        let room = self.unsynced.clone().acquire_many_owned(wanted).await;
-        let room = room.map_err(io::Error::other)?;
+        let permits = bytes.clamp(1, MAX_UNSYNCED_BYTES) as u32;
+        let permit = self.unsynced.clone().acquire_many_owned(permits).await;
+        let permit = permit.map_err(io::Error::other)?;
         // Returns before the sync, and so the leader writes and replicates at once. This is safe only while a restarted leader does not
         // take leadership up again by itself (`Config::enable_leader_restore`).
-        let done: Done = Box::new(move |result| {
-            drop(room);
+        let done: Completion = Box::new(move |result| {
+            drop(permit);
             callback.io_completed(result.map_err(io::Error::from));
         });
         self.engine.append(entries, done).map_err(io::Error::from)
@@ -162,7 +162,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |id| id.index + 1);
-        let (done, result) = answer();
+        let (done, result) = completion();
         self.engine.truncate(from, done);
         wait(result).await
     }
@@ -180,13 +180,13 @@ impl RaftLogStorage<Types> for LogStore {
                 return Err(io::Error::other(text));
             }
         }
-        let (done, result) = answer();
+        let (done, result) = completion();
         self.engine.purge(position(&upto), done);
         wait(result).await
     }
 }
 
-fn answer() -> (Done, oneshot::Receiver<Result<(), StoreError>>) {
+fn completion() -> (Completion, oneshot::Receiver<Result<(), StoreError>>) {
     let (sender, result) = oneshot::channel();
     // Nobody waits any more where Raft is shut down meanwhile.
     (Box::new(move |outcome| drop(sender.send(outcome))), result)
@@ -207,9 +207,9 @@ fn encode(position: Position) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<Position> {
-    let number = |at: usize| {
+    let number = |offset: usize| {
         bytes
-            .get(at..at + 8)?
+            .get(offset..offset + 8)?
             .try_into()
             .ok()
             .map(u64::from_be_bytes)

@@ -8,74 +8,74 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::compaction::Trimming;
-use super::core::{Core, Metrics};
-use super::feature_level::Rise;
-use super::fencing::Missing;
-use super::members::{MembersError, change_membership};
+use super::compaction::Compaction;
+use super::core::{EngineMetrics, RaftNode};
+use super::feature_level::LevelUpgrade;
+use super::fencing::PeerProbeTimers;
+use super::members::{MembershipError, change_membership};
 use super::restore::new_incarnation;
-use super::status::silence;
+use super::status::time_since_contact;
 use super::types::NodeId;
 use super::{MemberStatus, Raft};
 use crate::model::command::{Initialize, RemoveMember, SetLevel};
 use crate::model::{Command, LEVELS, Member, State};
 
 /// Between two rounds.
-const ROUND: Duration = Duration::from_millis(500);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// More voters make writes slower and elections longer; further members serve as learners.
-const MOST_VOTERS: usize = 5;
+const MAX_VOTERS: usize = 5;
 /// A learner votes once it is this close …
-pub(super) const CAUGHT_UP: u64 = 250;
+pub(super) const MAX_PROMOTION_LAG: u64 = 250;
 /// … and has been for so long.
-const CAUGHT_UP_FOR: Duration = Duration::from_secs(2);
+const PROMOTION_DELAY: Duration = Duration::from_secs(2);
 /// How long a described member may be missing from the membership: it may be on its way in.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the clock moves in a mesh where nothing is written, so that what has expired goes.
-const TICK_EVERY: Duration = Duration::from_secs(60);
+const TICK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What this member has noticed, and since when.
 #[derive(Debug, Default)]
-struct Duties {
+struct LeaderTimers {
     caught_up: BTreeMap<NodeId, Instant>,
-    strangers: BTreeMap<NodeId, Instant>,
-    dismissed: BTreeMap<NodeId, Instant>,
-    rise: Rise,
-    ticked: Option<Instant>,
+    orphans: BTreeMap<NodeId, Instant>,
+    unlisted: BTreeMap<NodeId, Instant>,
+    level_upgrade: LevelUpgrade,
+    last_tick: Option<Instant>,
     /// Since when there has been no room for writes.
-    crowded: Option<Instant>,
+    disk_full_since: Option<Instant>,
 }
 
 /// Rounds until the stage stops.
-pub(super) async fn run(raft: Raft, core: Arc<Core>) {
+pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
     let stopping = raft.0.stage.stopping();
-    let mut rounds = tokio::time::interval(ROUND);
+    let mut rounds = tokio::time::interval(MAINTENANCE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut duties, mut trimming) = (Duties::default(), Trimming::default());
-    let mut missing = Missing::default();
+    let (mut timers, mut compaction) = (LeaderTimers::default(), Compaction::default());
+    let mut probe_timers = PeerProbeTimers::default();
     loop {
         tokio::select! {
             () = stopping.cancelled() => return,
             _ = rounds.tick() => {}
         }
         let round = async {
-            raft.trim(&core, &mut trimming).await;
-            core.comparison.take_digest().await;
-            raft.look_for_others(&core, &mut missing).await;
+            raft.compact_log(&core, &mut compaction).await;
+            core.comparison.compute_digest().await;
+            raft.probe_lost_peers(&core, &mut probe_timers).await;
             if core.engine.is_leader() {
-                raft.lead(&core, &mut duties).await
+                raft.maintain_as_leader(&core, &mut timers).await
             } else {
-                duties = Duties::default();
-                raft.end_if_removed(&core).await;
-                raft.ask_what_is_held(&core).await;
+                timers = LeaderTimers::default();
+                raft.exit_if_removed(&core).await;
+                raft.poll_leader(&core).await;
                 Ok(())
             }?;
-            raft.describe_itself(&core).await
+            raft.update_member_record(&core).await
         };
-        let done = tokio::select! {
+        let result = tokio::select! {
             () = stopping.cancelled() => return,
-            done = round => done,
+            result = round => result,
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::debug!(%error, "periodic cluster maintenance failed; retrying in the next round");
         }
     }
@@ -83,7 +83,7 @@ pub(super) async fn run(raft: Raft, core: Arc<Core>) {
 
 impl Raft {
     /// Writes what others must know of this controller, when it is new or has changed.
-    async fn describe_itself(&self, core: &Core) -> Result<(), MembersError> {
+    async fn update_member_record(&self, core: &RaftNode) -> Result<(), MembershipError> {
         let state = self.0.state.borrow().clone();
         let settings = &self.0.settings;
         if state.cluster_id().is_empty() || !core.peers().contains_key(&core.node) {
@@ -91,10 +91,10 @@ impl Raft {
         }
         // A controller that the leader does not replicate to would never see its record, and would
         // write it again in every round.
-        if silence(core) > settings.timing.election_most {
+        if time_since_contact(core) > settings.timing.election_max {
             return Ok(());
         }
-        let own = Member {
+        let record = Member {
             id: core.node,
             name: settings.name.clone(),
             directory: core.directory.clone(),
@@ -108,12 +108,14 @@ impl Raft {
         if state
             .members()
             .get(&core.node)
-            .is_some_and(|known| **known == own)
+            .is_some_and(|stored| **stored == record)
         {
             return Ok(());
         }
-        let applied = self.propose(self.internal(Command::PutMember(own))).await?;
-        if let Some(refusal) = applied.refusal {
+        let applied = self
+            .propose(self.internal_proposal(Command::PutMember(record)))
+            .await?;
+        if let Some(refusal) = applied.rejection {
             tracing::error!(
                 "cannot write this controller's member record: {}",
                 refusal.message
@@ -123,46 +125,51 @@ impl Raft {
     }
 
     /// One round as the leader.
-    async fn lead(&self, core: &Arc<Core>, duties: &mut Duties) -> Result<(), MembersError> {
+    async fn maintain_as_leader(
+        &self,
+        core: &Arc<RaftNode>,
+        timers: &mut LeaderTimers,
+    ) -> Result<(), MembershipError> {
         // First: without room all that follows is refused.
-        self.make_way(core, &mut duties.crowded).await?;
+        self.transfer_if_disk_full(core, &mut timers.disk_full_since)
+            .await?;
         let state = self.0.state.borrow().clone();
         if state.cluster_id().is_empty() {
-            return self.name_cluster().await;
+            return self.initialize_cluster().await;
         }
-        self.finish_change(core).await?;
-        self.promote(core, duties).await?;
+        self.finish_joint_consensus(core).await?;
+        self.promote_learner(core, timers).await?;
         self.record_addresses(core, &state).await?;
-        self.forget_strangers(core, &state, duties).await?;
-        self.raise_level(core, &state, duties).await?;
-        if duties
-            .ticked
-            .is_none_or(|ticked| ticked.elapsed() >= TICK_EVERY)
+        self.remove_orphan_records(core, &state, timers).await?;
+        self.raise_feature_level(core, &state, timers).await?;
+        if timers
+            .last_tick
+            .is_none_or(|last_tick| last_tick.elapsed() >= TICK_INTERVAL)
         {
-            self.propose(self.internal(Command::Tick)).await?;
-            duties.ticked = Some(Instant::now());
+            self.propose(self.internal_proposal(Command::Tick)).await?;
+            timers.last_tick = Some(Instant::now());
         }
         // Last: it may be refused for long, and nothing else is to wait for it.
-        self.dismiss(core, &mut duties.dismissed).await
+        self.remove_unlisted(core, &mut timers.unlisted).await
     }
 
     /// Initialises a new cluster. It has no older release to roll back to, so it starts at the
     /// highest feature level.
-    async fn name_cluster(&self) -> Result<(), MembersError> {
-        let name = Command::Initialize(Initialize {
+    async fn initialize_cluster(&self) -> Result<(), MembershipError> {
+        let command = Command::Initialize(Initialize {
             cluster_id: self.0.settings.cluster.clone(),
             trust_domain: self.0.settings.trust_domain.clone(),
             incarnation: new_incarnation(),
         });
-        self.propose(self.internal(name)).await?;
+        self.propose(self.internal_proposal(command)).await?;
         let level = *LEVELS.end();
-        self.propose(self.internal(Command::SetLevel(SetLevel { level })))
+        self.propose(self.internal_proposal(Command::SetLevel(SetLevel { level })))
             .await?;
         Ok(())
     }
 
     /// Ends a change that an earlier leader left half done.
-    async fn finish_change(&self, core: &Core) -> Result<(), MembersError> {
+    async fn finish_joint_consensus(&self, core: &RaftNode) -> Result<(), MembershipError> {
         let membership = core.membership();
         let [.., newest] = &membership.get_joint_config()[..] else {
             return Ok(());
@@ -174,21 +181,25 @@ impl Raft {
     }
 
     /// Makes a learner a voter once it has kept up for a while.
-    async fn promote(&self, core: &Core, duties: &mut Duties) -> Result<(), MembersError> {
+    async fn promote_learner(
+        &self,
+        core: &RaftNode,
+        timers: &mut LeaderTimers,
+    ) -> Result<(), MembershipError> {
         let members = self.members();
         let voters = members.iter().filter(|status| status.is_voter).count();
-        let keeps_up = |status: &&MemberStatus| {
-            !status.is_voter && status.is_reachable && status.lag <= CAUGHT_UP
+        let is_caught_up = |status: &&MemberStatus| {
+            !status.is_voter && status.is_reachable && status.lag <= MAX_PROMOTION_LAG
         };
-        let keeping: BTreeSet<NodeId> = members
+        let candidates: BTreeSet<NodeId> = members
             .iter()
-            .filter(keeps_up)
+            .filter(is_caught_up)
             .map(|status| status.id)
             .collect();
-        duties.caught_up.retain(|id, _| keeping.contains(id));
-        for id in keeping {
-            let since = *duties.caught_up.entry(id).or_insert_with(Instant::now);
-            if since.elapsed() < CAUGHT_UP_FOR || voters >= MOST_VOTERS {
+        timers.caught_up.retain(|id, _| candidates.contains(id));
+        for id in candidates {
+            let since = *timers.caught_up.entry(id).or_insert_with(Instant::now);
+            if since.elapsed() < PROMOTION_DELAY || voters >= MAX_VOTERS {
                 continue;
             }
             change_membership(core, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await?;
@@ -203,24 +214,24 @@ impl Raft {
     }
 
     /// Forgets who is described and no member: a join or a removal was cut off.
-    async fn forget_strangers(
+    async fn remove_orphan_records(
         &self,
-        core: &Core,
+        core: &RaftNode,
         state: &State,
-        duties: &mut Duties,
-    ) -> Result<(), MembersError> {
+        timers: &mut LeaderTimers,
+    ) -> Result<(), MembershipError> {
         let peers = core.peers();
-        let strangers: BTreeSet<NodeId> = state
+        let orphans: BTreeSet<NodeId> = state
             .members()
             .keys()
             .filter(|id| !peers.contains_key(id))
             .copied()
             .collect();
-        duties.strangers.retain(|id, _| strangers.contains(id));
-        for id in strangers {
-            let since = *duties.strangers.entry(id).or_insert_with(Instant::now);
-            if since.elapsed() >= FORGET_AFTER {
-                self.propose(self.internal(Command::RemoveMember(RemoveMember { id })))
+        timers.orphans.retain(|id, _| orphans.contains(id));
+        for id in orphans {
+            let since = *timers.orphans.entry(id).or_insert_with(Instant::now);
+            if since.elapsed() >= ORPHAN_TIMEOUT {
+                self.propose(self.internal_proposal(Command::RemoveMember(RemoveMember { id })))
                     .await?;
             }
         }
@@ -228,12 +239,12 @@ impl Raft {
     }
 
     /// Raises the feature level once all members are there and have supported the next for a while.
-    async fn raise_level(
+    async fn raise_feature_level(
         &self,
-        core: &Core,
+        core: &RaftNode,
         state: &State,
-        duties: &mut Duties,
-    ) -> Result<(), MembersError> {
+        timers: &mut LeaderTimers,
+    ) -> Result<(), MembershipError> {
         let members: Option<Vec<_>> = core
             .peers()
             .keys()
@@ -242,12 +253,15 @@ impl Raft {
         let supported =
             members.and_then(|members| members.iter().map(|member| member.max_level).min());
         let Some(level) = supported.filter(|level| *level > state.mesh().level()) else {
-            duties.rise = Rise::default();
+            timers.level_upgrade = LevelUpgrade::default();
             return Ok(());
         };
-        let all_here = self.members().iter().all(|one| one.is_reachable);
-        if duties.rise.is_due(level, all_here, Instant::now()) {
-            self.propose(self.internal(Command::SetLevel(SetLevel { level })))
+        let all_reachable = self.members().iter().all(|status| status.is_reachable);
+        if timers
+            .level_upgrade
+            .is_due(level, all_reachable, Instant::now())
+        {
+            self.propose(self.internal_proposal(Command::SetLevel(SetLevel { level })))
                 .await?;
             tracing::info!(level, "raised the feature level");
         }
@@ -256,11 +270,11 @@ impl Raft {
 }
 
 /// Whether this node is going to vote and does not yet.
-pub(super) fn learns(metrics: &Metrics) -> bool {
-    let (mut voters, mut votes) = (0, false);
+pub(super) fn awaits_promotion(metrics: &EngineMetrics) -> bool {
+    let (mut voters, mut is_voter) = (0, false);
     for voter in metrics.membership_config.membership().voter_ids() {
         voters += 1;
-        votes |= voter == metrics.id;
+        is_voter |= voter == metrics.id;
     }
-    !votes && voters < MOST_VOTERS
+    !is_voter && voters < MAX_VOTERS
 }

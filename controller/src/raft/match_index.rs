@@ -9,70 +9,70 @@ use std::sync::{Mutex, MutexGuard};
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
-use super::bootstrap::say_hello;
-use super::core::{Core, Metrics};
-use super::fencing::ANSWER_LIMIT;
+use super::bootstrap::send_hello;
+use super::core::{EngineMetrics, RaftNode};
+use super::fencing::HELLO_TIMEOUT;
 use super::types::{Membership, NodeId, position};
 use crate::store::log::Position;
 
 /// The last committed entry that each member is known to have had on its disk.
 #[derive(Debug, Default)]
-pub(super) struct Held(Mutex<BTreeMap<NodeId, Position>>);
+pub(super) struct MatchIndexes(Mutex<BTreeMap<NodeId, Position>>);
 
-impl Held {
+impl MatchIndexes {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, Position>> {
         self.0.lock().expect("held for short, panic-free sections")
     }
 
     /// Adds what another controller says.
-    pub(super) fn learn(&self, answer: &proto::HelloResponse) {
-        self.add(told(answer));
+    pub(super) fn merge(&self, response: &proto::HelloResponse) {
+        self.add(reported_positions(response));
     }
 
     /// Adds what this controller sees, if it leads.
-    pub(super) fn look(&self, metrics: &Metrics) {
+    pub(super) fn observe(&self, metrics: &EngineMetrics) {
         let (Some(members), Some(committed)) = (&metrics.replication, &metrics.local_committed)
         else {
             return;
         };
         let committed = position(committed);
-        self.add(members.iter().filter_map(|(node, held)| {
-            let held = position(held.as_ref()?);
-            Some((*node, held.min(committed)))
+        self.add(members.iter().filter_map(|(node, matched)| {
+            let matched = position(matched.as_ref()?);
+            Some((*node, matched.min(committed)))
         }));
-        self.keep(metrics.membership_config.membership());
+        self.retain_members(metrics.membership_config.membership());
     }
 
-    fn add(&self, known: impl Iterator<Item = (NodeId, Position)>) {
+    fn add(&self, indexes: impl Iterator<Item = (NodeId, Position)>) {
         let mut entries = self.entries();
-        for (node, held) in known {
+        for (node, matched) in indexes {
             let last = entries.entry(node).or_default();
-            *last = held.max(*last);
+            *last = matched.max(*last);
         }
     }
 
     /// Forgets who is no member any more.
-    fn keep(&self, members: &Membership) {
+    fn retain_members(&self, members: &Membership) {
         self.entries()
             .retain(|node, _| members.get_node(node).is_some());
     }
 
     /// All of it, for others.
-    pub(super) fn tell(&self) -> Vec<proto::Held> {
+    pub(super) fn to_proto(&self) -> Vec<proto::Held> {
         let entries = self.entries();
-        let told = entries.iter().map(|(node, last)| proto::Held {
+        let encoded = entries.iter().map(|(node, last)| proto::Held {
             node: *node,
             term: last.term,
             leader: last.leader,
             index: last.index,
         });
-        told.collect()
+        encoded.collect()
     }
 }
 
 impl Raft {
     /// Asks the leader what everybody holds: it may be gone when one of them comes back. And what it has made of the log.
-    pub(super) async fn ask_what_is_held(&self, core: &Core) {
+    pub(super) async fn poll_leader(&self, core: &RaftNode) {
         let Some(leader) = core.metrics().current_leader else {
             return;
         };
@@ -80,44 +80,45 @@ impl Raft {
         let Some(leader) = members.get_node(&leader) else {
             return;
         };
-        let own = &self.0;
-        let address = own.connections.addresses().address_of(leader);
-        let answer = say_hello(
-            &own.settings,
-            &own.directory,
-            &own.connections,
+        let inner = &self.0;
+        let address = inner.connections.addresses().address_of(leader);
+        let response = send_hello(
+            &inner.settings,
+            &inner.directory,
+            &inner.connections,
             &address,
-            ANSWER_LIMIT,
+            HELLO_TIMEOUT,
         );
-        if let Some(answer) = answer.await {
-            own.held.learn(&answer);
-            own.held.keep(&members);
-            core.comparison.compare(&answer);
+        if let Some(response) = response.await {
+            inner.match_indexes.merge(&response);
+            inner.match_indexes.retain_members(&members);
+            core.comparison.compare(&response);
         }
     }
 }
 
-fn told(answer: &proto::HelloResponse) -> impl Iterator<Item = (NodeId, Position)> {
-    answer.held.iter().map(|one| {
+fn reported_positions(response: &proto::HelloResponse) -> impl Iterator<Item = (NodeId, Position)> {
+    response.held.iter().map(|entry| {
         let last = Position {
-            term: one.term,
-            leader: one.leader,
-            index: one.index,
+            term: entry.term,
+            leader: entry.leader,
+            index: entry.index,
         };
-        (one.node, last)
+        (entry.node, last)
     })
 }
 
 /// Who knows a member to have held an entry that is not on its disk, and which. `last` is the last one there: a log that has an entry ends at
 /// it or at one that is later by term, then by index.
-pub(super) fn who_remembers(
+pub(super) fn find_lost_entry(
     node: NodeId,
     last: Position,
-    answers: &[proto::HelloResponse],
+    responses: &[proto::HelloResponse],
 ) -> Option<(&proto::HelloResponse, u64)> {
-    answers.iter().find_map(|answer| {
-        let (_, held) = told(answer).find(|(id, held)| *id == node && *held > last)?;
-        Some((answer, held.index))
+    responses.iter().find_map(|response| {
+        let (_, matched) =
+            reported_positions(response).find(|(id, matched)| *id == node && *matched > last)?;
+        Some((response, matched.index))
     })
 }
 
@@ -139,26 +140,29 @@ mod tests {
     }
 
     /// What the leader of two members sees.
-    fn metrics(committed: Position, held: [(NodeId, Position); 2]) -> Metrics {
-        let voters = BTreeSet::from(held.map(|(node, _)| node));
-        let peers = BTreeMap::from(held.map(|(node, _)| (node, Peer::default())));
+    fn metrics(committed: Position, matched: [(NodeId, Position); 2]) -> EngineMetrics {
+        let voters = BTreeSet::from(matched.map(|(node, _)| node));
+        let peers = BTreeMap::from(matched.map(|(node, _)| (node, Peer::default())));
         let members = Membership::new(vec![voters], peers).unwrap();
-        let replication = held.map(|(node, last)| (node, Some(log_id(last))));
-        Metrics {
+        let replication = matched.map(|(node, last)| (node, Some(log_id(last))));
+        EngineMetrics {
             replication: Some(BTreeMap::from(replication)),
             local_committed: Some(log_id(committed)),
             membership_config: Arc::new(StoredMembership::new(None, members)),
-            ..Metrics::new_initial(1)
+            ..EngineMetrics::new_initial(1)
         }
     }
 
     #[test]
-    fn the_most_that_a_member_had_of_what_is_committed_is_remembered() {
-        let held = Held::default();
-        let check = |committed, seen, expected: [(NodeId, u64); 2]| {
-            held.look(&metrics(committed, seen));
-            let known = held.tell().into_iter().map(|one| (one.node, one.index));
-            assert_eq!(known.collect::<Vec<_>>(), expected);
+    fn highest_committed_match_index_is_retained() {
+        let tracker = MatchIndexes::default();
+        let check = |committed, matched, expected: [(NodeId, u64); 2]| {
+            tracker.observe(&metrics(committed, matched));
+            let indexes = tracker
+                .to_proto()
+                .into_iter()
+                .map(|entry| (entry.node, entry.index));
+            assert_eq!(indexes.collect::<Vec<_>>(), expected);
         };
         check(
             at(2, 50),
@@ -180,19 +184,19 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_without_an_entry_that_it_had_is_seen() {
-        let known = Held::default();
-        known.look(&metrics(at(2, 90), [(3, at(2, 50)), (4, at(2, 90))]));
-        let answer = |held| proto::HelloResponse {
+    fn disk_that_lost_an_entry_is_detected() {
+        let indexes = MatchIndexes::default();
+        indexes.observe(&metrics(at(2, 90), [(3, at(2, 50)), (4, at(2, 90))]));
+        let response = |held| proto::HelloResponse {
             held,
             ..Default::default()
         };
-        let passed_on = Held::default();
-        passed_on.learn(&answer(known.tell()));
+        let relayed = MatchIndexes::default();
+        relayed.merge(&response(indexes.to_proto()));
         // The first is of an earlier version.
-        let answers = [answer(Vec::new()), answer(passed_on.tell())];
+        let responses = [response(Vec::new()), response(relayed.to_proto())];
         let check = |last, expected| {
-            let found = who_remembers(3, last, &answers).map(|(_, held)| held);
+            let found = find_lost_entry(3, last, &responses).map(|(_, held)| held);
             assert_eq!(found, expected, "{last:?}");
         };
         check(at(2, 49), Some(50));

@@ -11,36 +11,36 @@ use tonic::Status;
 use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
 
-use super::core::Core;
-use super::maintenance::CAUGHT_UP;
-use super::network::in_time;
-use super::status::answered_within;
+use super::core::RaftNode;
+use super::maintenance::MAX_PROMOTION_LAG;
+use super::network::with_timeout;
+use super::status::acked_within;
 use super::types::{NodeId, Peer};
-use super::wire::{self, Wish};
-use super::{PAUSE, Raft};
-use crate::consensus::AgreementError;
+use super::wire::{self, LeaderRequest};
+use super::{RETRY_DELAY, Raft};
+use crate::consensus::ConsensusError;
 use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, Proposal, TokenPurpose};
 
 /// How long a change of the membership may take: two entries to a quorum.
-const CHANGE_LIMIT: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks whether another change has ended.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// How long a removal waits for the voters that it leaves: a new leader hears within a heartbeat how much they hold.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a handover may take: the target's log is nearly complete, so one election.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a planned stop waits for it.
-const STOP_HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A voter that has been silent for longer cannot take over.
-pub(super) const HEIR_HEARD_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const MAX_TARGET_SILENCE: Duration = Duration::from_secs(2);
 
 /// What a controller answers that led until now.
-const DEPOSED: &str = "this controller is no longer the leader; try again";
+const NO_LONGER_LEADER: &str = "this controller is no longer the leader; try again";
 
 /// A change of the members was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MembersError {
+pub enum MembershipError {
     /// Nobody has this id or name.
     #[error("there is no member {name}; current members: {known}")]
     NotFound {
@@ -51,91 +51,103 @@ pub enum MembersError {
     },
     /// It would leave the cluster without a quorum, or is not possible now.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// No leader could be asked, or it did not answer.
     #[error(transparent)]
-    Agreement(#[from] AgreementError),
+    Consensus(#[from] ConsensusError),
 }
 
 impl Raft {
     /// Removes a member, by id or name. Refused where the rest would have no quorum.
-    pub async fn remove_member(&self, member: &str) -> Result<NodeId, MembersError> {
+    pub async fn remove_member(&self, member: &str) -> Result<NodeId, MembershipError> {
         let node = self.find_member(member)?;
-        self.wish(Wish::Remove(node)).await?;
+        self.send_to_leader(LeaderRequest::Remove(node)).await?;
         Ok(node)
     }
 
     /// Hands leadership to a member, by id or name (`None`: the voter that is furthest along), and waits until it leads. Answers its name.
-    pub async fn transfer_leadership(&self, member: Option<&str>) -> Result<String, MembersError> {
+    pub async fn transfer_leadership(
+        &self,
+        member: Option<&str>,
+    ) -> Result<String, MembershipError> {
         let to = member.map(|member| self.find_member(member)).transpose()?;
-        let deadline = Instant::now() + HAND_OVER_LIMIT;
-        let before = self.find_leader(deadline).await?;
-        if to == Some(before) {
-            return Ok(self.name_of(before));
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        let old_leader = self.wait_for_leader(deadline).await?;
+        if to == Some(old_leader) {
+            return Ok(self.name_of(old_leader));
         }
-        self.wish(Wish::HandOver(to)).await?;
+        self.send_to_leader(LeaderRequest::Transfer(to)).await?;
         let is_done = |leader: Option<NodeId>| {
-            leader.is_some() && leader != Some(before) && (to.is_none() || leader == to)
+            leader.is_some() && leader != Some(old_leader) && (to.is_none() || leader == to)
         };
         let mut leadership = self.leadership();
-        let led =
-            tokio::time::timeout_at(deadline, leadership.wait_for(|now| is_done(now.leader))).await;
-        match led {
-            Ok(Ok(now)) => Ok(self.name_of(now.leader.unwrap_or(before))),
-            _ => Err(MembersError::Refused(
+        let transferred = tokio::time::timeout_at(
+            deadline,
+            leadership.wait_for(|current| is_done(current.leader)),
+        )
+        .await;
+        match transferred {
+            Ok(Ok(current)) => Ok(self.name_of(current.leader.unwrap_or(old_leader))),
+            _ => Err(MembershipError::Rejected(
                 "the leadership transfer timed out; see `maille members`".into(),
             )),
         }
     }
 
-    fn find_member(&self, name: &str) -> Result<NodeId, MembersError> {
+    fn find_member(&self, name: &str) -> Result<NodeId, MembershipError> {
         let members = self.members();
-        let is_meant = |id: NodeId, called: &str| called == name || id.to_string() == name;
+        let is_match =
+            |id: NodeId, member_name: &str| member_name == name || id.to_string() == name;
         let found = members
             .iter()
-            .find(|status| is_meant(status.id, &status.member.name));
+            .find(|status| is_match(status.id, &status.member.name));
         // Or out of the membership and still described, by a removal that was cut short: asking again finishes it.
-        let left = || {
+        let find_orphan = || {
             let state = self.0.state.borrow();
-            let mut described = state.members().values();
-            described
-                .find(|member| is_meant(member.id, &member.name))
+            let mut records = state.members().values();
+            records
+                .find(|member| is_match(member.id, &member.name))
                 .map(|member| member.id)
         };
-        found.map(|status| status.id).or_else(left).ok_or_else(|| {
-            let known: Vec<_> = members
-                .iter()
-                .map(|status| status.member.name.as_str())
-                .collect();
-            MembersError::NotFound {
-                name: name.to_owned(),
-                known: known.join(", "),
-            }
-        })
+        found
+            .map(|status| status.id)
+            .or_else(find_orphan)
+            .ok_or_else(|| {
+                let known: Vec<_> = members
+                    .iter()
+                    .map(|status| status.member.name.as_str())
+                    .collect();
+                MembershipError::NotFound {
+                    name: name.to_owned(),
+                    known: known.join(", "),
+                }
+            })
     }
 
     /// Has the leader fulfil a wish.
-    pub(super) async fn wish(&self, wish: Wish) -> Result<(), MembersError> {
+    pub(super) async fn send_to_leader(&self, op: LeaderRequest) -> Result<(), MembershipError> {
         let core = self.require_core()?;
-        let leader = self.find_leader(Instant::now() + CHANGE_LIMIT).await?;
+        let leader = self
+            .wait_for_leader(Instant::now() + CHANGE_TIMEOUT)
+            .await?;
         if leader == core.node {
-            return self.fulfil(&core, wish).await;
+            return self.handle_leader_request(&core, op).await;
         }
-        let Some((mut client, envelope)) = self.within(|| core.call(leader)) else {
-            return Err(MembersError::Refused(
+        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+            return Err(MembershipError::Rejected(
                 "the leader is no longer a member; try again".into(),
             ));
         };
         let request = proto::RaftMessage {
             envelope: Some(envelope),
-            payload: wire::encode_wish(wish),
+            payload: wire::encode_leader_request(op),
         };
-        match in_time(CHANGE_LIMIT, client.transfer_leader(request)).await {
+        match with_timeout(CHANGE_TIMEOUT, client.transfer_leader(request)).await {
             Ok(_) => Ok(()),
             Err(status) if status.code() == tonic::Code::FailedPrecondition => {
-                Err(MembersError::Refused(status.message().to_owned()))
+                Err(MembershipError::Rejected(status.message().to_owned()))
             }
-            Err(status) => Err(AgreementError::Unknown(format!(
+            Err(status) => Err(ConsensusError::Unknown(format!(
                 "the request to the leader failed: {}",
                 status.message()
             ))
@@ -144,77 +156,85 @@ impl Raft {
     }
 
     /// Fulfils a wish: as the leader, unless it is to lead.
-    pub(super) async fn fulfil(&self, core: &Arc<Core>, wish: Wish) -> Result<(), MembersError> {
-        if wish != Wish::Lead && !core.engine.is_leader() {
-            return Err(MembersError::Refused(DEPOSED.into()));
+    pub(super) async fn handle_leader_request(
+        &self,
+        core: &Arc<RaftNode>,
+        op: LeaderRequest,
+    ) -> Result<(), MembershipError> {
+        if op != LeaderRequest::CanLead && !core.engine.is_leader() {
+            return Err(MembershipError::Rejected(NO_LONGER_LEADER.into()));
         }
-        match wish {
-            Wish::HandOver(to) => self.begin_hand_over(core, to).await,
-            Wish::Remove(node) => self.remove(core, node).await,
-            Wish::Lead if self.has_room() => Ok(()),
-            Wish::Lead => Err(MembersError::Refused(
+        match op {
+            LeaderRequest::Transfer(to) => self.start_leader_transfer(core, to).await,
+            LeaderRequest::Remove(node) => self.remove(core, node).await,
+            LeaderRequest::CanLead if self.has_disk_space() => Ok(()),
+            LeaderRequest::CanLead => Err(MembershipError::Rejected(
                 "this controller's disk is nearly full".into(),
             )),
         }
     }
 
-    pub(super) async fn begin_hand_over(
+    pub(super) async fn start_leader_transfer(
         &self,
-        core: &Core,
+        core: &RaftNode,
         to: Option<NodeId>,
-    ) -> Result<(), MembersError> {
+    ) -> Result<(), MembershipError> {
         let voters: BTreeSet<NodeId> = core.membership().voter_ids().collect();
         let to = match to {
             Some(to) => to,
-            None => furthest(core, &voters)
-                .ok_or_else(|| MembersError::Refused("no other voter is reachable".into()))?,
+            None => most_up_to_date(core, &voters)
+                .ok_or_else(|| MembershipError::Rejected("no other voter is reachable".into()))?,
         };
         if !voters.contains(&to) {
             let text = format!(
                 "{} is not a voter, so it cannot become the leader",
                 self.name_of(to)
             );
-            return Err(MembersError::Refused(text));
+            return Err(MembershipError::Rejected(text));
         }
         // It has come to lead since it was asked for. openraft would have it write nothing any more, and wait for itself.
         if to == core.node {
             return Ok(());
         }
         // Nobody would lead until the others have elected one of them.
-        if !answered_within(&core.metrics(), to, HEIR_HEARD_WITHIN) {
+        if !acked_within(&core.metrics(), to, MAX_TARGET_SILENCE) {
             let text = format!(
                 "{} is unreachable, so it cannot become the leader",
                 self.name_of(to)
             );
-            return Err(MembersError::Refused(text));
+            return Err(MembershipError::Rejected(text));
         }
-        let asked = core.engine.trigger().transfer_leader(to).await;
-        asked.map_err(|fatal| MembersError::Refused(fatal.to_string()))
+        let result = core.engine.trigger().transfer_leader(to).await;
+        result.map_err(|fatal| MembershipError::Rejected(fatal.to_string()))
     }
 
-    pub(super) async fn remove(&self, core: &Core, node: NodeId) -> Result<(), MembersError> {
-        let _alone = self.0.removing.lock().await;
+    pub(super) async fn remove(
+        &self,
+        core: &RaftNode,
+        node: NodeId,
+    ) -> Result<(), MembershipError> {
+        let _guard = self.0.removal_lock.lock().await;
         let members = self.members();
-        let rest: BTreeSet<NodeId> = members
+        let remaining: BTreeSet<NodeId> = members
             .iter()
             .filter(|status| status.is_voter && status.id != node)
             .map(|status| status.id)
             .collect();
-        let reachable = self.present(core, &rest).await;
-        if reachable * 2 <= rest.len() {
+        let reachable = self.count_reachable(core, &remaining).await;
+        if reachable * 2 <= remaining.len() {
             let text = format!(
                 "cannot remove {}: the remaining voters would have no quorum (voters: {}, \
                  reachable: {reachable}); restart the unreachable controllers or join new ones \
                  first",
                 self.name_of(node),
-                rest.len()
+                remaining.len()
             );
-            return Err(MembersError::Refused(text));
+            return Err(MembershipError::Rejected(text));
         }
         // By the newest membership, agreed on or not: the change is made to that.
         let is_voter = core.membership().voter_ids().any(|id| id == node);
         if is_voter {
-            self.await_caught_up(core, node).await?;
+            self.wait_for_catch_up(core, node).await?;
         }
         let change = match is_voter {
             true => ChangeMembers::RemoveVoters(BTreeSet::from([node])),
@@ -223,53 +243,61 @@ impl Raft {
         if members.iter().any(|status| status.id == node) {
             change_membership(core, change, false).await?;
         }
-        let forget = self.internal(Command::RemoveMember(RemoveMember { id: node }));
+        let proposal = self.internal_proposal(Command::RemoveMember(RemoveMember { id: node }));
         // Whether it was there is of no interest: it is gone.
-        self.propose(forget).await?;
+        self.propose(proposal).await?;
         Ok(())
     }
 
     /// Waits until most of the voters that `node` leaves have caught up: from the moment that its removal is proposed, writes wait for them.
-    async fn await_caught_up(&self, core: &Core, node: NodeId) -> Result<(), MembersError> {
-        let deadline = Instant::now() + CATCH_UP_LIMIT;
+    async fn wait_for_catch_up(
+        &self,
+        core: &RaftNode,
+        node: NodeId,
+    ) -> Result<(), MembershipError> {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             // Only who leads knows how far the others are.
             if !core.engine.is_leader() {
-                return Err(MembersError::Refused(DEPOSED.into()));
+                return Err(MembershipError::Rejected(NO_LONGER_LEADER.into()));
             }
             let members = self.members().into_iter();
-            let rest = members.filter(|status| status.is_voter && status.id != node);
-            let (ready, behind): (Vec<_>, Vec<_>) =
-                rest.partition(|status| status.is_reachable && status.lag <= CAUGHT_UP);
-            if ready.len() > behind.len() {
+            let remaining = members.filter(|status| status.is_voter && status.id != node);
+            let (ready, lagging): (Vec<_>, Vec<_>) = remaining
+                .partition(|status| status.is_reachable && status.lag <= MAX_PROMOTION_LAG);
+            if ready.len() > lagging.len() {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                let behind: Vec<_> = behind.iter().map(|one| self.name_of(one.id)).collect();
+                let lagging: Vec<_> = lagging
+                    .iter()
+                    .map(|status| self.name_of(status.id))
+                    .collect();
                 let text = format!(
                     "removing {} would block all writes until {} has caught up; try again once `maille members` shows no lag for it",
                     self.name_of(node),
-                    behind.join(" or ")
+                    lagging.join(" or ")
                 );
-                return Err(MembersError::Refused(text));
+                return Err(MembershipError::Rejected(text));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Before a planned stop: hands leadership over where this controller leads.
-    pub(super) async fn hand_over_before_stopping(&self) {
+    pub(super) async fn transfer_before_shutdown(&self) {
         let Some(core) = self.core() else { return };
         if !core.engine.is_leader() {
             return;
         }
-        if let Err(error) = self.begin_hand_over(&core, None).await {
+        if let Err(error) = self.start_leader_transfer(&core, None).await {
             tracing::info!(%error, "shutting down without transferring leadership");
             return;
         }
         let mut leadership = self.leadership();
-        let led = leadership.wait_for(|now| now.leader.is_some() && !now.is_leader);
-        if tokio::time::timeout(STOP_HAND_OVER_LIMIT, led)
+        let transferred =
+            leadership.wait_for(|current| current.leader.is_some() && !current.is_leader);
+        if tokio::time::timeout(SHUTDOWN_TRANSFER_TIMEOUT, transferred)
             .await
             .is_err()
         {
@@ -281,39 +309,39 @@ impl Raft {
 
     /// Takes a controller in: as a learner now, as a voter once it has caught up. Repeating it is safe. `pass_on`: asks the leader where
     /// this controller does not lead.
-    pub(super) async fn take_in(
+    pub(super) async fn handle_join(
         &self,
-        core: &Arc<Core>,
+        core: &Arc<RaftNode>,
         join: proto::JoinRequest,
-        pass_on: bool,
+        forward: bool,
     ) -> Result<proto::join_response::Answer, Status> {
         if !core.engine.is_leader() {
-            return match pass_on {
-                true => self.pass_on(core, join).await,
+            return match forward {
+                true => self.forward_join(core, join).await,
                 false => Ok(proto::join_response::Answer::NotLeader(
                     proto::NotLeader::default(),
                 )),
             };
         }
-        let known = core
+        let existing = core
             .peers()
             .into_iter()
             .find(|(_, peer)| peer.directory == join.directory);
-        if let Some((node, _)) = known {
+        if let Some((node, _)) = existing {
             return Ok(proto::join_response::Answer::Joined(proto::Joined { node }));
         }
         if join.token.is_empty() {
-            self.check_named(&join)?;
+            self.check_listed(&join)?;
             self.check_level(&join)?;
         } else {
             // These checks come first, so that a rejected controller keeps its token.
             self.check_name_is_free(core, &join).await?;
             self.check_level(&join)?;
-            self.pay(&join).await?;
+            self.redeem_token(&join).await?;
         }
-        self.remove_namesake(core, &join).await?;
+        self.remove_replaced_member(core, &join).await?;
         // A join that was cut short goes on under the id that it was given.
-        let node = match self.described_as(&join.directory) {
+        let node = match self.node_id_for_directory(&join.directory) {
             Some(node) => node,
             None => {
                 let blank = core.engine.write_blank().await;
@@ -324,12 +352,12 @@ impl Raft {
                     .index
             }
         };
-        let described = self
-            .propose(self.internal(Command::PutMember(described(&join, node))))
+        let applied = self
+            .propose(self.internal_proposal(Command::PutMember(member_record(&join, node))))
             .await;
-        let described = described.map_err(|error| Status::unavailable(error.to_string()))?;
-        if let Some(refusal) = described.refusal {
-            return Err(match self.described_as(&join.directory) {
+        let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        if let Some(refusal) = applied.rejection {
+            return Err(match self.node_id_for_directory(&join.directory) {
                 Some(_) => Status::unavailable(
                     "an earlier join request of this controller has succeeded in the meantime",
                 ),
@@ -352,7 +380,7 @@ impl Raft {
     }
 
     /// Under which id the cluster knows who has this data directory, whether it is taken in by now or not.
-    fn described_as(&self, directory: &str) -> Option<NodeId> {
+    fn node_id_for_directory(&self, directory: &str) -> Option<NodeId> {
         let state = self.0.state.borrow();
         let mut members = state.members().values();
         members
@@ -360,24 +388,24 @@ impl Raft {
             .map(|member| member.id)
     }
 
-    async fn pass_on(
+    async fn forward_join(
         &self,
-        core: &Core,
+        core: &RaftNode,
         join: proto::JoinRequest,
     ) -> Result<proto::join_response::Answer, Status> {
-        let nobody = proto::join_response::Answer::NotLeader(proto::NotLeader::default());
+        let not_leader = proto::join_response::Answer::NotLeader(proto::NotLeader::default());
         let Some(leader) = core
             .metrics()
             .current_leader
             .filter(|leader| *leader != core.node)
         else {
-            return Ok(nobody);
+            return Ok(not_leader);
         };
-        let Some((mut client, _)) = self.within(|| core.call(leader)) else {
-            return Ok(nobody);
+        let Some((mut client, _)) = self.in_runtime(|| core.client_for(leader)) else {
+            return Ok(not_leader);
         };
-        let joined = in_time(CHANGE_LIMIT, client.join(join)).await?;
-        Ok(joined.answer.unwrap_or(nobody))
+        let joined = with_timeout(CHANGE_TIMEOUT, client.join(join)).await?;
+        Ok(joined.answer.unwrap_or(not_leader))
     }
 
     /// Rejects a controller that does not support the cluster's feature level.
@@ -393,37 +421,37 @@ impl Raft {
     }
 
     /// Uses the newcomer's token up.
-    async fn pay(&self, join: &proto::JoinRequest) -> Result<(), Status> {
+    async fn redeem_token(&self, join: &proto::JoinRequest) -> Result<(), Status> {
         let token: JoinToken = join
             .token
             .parse()
             .map_err(|error| Status::invalid_argument(format!("{error}")))?;
         let user = format!("{} {}", join.name, join.directory);
-        let is_paid = || -> Result<bool, Status> {
+        let is_redeemed = || -> Result<bool, Status> {
             let state = self.0.state.borrow();
-            let known = state.shown_token(&token, TokenPurpose::Controller);
-            let known = known.map_err(|unfit| Status::permission_denied(unfit.to_string()))?;
-            Ok(known.used_at != 0 && known.used_by == user)
+            let record = state.lookup_token(&token, TokenPurpose::Controller);
+            let record = record.map_err(|error| Status::permission_denied(error.to_string()))?;
+            Ok(record.used_at != 0 && record.used_by == user)
         };
-        if is_paid()? {
+        if is_redeemed()? {
             return Ok(());
         }
-        let spend = Command::UseToken(UseToken {
+        let command = Command::UseToken(UseToken {
             id: token.id.clone(),
             used_by: user.clone(),
         });
-        let spent = self.propose(self.internal(spend)).await;
-        let spent = spent.map_err(|error| Status::unavailable(error.to_string()))?;
-        match spent.refusal {
+        let applied = self.propose(self.internal_proposal(command)).await;
+        let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        match applied.rejection {
             // An earlier call of its own came through meanwhile.
-            Some(_) if is_paid()? => Ok(()),
+            Some(_) if is_redeemed()? => Ok(()),
             Some(refusal) => Err(Status::permission_denied(refusal.message)),
             None => Ok(()),
         }
     }
 
     /// A proposal of this controller's own.
-    pub(super) fn internal(&self, command: Command) -> Proposal {
+    pub(super) fn internal_proposal(&self, command: Command) -> Proposal {
         Proposal {
             author: format!("controller {}", self.0.settings.name),
             client: String::new(),
@@ -434,7 +462,7 @@ impl Raft {
     }
 }
 
-fn described(join: &proto::JoinRequest, node: NodeId) -> Member {
+fn member_record(join: &proto::JoinRequest, node: NodeId) -> Member {
     Member {
         id: node,
         name: join.name.clone(),
@@ -449,13 +477,13 @@ fn described(join: &proto::JoinRequest, node: NodeId) -> Member {
 }
 
 /// The other voter whose log is the longest, of those that answer.
-fn furthest(core: &Core, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
+fn most_up_to_date(core: &RaftNode, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
     let metrics = core.metrics();
-    let answers = |id: &NodeId| answered_within(&metrics, *id, HEIR_HEARD_WITHIN);
+    let is_responsive = |id: &NodeId| acked_within(&metrics, *id, MAX_TARGET_SILENCE);
     let replication = metrics.replication.as_ref()?;
     let others = replication
         .iter()
-        .filter(|(id, _)| voters.contains(id) && **id != core.node && answers(id));
+        .filter(|(id, _)| voters.contains(id) && **id != core.node && is_responsive(id));
     others
         .max_by_key(|(_, matched)| **matched)
         .map(|(id, _)| *id)
@@ -463,12 +491,12 @@ fn furthest(core: &Core, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
 
 /// Changes the membership; waits while another change is under way.
 pub(super) async fn change_membership(
-    core: &Core,
+    core: &RaftNode,
     change: ChangeMembers<NodeId, Peer>,
     retain: bool,
-) -> Result<(), MembersError> {
-    let deadline = Instant::now() + CHANGE_LIMIT;
-    let mut pause = PAUSE;
+) -> Result<(), MembershipError> {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let mut backoff = RETRY_DELAY;
     loop {
         let changing = core.engine.change_membership(change.clone(), retain);
         let error = match tokio::time::timeout_at(deadline, changing).await {
@@ -476,7 +504,7 @@ pub(super) async fn change_membership(
             Ok(Err(error)) => error,
             Err(_) => {
                 return Err(
-                    AgreementError::Unknown("timed out waiting for a quorum".into()).into(),
+                    ConsensusError::Unknown("timed out waiting for a quorum".into()).into(),
                 );
             }
         };
@@ -489,16 +517,16 @@ pub(super) async fn change_membership(
                     | ClientWriteError::PreconditionFailed(_)
             )
         );
-        if !is_busy || Instant::now() + pause >= deadline {
+        if !is_busy || Instant::now() + backoff >= deadline {
             let text = match error.api_error() {
-                Some(ClientWriteError::ForwardToLeader(_)) => DEPOSED.to_owned(),
+                Some(ClientWriteError::ForwardToLeader(_)) => NO_LONGER_LEADER.to_owned(),
                 _ if is_busy => "an earlier membership change is not committed yet; run `maille members` to see which members are unreachable".to_owned(),
                 _ => error.to_string(),
             };
-            return Err(MembersError::Refused(text));
+            return Err(MembershipError::Rejected(text));
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff).await;
         // Without a quorum it is under way for long, and openraft logs each refusal.
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }

@@ -30,38 +30,38 @@ use crate::store::snapshot::SnapshotFile;
 use crate::tls::Connector;
 
 /// The largest message taken from a peer: a group of entries, or one entry of the largest size, with its frame.
-pub(super) const LARGEST_MESSAGE: usize = 24 << 20;
+pub(super) const MAX_MESSAGE_SIZE: usize = 24 << 20;
 /// Bytes of a snapshot in one message.
-const SNAPSHOT_PIECE: usize = 1 << 20;
+const SNAPSHOT_CHUNK_SIZE: usize = 1 << 20;
 /// How often a connection is probed, and how long the answer may take: a peer behind a cut cable is given up after both.
-const PROBE_EVERY: Duration = Duration::from_millis(500);
-const PROBE_LIMIT: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Before an absent peer is called again: far below an election, far above a busy loop.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long a peer whose disk has no room for a snapshot is left alone, doubled each time up to the second: it takes in what fits before it refuses.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_FULL_PAUSE: Duration = Duration::from_secs(30);
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_DISK_FULL_BACKOFF: Duration = Duration::from_secs(30);
 /// HTTP/2 windows for entries: a long distance must not throttle them.
-const WINDOW: u32 = 8 << 20;
+const WINDOW_SIZE: u32 = 8 << 20;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Purpose {
+pub(super) enum ChannelKind {
     Entries,
     Heartbeats,
     Snapshots,
-    Calls,
+    Control,
 }
 
 /// Who we are to others.
 #[derive(Debug, Clone)]
-pub(super) struct Sender {
+pub(super) struct LocalIdentity {
     pub(super) cluster: String,
     pub(super) node: NodeId,
     pub(super) directory: String,
 }
 
-impl Sender {
+impl LocalIdentity {
     pub(super) fn envelope(&self, to: NodeId, directory: &str) -> proto::Envelope {
         proto::Envelope {
             cluster_id: self.cluster.clone(),
@@ -76,13 +76,13 @@ impl Sender {
 
 /// The connections to all peers. Cheap to clone; connects when first used and again after a loss.
 #[derive(Debug, Clone)]
-pub(super) struct Connections {
+pub(super) struct PeerConnections {
     connector: Connector,
     addresses: Arc<Mutex<AddressBook>>,
-    pub(super) channels: Arc<Mutex<HashMap<(String, Purpose), Channel>>>,
+    pub(super) channels: Arc<Mutex<HashMap<(String, ChannelKind), Channel>>>,
 }
 
-impl Connections {
+impl PeerConnections {
     pub(super) fn new(tls: Arc<rustls::ClientConfig>) -> Self {
         let name = ServerName::try_from(SERVER_NAME).expect("a constant DNS name");
         Self {
@@ -96,9 +96,9 @@ impl Connections {
     pub(super) fn client(
         &self,
         address: &str,
-        purpose: Purpose,
+        kind: ChannelKind,
     ) -> Result<PeerClient<Channel>, String> {
-        let key = (address.to_owned(), purpose);
+        let key = (address.to_owned(), kind);
         let mut channels = self.channels.lock().expect("held for look-ups only");
         let channel = match channels.get(&key) {
             Some(channel) => channel.clone(),
@@ -109,18 +109,18 @@ impl Connections {
             }
         };
         Ok(PeerClient::new(channel)
-            .max_decoding_message_size(LARGEST_MESSAGE)
-            .max_encoding_message_size(LARGEST_MESSAGE))
+            .max_decoding_message_size(MAX_MESSAGE_SIZE)
+            .max_encoding_message_size(MAX_MESSAGE_SIZE))
     }
 
     /// Returns the client for a member's current address. Must be called like `client`.
-    pub(super) fn member(
+    pub(super) fn member_client(
         &self,
         peer: &Peer,
-        purpose: Purpose,
+        kind: ChannelKind,
     ) -> Result<PeerClient<Channel>, String> {
         let address = self.addresses().address_of(peer);
-        self.client(&address, purpose)
+        self.client(&address, kind)
     }
 
     /// Locks the members' addresses.
@@ -140,25 +140,25 @@ impl Connections {
             .map_err(|e| format!("`{address}` is not a valid address: {e}"))?;
         let endpoint = endpoint
             .tcp_nodelay(true)
-            .http2_keep_alive_interval(PROBE_EVERY)
-            .keep_alive_timeout(PROBE_LIMIT)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW)
-            .initial_connection_window_size(WINDOW);
+            .initial_stream_window_size(WINDOW_SIZE)
+            .initial_connection_window_size(WINDOW_SIZE);
         Ok(endpoint.connect_with_connector_lazy(self.connector.clone()))
     }
 }
 
 /// The answer to a call, where it comes within `limit`. tonic's own timeout counts only once there is a connection, and calls to a host that is silent wait
 /// for one in turn.
-pub(super) async fn in_time<T>(
-    limit: Duration,
+pub(super) async fn with_timeout<T>(
+    timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(limit, call).await {
-        Ok(answer) => answer.map(Response::into_inner),
+    match tokio::time::timeout(timeout, call).await {
+        Ok(response) => response.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "no response within {limit:?}"
+            "no response within {timeout:?}"
         ))),
     }
 }
@@ -166,8 +166,8 @@ pub(super) async fn in_time<T>(
 /// Makes openraft's clients.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
-    pub(super) connections: Connections,
-    pub(super) sender: Sender,
+    pub(super) connections: PeerConnections,
+    pub(super) local: LocalIdentity,
 }
 
 /// openraft's client for one peer.
@@ -176,49 +176,49 @@ pub(super) struct PeerNetwork {
     network: Network,
     target: NodeId,
     peer: Peer,
-    purpose: Purpose,
+    kind: ChannelKind,
     /// How long it is left alone when it has no room for a snapshot.
-    full_pause: Duration,
+    disk_full_backoff: Duration,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: NodeId, node: &Peer) -> PeerNetwork {
-        self.client(target, node, Purpose::Entries)
+        self.client(target, node, ChannelKind::Entries)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> PeerNetwork {
-        self.client(target, node, Purpose::Heartbeats)
+        self.client(target, node, ChannelKind::Heartbeats)
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, node: &Peer) -> PeerNetwork {
-        self.client(target, node, Purpose::Snapshots)
+        self.client(target, node, ChannelKind::Snapshots)
     }
 }
 
 impl Network {
-    fn client(&self, target: NodeId, peer: &Peer, purpose: Purpose) -> PeerNetwork {
+    fn client(&self, target: NodeId, peer: &Peer, kind: ChannelKind) -> PeerNetwork {
         PeerNetwork {
             network: self.clone(),
             target,
             peer: peer.clone(),
-            purpose,
-            full_pause: FULL_PAUSE,
+            kind,
+            disk_full_backoff: DISK_FULL_BACKOFF,
         }
     }
 }
 
 impl PeerNetwork {
-    fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, RPCError<Types>> {
-        let made = self.network.connections.member(&self.peer, purpose);
-        made.map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
+    fn client(&self, kind: ChannelKind) -> Result<PeerClient<Channel>, RPCError<Types>> {
+        let client = self.network.connections.member_client(&self.peer, kind);
+        client.map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
     }
 
     /// Who calls whom.
     fn envelope(&self) -> proto::Envelope {
-        let sender = &self.network.sender;
-        sender.envelope(self.target, &self.peer.directory)
+        let local = &self.network.local;
+        local.envelope(self.target, &self.peer.directory)
     }
 
     fn message(&self, payload: bytes::Bytes) -> proto::RaftMessage {
@@ -236,7 +236,7 @@ impl PeerNetwork {
 }
 
 /// A peer that cannot be reached is left alone for a while; any other failure is tried again at once.
-fn failure(status: Status) -> RPCError<Types> {
+fn to_rpc_error(status: Status) -> RPCError<Types> {
     match status.code() {
         Code::Unavailable | Code::FailedPrecondition => {
             RPCError::Unreachable(Unreachable::new(&status))
@@ -245,7 +245,7 @@ fn failure(status: Status) -> RPCError<Types> {
     }
 }
 
-fn unreadable(error: WireError) -> RPCError<Types> {
+fn decode_error(error: WireError) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(&error))
 }
 
@@ -257,11 +257,11 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let mut answers = self
+        let mut responses = self
             .stream_append(Box::pin(stream::once(async { rpc })), option)
             .await?;
-        match answers.next().await {
-            Some(answer) => Ok(answer?.into()),
+        match responses.next().await {
+            Some(response) => Ok(response?.into()),
             None => Err(RPCError::Network(NetworkError::from_string(
                 "the peer closed the stream without a response",
             ))),
@@ -286,20 +286,20 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             payload: wire::encode_append(request),
         });
         Box::pin(async move {
-            let mut client = self.client(self.purpose)?;
-            let answers = match client.append(messages).await {
-                Ok(answers) => answers.into_inner(),
+            let mut client = self.client(self.kind)?;
+            let responses = match client.append(messages).await {
+                Ok(responses) => responses.into_inner(),
                 Err(status) => {
                     // openraft's own back-off runs as it makes the next message, and a call that finds nobody asks for none.
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
-                    return Err(failure(status));
+                    tokio::time::sleep(RECONNECT_DELAY).await;
+                    return Err(to_rpc_error(status));
                 }
             };
-            let answers = answers.map(|message| {
-                let message = message.map_err(failure)?;
-                wire::decode_appended(message.payload).map_err(unreadable)
+            let responses = responses.map(|message| {
+                let message = message.map_err(to_rpc_error)?;
+                wire::decode_append_response(message.payload).map_err(decode_error)
             });
-            Ok(answers.boxed())
+            Ok(responses.boxed())
         })
     }
 
@@ -309,12 +309,12 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = self.request(wire::encode_vote(&rpc), &option);
-        let answer = self
-            .client(Purpose::Calls)?
+        let response = self
+            .client(ChannelKind::Control)?
             .vote(request)
             .await
-            .map_err(failure)?;
-        wire::decode_voted(answer.into_inner().payload).map_err(unreadable)
+            .map_err(to_rpc_error)?;
+        wire::decode_vote_response(response.into_inner().payload).map_err(decode_error)
     }
 
     async fn pre_vote(
@@ -323,12 +323,12 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = self.request(wire::encode_vote(&rpc), &option);
-        let answer = self
-            .client(Purpose::Calls)?
+        let response = self
+            .client(ChannelKind::Control)?
             .pre_vote(request)
             .await
-            .map_err(failure)?;
-        wire::decode_voted(answer.into_inner().payload).map_err(unreadable)
+            .map_err(to_rpc_error)?;
+        wire::decode_vote_response(response.into_inner().payload).map_err(decode_error)
     }
 
     async fn full_snapshot(
@@ -347,27 +347,27 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             header: wire::encode_snapshot(&vote, &snapshot.meta),
             data: bytes::Bytes::new(),
         };
-        let parts = stream::once(async { first }).chain(pieces(file));
-        let mut client = self.client(Purpose::Snapshots)?;
+        let parts = stream::once(async { first }).chain(snapshot_chunks(file));
+        let mut client = self.client(ChannelKind::Snapshots)?;
         let mut request = Request::new(parts);
         request.set_timeout(option.soft_ttl());
-        let pause = &mut self.full_pause;
+        let backoff = &mut self.disk_full_backoff;
         let sending = async {
-            let answer = client.install_snapshot(request).await;
-            match &answer {
+            let response = client.install_snapshot(request).await;
+            match &response {
                 Err(status) if status.code() == Code::ResourceExhausted => {
-                    tokio::time::sleep(*pause).await;
-                    *pause = (*pause * 2).min(LONGEST_FULL_PAUSE);
+                    tokio::time::sleep(*backoff).await;
+                    *backoff = (*backoff * 2).min(MAX_DISK_FULL_BACKOFF);
                 }
-                _ => *pause = FULL_PAUSE,
+                _ => *backoff = DISK_FULL_BACKOFF,
             }
-            answer
+            response
         };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = sending => {
-                let answer = answer.map_err(failure)?;
-                Ok(wire::decode_installed(answer.into_inner().payload).map_err(unreadable)?)
+            response = sending => {
+                let response = response.map_err(to_rpc_error)?;
+                Ok(wire::decode_snapshot_response(response.into_inner().payload).map_err(decode_error)?)
             }
         }
     }
@@ -378,12 +378,12 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let request = self.request(wire::encode_transfer(&rpc), &option);
-        let answer = self
-            .client(Purpose::Calls)?
+        let response = self
+            .client(ChannelKind::Control)?
             .transfer_leader(request)
             .await
-            .map_err(failure)?;
-        wire::decode_transferred(answer.into_inner().payload).map_err(unreadable)
+            .map_err(to_rpc_error)?;
+        wire::decode_transfer_response(response.into_inner().payload).map_err(decode_error)
     }
 
     fn backoff(&self) -> Option<Backoff> {
@@ -392,13 +392,13 @@ impl RaftNetworkV2<Types> for PeerNetwork {
 }
 
 /// The file in pieces. A piece that cannot be read ends the stream early, and the receiver's checksums refuse what came.
-pub(super) fn pieces(
+pub(super) fn snapshot_chunks(
     file: SnapshotFile,
 ) -> impl Stream<Item = proto::SnapshotPart> + Send + 'static {
     stream::unfold((file, 0u64), |(file, offset)| async move {
         let reader = file.clone();
         let read =
-            tokio::task::spawn_blocking(move || reader.read_raw(offset, SNAPSHOT_PIECE)).await;
+            tokio::task::spawn_blocking(move || reader.read_raw(offset, SNAPSHOT_CHUNK_SIZE)).await;
         let data = match read {
             Ok(Ok(data)) if !data.is_empty() => data,
             Ok(Ok(_)) => return None,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::types::{Batch, Entry, Membership, Payload, Peer, log_id, position};
+use super::types::{Entry, Membership, Payload, Peer, ProposalBatch, log_id, position};
 use crate::model::{DecodeError, Proposal};
 use crate::store::log;
 
@@ -29,7 +29,7 @@ pub(super) enum PayloadError {
     )]
     Format(u8),
     #[error("a log entry is truncated")]
-    Short,
+    Truncated,
     #[error("cannot decode a membership entry")]
     Membership(#[from] prost::DecodeError),
     #[error("a membership entry is inconsistent: {0}")]
@@ -47,19 +47,19 @@ impl From<PayloadError> for std::io::Error {
 #[derive(Clone, PartialEq, Message)]
 struct MembershipRow {
     #[prost(message, repeated, tag = "1")]
-    configs: Vec<Config>,
+    configs: Vec<VoterSetRow>,
     #[prost(message, repeated, tag = "2")]
-    nodes: Vec<Node>,
+    nodes: Vec<NodeRow>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Config {
+struct VoterSetRow {
     #[prost(uint64, repeated, tag = "1")]
     voters: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Node {
+struct NodeRow {
     #[prost(uint64, tag = "1")]
     id: u64,
     #[prost(string, tag = "2")]
@@ -69,7 +69,7 @@ struct Node {
 }
 
 /// Frames proposals as one entry's content.
-pub(super) fn batch(proposals: &[Bytes]) -> Batch {
+pub(super) fn encode_batch(proposals: &[Bytes]) -> ProposalBatch {
     let bytes: usize = proposals.iter().map(|proposal| 4 + proposal.len()).sum();
     let mut out = BytesMut::with_capacity(5 + bytes);
     out.put_u8(FORMAT);
@@ -79,22 +79,22 @@ pub(super) fn batch(proposals: &[Bytes]) -> Batch {
         out.put_u32(proposal.len() as u32);
         out.put_slice(proposal);
     }
-    Batch(out.freeze())
+    ProposalBatch(out.freeze())
 }
 
 /// The proposals of a batch.
-pub(super) fn proposals(batch: &Batch) -> Result<Vec<Proposal>, PayloadError> {
+pub(super) fn decode_batch(batch: &ProposalBatch) -> Result<Vec<Proposal>, PayloadError> {
     let mut rest = batch.0.clone();
-    let format = rest.try_get_u8().map_err(|_| PayloadError::Short)?;
+    let format = rest.try_get_u8().map_err(|_| PayloadError::Truncated)?;
     if format != FORMAT {
         return Err(PayloadError::Format(format));
     }
-    let count = rest.try_get_u32().map_err(|_| PayloadError::Short)?;
+    let count = rest.try_get_u32().map_err(|_| PayloadError::Truncated)?;
     let mut proposals = Vec::with_capacity(count.min(1024) as usize);
     for _ in 0..count {
-        let length = rest.try_get_u32().map_err(|_| PayloadError::Short)? as usize;
+        let length = rest.try_get_u32().map_err(|_| PayloadError::Truncated)? as usize;
         if length > rest.len() {
-            return Err(PayloadError::Short);
+            return Err(PayloadError::Truncated);
         }
         proposals.push(Proposal::decode(rest.split_to(length))?);
     }
@@ -102,7 +102,7 @@ pub(super) fn proposals(batch: &Batch) -> Result<Vec<Proposal>, PayloadError> {
 }
 
 /// An entry as the store and the wire carry it.
-pub(super) fn store(entry: Entry) -> log::Entry {
+pub(super) fn to_stored(entry: Entry) -> log::Entry {
     let (kind, payload) = match entry.payload {
         Payload::Blank => (BLANK, Bytes::new()),
         Payload::Normal(batch) => (BATCH, batch.0),
@@ -116,10 +116,10 @@ pub(super) fn store(entry: Entry) -> log::Entry {
 }
 
 /// The entry that was stored.
-pub(super) fn load(stored: log::Entry) -> Result<Entry, PayloadError> {
+pub(super) fn from_stored(stored: log::Entry) -> Result<Entry, PayloadError> {
     let payload = match stored.kind {
         BLANK => Payload::Blank,
-        BATCH => Payload::Normal(Batch(stored.payload)),
+        BATCH => Payload::Normal(ProposalBatch(stored.payload)),
         MEMBERSHIP => Payload::Membership(decode_membership(stored.payload)?),
         other => return Err(PayloadError::Kind(other)),
     };
@@ -130,10 +130,13 @@ pub(super) fn load(stored: log::Entry) -> Result<Entry, PayloadError> {
 }
 
 pub(super) fn encode_membership(membership: &Membership) -> Bytes {
-    let configs = membership.get_joint_config().iter().map(|config| Config {
-        voters: config.iter().copied().collect(),
-    });
-    let nodes = membership.nodes().map(|(id, peer)| Node {
+    let configs = membership
+        .get_joint_config()
+        .iter()
+        .map(|config| VoterSetRow {
+            voters: config.iter().copied().collect(),
+        });
+    let nodes = membership.nodes().map(|(id, peer)| NodeRow {
         id: *id,
         directory: peer.directory.clone(),
         address: peer.address.clone(),
@@ -185,28 +188,28 @@ mod tests {
         }
     }
 
-    fn golden(name: &str) -> String {
-        name.split_whitespace().collect()
+    fn strip_whitespace(text: &str) -> String {
+        text.split_whitespace().collect()
     }
 
     #[test]
-    fn a_batch_of_format_1_keeps_its_bytes() {
-        let framed = batch(&[tick(1).encode(), tick(2).encode()]);
+    fn batch_format_1_matches_golden_bytes() {
+        let framed = encode_batch(&[tick(1).encode(), tick(2).encode()]);
         assert_eq!(
             hex::encode(&framed.0),
-            golden(include_str!("golden/batch-1.hex"))
+            strip_whitespace(include_str!("golden/batch-1.hex"))
         );
-        assert_eq!(proposals(&framed).unwrap(), vec![tick(1), tick(2)]);
+        assert_eq!(decode_batch(&framed).unwrap(), vec![tick(1), tick(2)]);
         for cut in 0..framed.0.len() {
             assert!(
-                proposals(&Batch(framed.0.slice(..cut))).is_err(),
+                decode_batch(&ProposalBatch(framed.0.slice(..cut))).is_err(),
                 "cut at {cut}"
             );
         }
     }
 
     #[test]
-    fn a_membership_keeps_its_bytes() {
+    fn membership_matches_golden_bytes() {
         let peer = |n: u64| Peer {
             directory: format!("d{n}"),
             address: format!("h{n}:1"),
@@ -217,18 +220,23 @@ mod tests {
         let bytes = encode_membership(&membership);
         assert_eq!(
             hex::encode(&bytes),
-            golden(include_str!("golden/membership-1.hex"))
+            strip_whitespace(include_str!("golden/membership-1.hex"))
         );
         assert_eq!(decode_membership(bytes).unwrap(), membership);
     }
 
     #[test]
-    fn an_unknown_kind_is_refused() {
+    fn unknown_entry_kind_is_rejected() {
         let stored = log::Entry {
             position: log::Position::default(),
             kind: 9,
             payload: Bytes::new(),
         };
-        assert!(load(stored).unwrap_err().to_string().contains("kind 9"));
+        assert!(
+            from_stored(stored)
+                .unwrap_err()
+                .to_string()
+                .contains("kind 9")
+        );
     }
 }

@@ -8,82 +8,82 @@ use tonic::Status;
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
-use super::core::Core;
-use super::network::in_time;
+use super::core::RaftNode;
+use super::network::with_timeout;
 use super::types::NodeId;
-use crate::consensus::Answers;
+use crate::consensus::PeerResponses;
 use crate::model::Command;
 
 /// How long another controller may take to name its clients.
-const ROSTER_LIMIT: Duration = Duration::from_secs(1);
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long another controller may take to say what was reported to it: it has that in memory.
-const LOADS_LIMIT: Duration = Duration::from_secs(2);
+const LOADS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long another controller may take to find out what a change would send: it waits for its own state and for its streams, two seconds each.
-const PREVIEW_LIMIT: Duration = Duration::from_secs(5);
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Raft {
     /// The xDS clients of every other controller, by the controllers' names.
-    pub(super) async fn ask_rosters(&self) -> Answers<Vec<proto::Proxy>> {
-        let rosters = self
-            .named_others()
+    pub(super) async fn query_clients(&self) -> PeerResponses<Vec<proto::Proxy>> {
+        let queries = self
+            .named_peers()
             .into_iter()
             .map(async |(name, core, id)| {
-                let asked = self.roster_of(core, id, false).await;
-                let read = |roster: proto::RosterResponse| {
-                    let proxies = roster.proxies.into_iter();
-                    let read: Result<_, _> = proxies.map(proto::Proxy::decode).collect();
-                    read.map_err(unreadable)
+                let result = self.fetch_clients(core, id, false).await;
+                let decode = |response: proto::RosterResponse| {
+                    let proxies = response.proxies.into_iter();
+                    let decode: Result<_, _> = proxies.map(proto::Proxy::decode).collect();
+                    decode.map_err(decode_error)
                 };
-                (name, asked.and_then(read))
+                (name, result.and_then(decode))
             });
-        futures_util::future::join_all(rosters).await
+        futures_util::future::join_all(queries).await
     }
 
     /// What a command would send to the clients of every other controller, by the controllers' names.
-    pub(super) async fn ask_previews(
+    pub(super) async fn query_previews(
         &self,
         command: &Command,
         index: u64,
-    ) -> Answers<proto::Preview> {
+    ) -> PeerResponses<proto::Preview> {
         let bytes = command.encode();
         let previews = self
-            .named_others()
+            .named_peers()
             .into_iter()
             .map(async |(name, core, id)| {
-                let asked = self.preview_of(core, id, bytes.clone(), index).await;
-                (name, asked)
+                let result = self.fetch_preview(core, id, bytes.clone(), index).await;
+                (name, result)
             });
         futures_util::future::join_all(previews).await
     }
 
     /// What clients reported of their calls to every other controller, by the controllers' names.
-    pub(super) async fn ask_loads(
+    pub(super) async fn query_loads(
         &self,
         request: &proto::LoadsRequest,
-    ) -> Answers<proto::LoadsResponse> {
+    ) -> PeerResponses<proto::LoadsResponse> {
         let bytes = bytes::Bytes::from(request.encode_to_vec());
-        let answers = self
-            .named_others()
+        let queries = self
+            .named_peers()
             .into_iter()
             .map(async |(name, core, id)| {
-                let asked = self.loads_of(core, id, bytes.clone()).await;
-                (name, asked)
+                let result = self.fetch_loads(core, id, bytes.clone()).await;
+                (name, result)
             });
-        futures_util::future::join_all(answers).await
+        futures_util::future::join_all(queries).await
     }
 
     /// Every other controller, with its name.
-    fn named_others(&self) -> Vec<(String, Arc<Core>, NodeId)> {
+    fn named_peers(&self) -> Vec<(String, Arc<RaftNode>, NodeId)> {
         let state = self.state().borrow().clone();
         let name = |id: NodeId| match state.members().get(&id) {
             Some(member) => member.name.clone(),
             None => format!("node {id}"),
         };
-        let others = self.others();
+        let others = self.other_members();
         others.map(|(core, id)| (name(id), core, id)).collect()
     }
 
-    fn others(&self) -> impl Iterator<Item = (Arc<Core>, NodeId)> {
+    fn other_members(&self) -> impl Iterator<Item = (Arc<RaftNode>, NodeId)> {
         let core = self.core().into_iter();
         core.flat_map(|core| {
             let ids: Vec<NodeId> = core.peers().into_keys().collect();
@@ -93,72 +93,72 @@ impl Raft {
     }
 
     /// How many xDS streams each other controller has that answers and takes clients.
-    pub(super) async fn ask_streams(&self) -> Vec<u64> {
-        let others = self.others();
-        let counts = others.map(|(core, id)| self.roster_of(core, id, true));
+    pub(super) async fn query_stream_counts(&self) -> Vec<u64> {
+        let others = self.other_members();
+        let counts = others.map(|(core, id)| self.fetch_clients(core, id, true));
         let counts = futures_util::future::join_all(counts).await;
         counts
             .into_iter()
             .flatten()
-            .map(|one| one.streams)
+            .map(|response| response.streams)
             .collect()
     }
 
-    async fn roster_of(
+    async fn fetch_clients(
         &self,
-        core: Arc<Core>,
+        core: Arc<RaftNode>,
         node: NodeId,
         count_only: bool,
     ) -> Result<proto::RosterResponse, Status> {
-        let called = self.within(|| core.call(node));
-        let (mut client, envelope) = called.ok_or_else(gone)?;
+        let connection = self.in_runtime(|| core.client_for(node));
+        let (mut client, envelope) = connection.ok_or_else(not_a_member)?;
         let request = proto::RosterRequest {
             envelope: Some(envelope),
             count_only,
         };
-        in_time(ROSTER_LIMIT, client.roster(request)).await
+        with_timeout(CLIENTS_TIMEOUT, client.roster(request)).await
     }
 
-    async fn preview_of(
+    async fn fetch_preview(
         &self,
-        core: Arc<Core>,
+        core: Arc<RaftNode>,
         node: NodeId,
         command: bytes::Bytes,
         index: u64,
     ) -> Result<proto::Preview, Status> {
-        let called = self.within(|| core.call(node));
-        let (mut client, envelope) = called.ok_or_else(gone)?;
+        let connection = self.in_runtime(|| core.client_for(node));
+        let (mut client, envelope) = connection.ok_or_else(not_a_member)?;
         let request = proto::PreviewHereRequest {
             envelope: Some(envelope),
             command,
             index,
         };
-        let answer = in_time(PREVIEW_LIMIT, client.preview_here(request)).await?;
-        proto::Preview::decode(answer.preview).map_err(unreadable)
+        let response = with_timeout(PREVIEW_TIMEOUT, client.preview_here(request)).await?;
+        proto::Preview::decode(response.preview).map_err(decode_error)
     }
 
-    async fn loads_of(
+    async fn fetch_loads(
         &self,
-        core: Arc<Core>,
+        core: Arc<RaftNode>,
         node: NodeId,
         request: bytes::Bytes,
     ) -> Result<proto::LoadsResponse, Status> {
-        let called = self.within(|| core.call(node));
-        let (mut client, envelope) = called.ok_or_else(gone)?;
+        let connection = self.in_runtime(|| core.client_for(node));
+        let (mut client, envelope) = connection.ok_or_else(not_a_member)?;
         let request = proto::LoadsHereRequest {
             envelope: Some(envelope),
             request,
         };
-        let answer = in_time(LOADS_LIMIT, client.loads_here(request)).await?;
-        proto::LoadsResponse::decode(answer.loads).map_err(unreadable)
+        let response = with_timeout(LOADS_TIMEOUT, client.loads_here(request)).await?;
+        proto::LoadsResponse::decode(response.loads).map_err(decode_error)
     }
 }
 
-fn gone() -> Status {
+fn not_a_member() -> Status {
     Status::unavailable("the controller is no longer a member")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` gives it away")]
-fn unreadable(error: prost::DecodeError) -> Status {
+fn decode_error(error: prost::DecodeError) -> Status {
     Status::internal(format!("cannot decode the controller's response: {error}"))
 }

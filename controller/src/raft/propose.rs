@@ -14,36 +14,36 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use xds_api::maille::v1 as proto;
 
-use super::clock::Clock;
-use super::core::Core;
-use super::network::in_time;
+use super::clock::LeaderClock;
+use super::core::RaftNode;
+use super::network::with_timeout;
 use super::types::NodeId;
-use super::{PAUSE, Raft, payload};
-use crate::consensus::AgreementError;
-use crate::model::limits::WRITE_BYTES;
-use crate::model::{Applied, Command, Proposal};
-use crate::store::disk_space::Space;
+use super::{RETRY_DELAY, Raft, payload};
+use crate::consensus::ConsensusError;
+use crate::model::limits::MAX_WRITE_BYTES;
+use crate::model::{ApplyResult, Command, Proposal};
+use crate::store::disk_space::DiskMonitor;
 
 /// Proposals that wait at the leader; more callers than that wait to be let in.
-pub(super) const WAITING: usize = 16 << 10;
+pub(super) const QUEUE_CAPACITY: usize = 16 << 10;
 /// Proposals in one entry: what one apply may take without holding up others.
-const BATCH_PROPOSALS: usize = 512;
+const MAX_BATCH_PROPOSALS: usize = 512;
 /// Bytes in one entry, unless a single proposal is larger.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// A single proposal: the largest write, and who has made it.
-const LARGEST_PROPOSAL: usize = WRITE_BYTES + (64 << 10);
+const MAX_PROPOSAL_BYTES: usize = MAX_WRITE_BYTES + (64 << 10);
 /// Entries on their way at once. More would only make smaller entries.
-pub(super) const IN_FLIGHT: usize = 4;
+pub(super) const MAX_IN_FLIGHT: usize = 4;
 /// How long stopping waits for entries that are on their way: a round to a quorum takes milliseconds where there is one.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the free space is believed.
-const ROOM_FOR: Duration = Duration::from_millis(200);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a write may take, elections included. Past it the outcome is unknown.
-pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a leader did not write.
 #[derive(Debug, Clone)]
-pub(super) enum Refused {
+pub(super) enum LeaderError {
     /// This controller does not lead. Nothing was written.
     NotLeader,
     /// Nothing was written.
@@ -52,126 +52,131 @@ pub(super) enum Refused {
     Unknown(String),
 }
 
-impl From<Refused> for AgreementError {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::NotLeader => {
+impl From<LeaderError> for ConsensusError {
+    fn from(failure: LeaderError) -> Self {
+        match failure {
+            LeaderError::NotLeader => {
                 Self::Unavailable("there is no leader; try again in a second".into())
             }
-            Refused::Unavailable(text) => Self::Unavailable(text),
-            Refused::Unknown(text) => Self::Unknown(text),
+            LeaderError::Unavailable(text) => Self::Unavailable(text),
+            LeaderError::Unknown(text) => Self::Unknown(text),
         }
     }
 }
 
 /// A proposal and who waits for its answer.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct QueuedProposal {
     pub(super) proposal: Proposal,
-    pub(super) answer: oneshot::Sender<Result<Applied, Refused>>,
+    pub(super) reply: oneshot::Sender<Result<ApplyResult, LeaderError>>,
 }
 
 impl Raft {
     /// Writes, through whichever controller leads. A proposal with a `client` is tried again until it is answered or the time is up; it is
     /// applied once.
-    pub async fn propose(&self, proposal: Proposal) -> Result<Applied, AgreementError> {
+    pub async fn propose(&self, proposal: Proposal) -> Result<ApplyResult, ConsensusError> {
         let core = self.require_core()?;
-        if let Some(refused) = self.refuse_newer(&proposal.command) {
-            return Ok(refused);
+        if let Some(failure) = self.reject_unsupported(&proposal.command) {
+            return Ok(failure);
         }
-        let deadline = Instant::now() + WRITE_LIMIT;
-        let is_repeatable = !proposal.client.is_empty();
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let is_idempotent = !proposal.client.is_empty();
         loop {
-            let leader = self.find_leader(deadline).await?;
-            let answer = match leader == core.node {
-                true => self.propose_here(proposal.clone(), deadline).await,
+            let leader = self.wait_for_leader(deadline).await?;
+            let result = match leader == core.node {
+                true => self.propose_as_leader(proposal.clone(), deadline).await,
                 false => self.forward(&core, leader, &proposal, deadline).await,
             };
-            let refused = match answer {
+            let failure = match result {
                 Ok(applied) => return Ok(applied),
-                Err(refused) => refused,
+                Err(failure) => failure,
             };
-            let is_safe = is_repeatable || matches!(refused, Refused::NotLeader);
-            if matches!(refused, Refused::Unavailable(_))
-                || !is_safe
-                || Instant::now() + PAUSE >= deadline
+            let can_retry = is_idempotent || matches!(failure, LeaderError::NotLeader);
+            if matches!(failure, LeaderError::Unavailable(_))
+                || !can_retry
+                || Instant::now() + RETRY_DELAY >= deadline
             {
-                return Err(refused.into());
+                return Err(failure.into());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Refuses here what not every controller reads: the one that leads may be older, and would write it into the log.
-    fn refuse_newer(&self, command: &Command) -> Option<Applied> {
+    fn reject_unsupported(&self, command: &Command) -> Option<ApplyResult> {
         let state = self.0.state.borrow().clone();
         let refusal = state.check_level(command).err()?;
-        Some(Applied::refused(state.mesh().index(), refusal))
+        Some(ApplyResult::rejected(state.mesh().index(), refusal))
     }
 
     /// Writes as the leader.
-    pub(super) async fn propose_here(
+    pub(super) async fn propose_as_leader(
         &self,
         proposal: Proposal,
         deadline: Instant,
-    ) -> Result<Applied, Refused> {
-        let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { proposal, answer };
-        let sent = tokio::time::timeout_at(deadline, self.0.proposals.send(waiting)).await;
+    ) -> Result<ApplyResult, LeaderError> {
+        let (reply, receiver) = oneshot::channel();
+        let queued = QueuedProposal { proposal, reply };
+        let sent = tokio::time::timeout_at(deadline, self.0.proposals.send(queued)).await;
         match sent {
             Ok(Ok(())) => {}
             Ok(Err(_)) => {
-                return Err(Refused::Unavailable(
+                return Err(LeaderError::Unavailable(
                     "this controller is shutting down".into(),
                 ));
             }
-            Err(_) => return Err(Refused::Unavailable("the leader is overloaded".into())),
+            Err(_) => return Err(LeaderError::Unavailable("the leader is overloaded".into())),
         }
-        match tokio::time::timeout_at(deadline, answered).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(Refused::Unknown("this controller is shutting down".into())),
-            Err(_) => Err(Refused::Unknown("timed out waiting for a quorum".into())),
+        match tokio::time::timeout_at(deadline, receiver).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_)) => Err(LeaderError::Unknown(
+                "this controller is shutting down".into(),
+            )),
+            Err(_) => Err(LeaderError::Unknown(
+                "timed out waiting for a quorum".into(),
+            )),
         }
     }
 
     /// Sends a proposal to the leader. One hop.
     async fn forward(
         &self,
-        core: &Core,
+        core: &RaftNode,
         leader: NodeId,
         proposal: &Proposal,
         deadline: Instant,
-    ) -> Result<Applied, Refused> {
-        let Some((mut client, envelope)) = self.within(|| core.call(leader)) else {
-            return Err(Refused::NotLeader);
+    ) -> Result<ApplyResult, LeaderError> {
+        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+            return Err(LeaderError::NotLeader);
         };
-        let left = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(Instant::now());
         let request = proto::ForwardRequest {
             envelope: Some(envelope),
             proposal: proposal.encode(),
-            timeout_millis: left.as_millis() as u32,
+            timeout_millis: remaining.as_millis() as u32,
         };
-        let answer = match in_time(left, client.forward(request)).await {
+        let outcome = match with_timeout(remaining, client.forward(request)).await {
             Ok(response) => response.answer,
             Err(status) => return Err(forward_failure(&status)),
         };
-        match answer {
-            Some(proto::forward_response::Answer::Applied(applied)) => {
-                Applied::decode(applied).map_err(|error| Refused::Unknown(error.to_string()))
-            }
-            Some(proto::forward_response::Answer::NotLeader(_)) => Err(Refused::NotLeader),
-            None => Err(Refused::Unknown("the leader's response is empty".into())),
+        match outcome {
+            Some(proto::forward_response::Answer::Applied(applied)) => ApplyResult::decode(applied)
+                .map_err(|error| LeaderError::Unknown(error.to_string())),
+            Some(proto::forward_response::Answer::NotLeader(_)) => Err(LeaderError::NotLeader),
+            None => Err(LeaderError::Unknown(
+                "the leader's response is empty".into(),
+            )),
         }
     }
 }
 
-fn forward_failure(status: &tonic::Status) -> Refused {
+fn forward_failure(status: &tonic::Status) -> LeaderError {
     match status.code() {
         // The leader said so itself.
         tonic::Code::ResourceExhausted | tonic::Code::FailedPrecondition => {
-            Refused::Unavailable(status.message().to_owned())
+            LeaderError::Unavailable(status.message().to_owned())
         }
-        _ => Refused::Unknown(format!(
+        _ => LeaderError::Unknown(format!(
             "the request to the leader failed: {}",
             status.message()
         )),
@@ -181,160 +186,167 @@ fn forward_failure(status: &tonic::Status) -> Refused {
 /// Collects what waits and writes it, until the queue is closed or this controller stops.
 pub(super) async fn run(
     raft: Raft,
-    core: Arc<Core>,
-    mut queue: mpsc::Receiver<Waiting>,
+    core: Arc<RaftNode>,
+    mut queue: mpsc::Receiver<QueuedProposal>,
     stopping: CancellationToken,
 ) {
-    let mut clock = Clock::default();
+    let mut clock = LeaderClock::default();
     let mut batcher = Batcher {
         core: core.clone(),
-        space: raft.space(),
-        room: Ok(()),
-        room_until: Instant::now(),
+        disk: raft.disk_monitor(),
+        disk_status: Ok(()),
+        next_disk_check: Instant::now(),
     };
     let mut in_flight: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
     loop {
         tokio::select! {
             () = stopping.cancelled() => break,
             Some(()) = in_flight.next() => {}
-            first = queue.recv(), if in_flight.len() < IN_FLIGHT => {
+            first = queue.recv(), if in_flight.len() < MAX_IN_FLIGHT => {
                 let Some(first) = first else { break };
                 let Some(now) = clock.now(&raft, &core).await else {
                     let text = "the cluster is new, and too few controllers have reported their clocks; nothing was written";
-                    answer_all(vec![first.answer], &Refused::Unavailable(text.into()));
+                    fail_all(vec![first.reply], &LeaderError::Unavailable(text.into()));
                     continue;
                 };
-                let batch = collect(first, now, &mut queue);
-                if let Some(written) = batcher.submit(batch).await {
-                    in_flight.push(written);
+                let batch = collect_batch(first, now, &mut queue);
+                if let Some(completion) = batcher.submit(batch).await {
+                    in_flight.push(completion);
                 }
             }
         }
     }
     // What is agreed on soon is answered; who waits for more hears that this controller is stopping.
-    let answered = async { while in_flight.next().await.is_some() {} };
-    if tokio::time::timeout(LAST_ANSWERS, answered).await.is_err() {
+    let drain = async { while in_flight.next().await.is_some() {} };
+    if tokio::time::timeout(DRAIN_TIMEOUT, drain).await.is_err() {
         tracing::info!("shutting down with writes in flight; their outcome is unknown");
     }
 }
 
 struct Batcher {
-    core: Arc<Core>,
-    space: Space,
-    room: Result<(), String>,
-    room_until: Instant,
+    core: Arc<RaftNode>,
+    disk: DiskMonitor,
+    disk_status: Result<(), String>,
+    next_disk_check: Instant,
 }
 
 #[derive(Default)]
-struct Batch {
+struct PendingBatch {
     proposals: Vec<Bytes>,
-    answers: Vec<oneshot::Sender<Result<Applied, Refused>>>,
+    replies: Vec<oneshot::Sender<Result<ApplyResult, LeaderError>>>,
     bytes: usize,
 }
 
 /// What waits, as of this time.
-fn collect(first: Waiting, now: u64, queue: &mut mpsc::Receiver<Waiting>) -> Batch {
-    let mut batch = Batch::default();
+fn collect_batch(
+    first: QueuedProposal,
+    now: u64,
+    queue: &mut mpsc::Receiver<QueuedProposal>,
+) -> PendingBatch {
+    let mut batch = PendingBatch::default();
     let mut next = Some(first);
-    while let Some(waiting) = next.take() {
-        batch.add(waiting, now);
-        if batch.proposals.len() < BATCH_PROPOSALS && batch.bytes < BATCH_BYTES {
+    while let Some(queued) = next.take() {
+        batch.add(queued, now);
+        if batch.proposals.len() < MAX_BATCH_PROPOSALS && batch.bytes < MAX_BATCH_BYTES {
             next = queue.try_recv().ok();
         }
     }
     batch
 }
 
-impl Batch {
-    fn add(&mut self, waiting: Waiting, now: u64) {
-        let Waiting {
+impl PendingBatch {
+    fn add(&mut self, queued: QueuedProposal, now: u64) {
+        let QueuedProposal {
             mut proposal,
-            answer,
-        } = waiting;
+            reply,
+        } = queued;
         proposal.time_millis = now;
         let encoded = proposal.encode();
-        if encoded.len() > LARGEST_PROPOSAL {
+        if encoded.len() > MAX_PROPOSAL_BYTES {
             let text = format!(
-                "the write has {} bytes, but the limit is {LARGEST_PROPOSAL}; split it",
+                "the write has {} bytes, but the limit is {MAX_PROPOSAL_BYTES}; split it",
                 encoded.len()
             );
-            drop(answer.send(Err(Refused::Unavailable(text))));
+            drop(reply.send(Err(LeaderError::Unavailable(text))));
             return;
         }
         self.bytes += encoded.len();
         self.proposals.push(encoded);
-        self.answers.push(answer);
+        self.replies.push(reply);
     }
 }
 
 impl Batcher {
     /// Hands a batch to Raft; the future ends when its answers were given.
-    async fn submit(&mut self, batch: Batch) -> Option<BoxFuture<'static, ()>> {
-        if let Err(text) = self.check_room() {
-            answer_all(batch.answers, &Refused::Unavailable(text));
+    async fn submit(&mut self, batch: PendingBatch) -> Option<BoxFuture<'static, ()>> {
+        if let Err(text) = self.check_disk_space() {
+            fail_all(batch.replies, &LeaderError::Unavailable(text));
             return None;
         }
         if batch.proposals.is_empty() {
             return None;
         }
-        let (responder, written) = ProgressResponder::complete_only();
-        let entry = payload::batch(&batch.proposals);
+        let (responder, completion) = ProgressResponder::complete_only();
+        let entry = payload::encode_batch(&batch.proposals);
         if let Err(fatal) = self
             .core
             .engine
             .client_write_ff(entry, Some(responder))
             .await
         {
-            answer_all(batch.answers, &Refused::Unavailable(fatal.to_string()));
+            fail_all(batch.replies, &LeaderError::Unavailable(fatal.to_string()));
             return None;
         }
-        let answers = batch.answers;
+        let replies = batch.replies;
         Some(Box::pin(async move {
             // Longer nobody waits. A leader without a quorum has to go on, and to refuse what has come since: kept, it would be written whenever there is one.
-            let Ok(written) = tokio::time::timeout(WRITE_LIMIT, written).await else {
+            let Ok(completion) = tokio::time::timeout(WRITE_TIMEOUT, completion).await else {
                 let text = "timed out waiting for a quorum";
-                return answer_all(answers, &Refused::Unknown(text.into()));
+                return fail_all(replies, &LeaderError::Unknown(text.into()));
             };
-            match written {
+            match completion {
                 Ok(Ok(response)) => {
-                    for (answer, applied) in answers.into_iter().zip(response.data.0) {
-                        drop(answer.send(Ok(applied)));
+                    for (reply, applied) in replies.into_iter().zip(response.data.0) {
+                        drop(reply.send(Ok(applied)));
                     }
                 }
                 Ok(Err(ClientWriteError::ForwardToLeader(_))) => {
-                    answer_all(answers, &Refused::NotLeader)
+                    fail_all(replies, &LeaderError::NotLeader)
                 }
-                Ok(Err(error)) => answer_all(answers, &Refused::Unknown(error.to_string())),
-                Err(_) => answer_all(
-                    answers,
-                    &Refused::Unknown("this controller is shutting down".into()),
+                Ok(Err(error)) => fail_all(replies, &LeaderError::Unknown(error.to_string())),
+                Err(_) => fail_all(
+                    replies,
+                    &LeaderError::Unknown("this controller is shutting down".into()),
                 ),
             }
         }))
     }
 
-    fn check_room(&mut self) -> Result<(), String> {
-        if Instant::now() >= self.room_until {
-            self.room_until = Instant::now() + ROOM_FOR;
-            self.room = match self.space.room() {
-                Ok(room) if !room.is_enough() => Err(format!(
+    fn check_disk_space(&mut self) -> Result<(), String> {
+        if Instant::now() >= self.next_disk_check {
+            self.next_disk_check = Instant::now() + DISK_CHECK_INTERVAL;
+            self.disk_status = match self.disk.usage() {
+                Ok(usage) if !usage.accepts_writes() => Err(format!(
                     "the leader's disk is nearly full: {} MiB are free and {} MiB are reserved for \
                      the Raft log; nothing was written. Free up space on it; writes then resume \
                      automatically",
-                    room.free >> 20,
-                    room.reserve >> 20
+                    usage.free >> 20,
+                    usage.reserve >> 20
                 )),
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.full_text()),
             };
         }
-        self.room.clone()
+        self.disk_status.clone()
     }
 }
 
 /// Who does not wait any more is not told.
-fn answer_all(answers: Vec<oneshot::Sender<Result<Applied, Refused>>>, refused: &Refused) {
-    for answer in answers {
-        drop(answer.send(Err(refused.clone())));
+fn fail_all(
+    replies: Vec<oneshot::Sender<Result<ApplyResult, LeaderError>>>,
+    failure: &LeaderError,
+) {
+    for reply in replies {
+        drop(reply.send(Err(failure.clone())));
     }
 }

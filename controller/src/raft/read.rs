@@ -8,19 +8,19 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
-use super::check_quorum::{NO_MAJORITY, own_vote};
-use super::core::Core;
-use super::network::in_time;
-use super::propose::Refused;
+use super::check_quorum::{NO_QUORUM, current_vote};
+use super::core::RaftNode;
+use super::network::with_timeout;
+use super::propose::LeaderError;
 use super::types::NodeId;
-use super::{PAUSE, Raft};
-use crate::consensus::AgreementError;
+use super::{RETRY_DELAY, Raft};
+use crate::consensus::ConsensusError;
 use crate::model::State;
 
 /// How long a read may take, an election included.
-const READ_LIMIT: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// What is said where this controller leads, as far as it knows, and its own Raft waits for a disk that may never answer.
-const STUCK: &str = "Raft is stalled on this controller; check its disk, and use another controller in the meantime";
+const STALLED: &str = "Raft is stalled on this controller; check its disk, and use another controller in the meantime";
 
 /// How new an answer must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum Consistency {
 
 /// A state and how old it may be.
 #[derive(Debug, Clone)]
-pub struct Read {
+pub struct StateRead {
     /// The state.
     pub state: Arc<State>,
     /// How long ago this controller last heard of a leader; zero where the answer is confirmed.
@@ -45,31 +45,34 @@ pub struct Read {
 
 impl Raft {
     /// Reads the state.
-    pub async fn read(&self, consistency: Consistency) -> Result<Read, AgreementError> {
+    pub async fn read(&self, consistency: Consistency) -> Result<StateRead, ConsensusError> {
         if consistency == Consistency::Stale {
-            return Ok(Read {
+            return Ok(StateRead {
                 state: self.0.state.borrow().clone(),
-                age: self.silence(),
+                age: self.staleness(),
             });
         }
         let core = self.require_core()?;
-        let deadline = Instant::now() + READ_LIMIT;
+        let deadline = Instant::now() + READ_TIMEOUT;
         let by_quorum = consistency == Consistency::Consistent;
         loop {
-            let leader = self.find_leader(deadline).await?;
+            let leader = self.wait_for_leader(deadline).await?;
             let index = match leader == core.node {
                 true => {
-                    let asked = self.read_index(&core, by_quorum);
+                    let request = self.read_index(&core, by_quorum);
                     // Not until the deadline: whoever finds no majority is to say that, however late the last attempt began.
-                    let answer = tokio::time::timeout(READ_LIMIT, asked).await;
-                    answer.unwrap_or_else(|_| Err(Refused::Unavailable(STUCK.into())))
+                    let result = tokio::time::timeout(READ_TIMEOUT, request).await;
+                    result.unwrap_or_else(|_| Err(LeaderError::Unavailable(STALLED.into())))
                 }
-                false => self.ask_index(&core, leader, by_quorum, deadline).await,
+                false => {
+                    self.request_read_index(&core, leader, by_quorum, deadline)
+                        .await
+                }
             };
             match index {
                 Ok(index) => return self.wait_applied(index, deadline).await,
-                Err(refused) if Instant::now() + PAUSE >= deadline => return Err(refused.into()),
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(error) if Instant::now() + RETRY_DELAY >= deadline => return Err(error.into()),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -79,11 +82,11 @@ impl Raft {
     ///
     /// # Errors
     /// The controller is still starting, or knows of no committed write.
-    pub fn require_data(&self) -> Result<(), AgreementError> {
+    pub fn require_data(&self) -> Result<(), ConsensusError> {
         if self.core().is_some() && !self.0.state.borrow().cluster_id().is_empty() {
             return Ok(());
         }
-        Err(AgreementError::Unavailable(
+        Err(ConsensusError::Unavailable(
             "this controller has no data yet: it is starting, or is waiting for a leader; use \
              another controller, or start a majority of them"
                 .into(),
@@ -91,85 +94,95 @@ impl Raft {
     }
 
     /// Waits until this controller has applied the entry.
-    async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<Read, AgreementError> {
+    async fn wait_applied(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<StateRead, ConsensusError> {
         let mut states = self.state();
-        let found = tokio::time::timeout_at(
+        let result = tokio::time::timeout_at(
             deadline,
             states.wait_for(|state| state.log_index() >= index),
         )
         .await;
-        match found {
-            Ok(Ok(state)) => Ok(Read {
+        match result {
+            Ok(Ok(state)) => Ok(StateRead {
                 state: state.clone(),
                 age: Duration::ZERO,
             }),
-            _ => Err(AgreementError::Unavailable(format!(
+            _ => Err(ConsensusError::Unavailable(format!(
                 "this controller is lagging: it did not apply entry {index} in time; use another controller, or a `stale` read"
             ))),
         }
     }
 
-    async fn ask_index(
+    async fn request_read_index(
         &self,
-        core: &Core,
+        core: &RaftNode,
         leader: NodeId,
         quorum: bool,
         deadline: Instant,
-    ) -> Result<u64, Refused> {
-        let Some((mut client, envelope)) = self.within(|| core.call(leader)) else {
-            return Err(Refused::NotLeader);
+    ) -> Result<u64, LeaderError> {
+        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+            return Err(LeaderError::NotLeader);
         };
         let request = proto::ReadIndexRequest {
             envelope: Some(envelope),
             quorum,
         };
-        let left = deadline.saturating_duration_since(Instant::now());
-        let answer = in_time(left, client.read_index(request)).await;
-        let answer = answer.map_err(|status| {
-            Refused::Unavailable(format!(
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let response = with_timeout(remaining, client.read_index(request)).await;
+        let response = response.map_err(|status| {
+            LeaderError::Unavailable(format!(
                 "the request to the leader failed: {}",
                 status.message()
             ))
         })?;
-        match answer.answer {
+        match response.answer {
             Some(proto::read_index_response::Answer::LogIndex(index)) => Ok(index),
-            _ => Err(Refused::NotLeader),
+            _ => Err(LeaderError::NotLeader),
         }
     }
 
     /// How long ago this controller last heard of a leader, or as one of a majority.
-    pub fn silence(&self) -> Duration {
+    pub fn staleness(&self) -> Duration {
         let Some(core) = self.core() else {
             return Duration::ZERO;
         };
-        super::status::silence(&core)
+        super::status::time_since_contact(&core)
     }
 
     /// On the leader: what must be applied before a read is as new as asked for.
-    pub(super) async fn read_index(&self, core: &Core, quorum: bool) -> Result<u64, Refused> {
+    pub(super) async fn read_index(
+        &self,
+        core: &RaftNode,
+        quorum: bool,
+    ) -> Result<u64, LeaderError> {
         if !quorum {
-            return linearized(core, ReadPolicy::LeaseRead).await;
+            return local_read_index(core, ReadPolicy::LeaseRead).await;
         }
-        let vote = own_vote(core).await?;
+        let vote = current_vote(core).await?;
         // Which of the two answers is a matter of time only: that no other leads is asked for below.
-        let index = match linearized(core, ReadPolicy::LeaseRead).await {
-            Err(Refused::Unavailable(_)) => linearized(core, ReadPolicy::ReadIndex).await?,
-            answer => answer?,
+        let index = match local_read_index(core, ReadPolicy::LeaseRead).await {
+            Err(LeaderError::Unavailable(_)) => {
+                local_read_index(core, ReadPolicy::ReadIndex).await?
+            }
+            result => result?,
         };
-        self.confirm(core, vote).await?;
+        self.confirm_leadership(core, vote).await?;
         Ok(index)
     }
 }
 
-async fn linearized(core: &Core, policy: ReadPolicy) -> Result<u64, Refused> {
+async fn local_read_index(core: &RaftNode, policy: ReadPolicy) -> Result<u64, LeaderError> {
     match core.engine.get_read_linearizer(policy).await {
         Ok(linearizer) => Ok(linearizer.read_log_id().index()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
-            Err(Refused::NotLeader)
+            Err(LeaderError::NotLeader)
         }
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-            Err(Refused::Unavailable(NO_MAJORITY.into()))
+            Err(LeaderError::Unavailable(NO_QUORUM.into()))
         }
-        Err(RaftError::Fatal(fatal)) => Err(Refused::Unavailable(fatal.to_string())),
+        Err(RaftError::Fatal(fatal)) => Err(LeaderError::Unavailable(fatal.to_string())),
     }
 }

@@ -4,74 +4,74 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::bootstrap::greet;
+use super::bootstrap::broadcast_hello;
 use super::core::Stores;
-use super::network::Connections;
-use super::restore::{durable, led_by, new_incarnation, write_alone};
-use super::state_machine::{meta_of, replay};
+use super::network::PeerConnections;
+use super::restore::{new_incarnation, vote_at, write_durably, write_single_member_snapshot};
+use super::state_machine::{replay, snapshot_meta};
 use super::types::{Membership, Payload, Peer};
-use super::{RaftError, Restored, Settings, fencing, payload};
+use super::{RaftError, RaftSettings, RestoreSummary, fencing, payload};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
-use crate::store::directory::Directory;
+use crate::store::directory::DataDirectory;
 use crate::store::log::Position;
 
 /// How long another controller may take to say that it is there, a connection included: two packets that are lost one after another cost three seconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of entries that are read at once.
-const PIECE: usize = 4 << 20;
+const READ_BATCH_BYTES: usize = 4 << 20;
 
 /// The disk of a member that does not run, read to its end.
 #[derive(Debug)]
-pub struct Survivor {
-    settings: Settings,
+pub struct RecoverySource {
+    settings: RaftSettings,
     state: State,
     members: Membership,
     /// Closed before the directory is anybody else's.
     stores: Stores,
-    directory: Arc<Directory>,
+    directory: Arc<DataDirectory>,
 }
 
-impl Survivor {
+impl RecoverySource {
     /// Reads all that the disk holds: what a quorum had, and what only this controller knows of. Changes nothing.
     ///
     /// # Errors
     /// It cannot be read, or there is nothing to recover.
-    pub fn read(settings: Settings, directory: Arc<Directory>) -> Result<Self, RaftError> {
-        let refused = |why: &str| {
-            let text = format!("{} {why}", directory.path().display());
-            Err(RaftError::Refused(text))
+    pub fn open(settings: RaftSettings, directory: Arc<DataDirectory>) -> Result<Self, RaftError> {
+        let reject = |reason: &str| {
+            let text = format!("{} {reason}", directory.path().display());
+            Err(RaftError::Rejected(text))
         };
         if directory.identity().membership.is_none() {
-            return refused("does not belong to a cluster member");
+            return reject("does not belong to a cluster member");
         }
         let stores = Stores::open(&settings, &directory)?;
-        let (state, members) = read(&stores)?;
+        let (state, members) = replay_stores(&stores)?;
         if state.cluster_id().is_empty() {
-            return refused("contains no mesh data yet");
+            return reject("contains no mesh data yet");
         }
-        let survivor = Self {
+        let source = Self {
             settings,
             state,
             members,
             stores,
             directory,
         };
-        if survivor.votes_alone() {
+        if source.is_only_voter() {
             let text = "this controller is the only voter, so there is nothing to recover; start it normally";
-            return Err(RaftError::Refused(text.into()));
+            return Err(RaftError::Rejected(text.into()));
         }
-        Ok(survivor)
+        Ok(source)
     }
 
-    fn is_own(&self, peer: &Peer) -> bool {
+    fn is_self(&self, peer: &Peer) -> bool {
         peer.directory == self.directory.id().to_string()
     }
 
-    fn votes_alone(&self) -> bool {
+    fn is_only_voter(&self) -> bool {
         let voters = self.members.voter_ids();
         let mut voters = voters.filter_map(|voter| self.members.get_node(&voter));
-        voters.all(|voter| self.is_own(voter))
+        voters.all(|voter| self.is_self(voter))
     }
 
     /// All that is agreed on, as far as this disk knows.
@@ -80,28 +80,29 @@ impl Survivor {
     }
 
     /// Who is dropped: names, or addresses of those that have not told theirs.
-    pub fn others(&self) -> Vec<String> {
-        let others = self.members.nodes().filter(|(_, peer)| !self.is_own(peer));
-        let named = others.map(|(id, peer)| match self.state.members().get(id) {
+    pub fn other_members(&self) -> Vec<String> {
+        let others = self.members.nodes().filter(|(_, peer)| !self.is_self(peer));
+        let labels = others.map(|(id, peer)| match self.state.members().get(id) {
             Some(member) => format!("{} ({})", member.name, peer.address),
             None => peer.address.clone(),
         });
-        let mut named: Vec<_> = named.collect();
-        named.sort();
-        named
+        let mut labels: Vec<_> = labels.collect();
+        labels.sort();
+        labels
     }
 
     /// Refuses where another member answers: there may be a quorum still, and there would be two meshes.
     ///
     /// # Errors
     /// One does.
-    pub async fn check_alone(&self, tls: &PeerTls) -> Result<(), RaftError> {
-        let connections = Connections::new(tls.client.clone());
-        let answers = greet(&self.settings, &self.directory, &connections, ANSWER_LIMIT).await;
-        let Some(other) = answers.iter().find(|answer| answer.initialized) else {
+    pub async fn ensure_no_live_peers(&self, tls: &PeerTls) -> Result<(), RaftError> {
+        let connections = PeerConnections::new(tls.client.clone());
+        let responses =
+            broadcast_hello(&self.settings, &self.directory, &connections, HELLO_TIMEOUT).await;
+        let Some(other) = responses.iter().find(|response| response.initialized) else {
             return Ok(());
         };
-        Err(RaftError::Refused(format!(
+        Err(RaftError::Rejected(format!(
             "the member {} at {} is still running. If a majority of members are running, there is \
              nothing to recover. Otherwise stop it first; it must rejoin afterwards with an empty \
              data directory",
@@ -113,37 +114,37 @@ impl Survivor {
     ///
     /// # Errors
     /// The disk fails. Asked again, it is finished.
-    pub fn recover(self) -> Result<Restored, RaftError> {
-        let held = self.stores.log.state();
-        let voted = held.vote.map_or(0, |vote| vote.term);
-        let written = held.last.map_or(0, |last| last.term);
+    pub fn recover(self) -> Result<RestoreSummary, RaftError> {
+        let log_state = self.stores.log.state();
+        let vote_term = log_state.vote.map_or(0, |vote| vote.term);
+        let last_term = log_state.last.map_or(0, |last| last.term);
         // Behind all that the others can have written, under an id that they do not know: what they say to this controller is not meant for it.
-        let index = fencing::next(self.state.log_index());
+        let index = fencing::next_epoch_start(self.state.log_index());
         let position = Position {
-            term: voted.max(written) + 1,
+            term: vote_term.max(last_term) + 1,
             leader: index,
             index,
         };
         let cluster = &self.settings.cluster;
         let mut state = self.state.restored(cluster, new_incarnation());
         state.skip(index);
-        let own = Peer {
+        let peer = Peer {
             directory: self.directory.id().to_string(),
             address: self.settings.advertise.peers.clone(),
         };
         // Cut off before the snapshot is there, this is a member that nobody knows, and that cannot lead.
-        self.directory.begin_anew(index)?;
+        self.directory.reassign_node(index)?;
         let log = &self.stores.log;
-        durable(|done| log.save_vote(led_by(position), done))?;
-        write_alone(
+        write_durably(|done| log.save_vote(vote_at(position), done))?;
+        write_single_member_snapshot(
             &self.stores.snapshots,
             cluster,
             &state,
             position,
-            (index, own),
+            (index, peer),
         )?;
-        durable(|done| log.purge(position, done))?;
-        Ok(Restored {
+        write_durably(|done| log.purge(position, done))?;
+        Ok(RestoreSummary {
             index: state.mesh().index(),
             incarnation: state.mesh().incarnation(),
             from_cluster: cluster.clone(),
@@ -152,27 +153,27 @@ impl Survivor {
 }
 
 /// The state after the last entry, and the newest membership.
-fn read(stores: &Stores) -> Result<(State, Membership), RaftError> {
-    let unreadable = |error: &dyn std::fmt::Display| {
-        RaftError::Refused(format!("cannot read the stored data: {error}"))
+fn replay_stores(stores: &Stores) -> Result<(State, Membership), RaftError> {
+    let read_error = |error: &dyn std::fmt::Display| {
+        RaftError::Rejected(format!("cannot read the stored data: {error}"))
     };
     let (mut state, mut members, mut next) = (State::default(), Membership::default(), 0);
     if let Some(file) = stores.snapshots.current() {
-        let meta = meta_of(file.header()).map_err(|error| unreadable(&error))?;
+        let meta = snapshot_meta(file.header()).map_err(|error| read_error(&error))?;
         let body = file.chunks()?.concat();
-        state = State::decode(Cursor::new(body)).map_err(|error| unreadable(&error))?;
+        state = State::decode(Cursor::new(body)).map_err(|error| read_error(&error))?;
         members = meta.last_membership.membership().clone();
         next = meta.last_log_id.map_or(0, |id| id.index + 1);
     }
     loop {
-        let entries = stores.log.read(next..u64::MAX, PIECE)?;
+        let entries = stores.log.read(next..u64::MAX, READ_BATCH_BYTES)?;
         if entries.is_empty() {
             return Ok((state, members));
         }
         for stored in entries {
             next = stored.position.index + 1;
-            let entry = payload::load(stored).map_err(|error| unreadable(&error))?;
-            replay(&mut state, &entry).map_err(|error| unreadable(&error))?;
+            let entry = payload::from_stored(stored).map_err(|error| read_error(&error))?;
+            replay(&mut state, &entry).map_err(|error| read_error(&error))?;
             if let Payload::Membership(newer) = entry.payload {
                 members = newer;
             }

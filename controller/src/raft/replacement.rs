@@ -9,13 +9,13 @@ use tonic::Status;
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
-use super::core::Core;
+use super::core::RaftNode;
 use super::types::NodeId;
 
 impl Raft {
     /// Returns the member that has the joining controller's name and another data directory. This
     /// includes a member whose join or removal was interrupted.
-    pub(super) fn namesake(&self, join: &proto::JoinRequest) -> Option<NodeId> {
+    pub(super) fn member_with_same_name(&self, join: &proto::JoinRequest) -> Option<NodeId> {
         let state = self.0.state.borrow();
         let mut members = state.members().values();
         members
@@ -26,13 +26,13 @@ impl Raft {
     /// Rejects a controller whose name belongs to a member that is still running.
     pub(super) async fn check_name_is_free(
         &self,
-        core: &Core,
+        core: &RaftNode,
         join: &proto::JoinRequest,
     ) -> Result<(), Status> {
-        let Some(member) = self.namesake(join) else {
+        let Some(member) = self.member_with_same_name(join) else {
             return Ok(());
         };
-        if self.present(core, &BTreeSet::from([member])).await == 0 {
+        if self.count_reachable(core, &BTreeSet::from([member])).await == 0 {
             return Ok(());
         }
         Err(Status::already_exists(format!(
@@ -44,12 +44,12 @@ impl Raft {
 
     /// Removes the member that had the joining controller's name, unless that would lose the
     /// quorum. The caller has authorized the join, and has checked that the member is not running.
-    pub(super) async fn remove_namesake(
+    pub(super) async fn remove_replaced_member(
         &self,
-        core: &Core,
+        core: &RaftNode,
         join: &proto::JoinRequest,
     ) -> Result<(), Status> {
-        let Some(member) = self.namesake(join) else {
+        let Some(member) = self.member_with_same_name(join) else {
             return Ok(());
         };
         let removed = self.remove(core, member).await;

@@ -6,27 +6,27 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::state_machine::{blocking, header_of, size, write};
+use super::state_machine::{encoded_size, run_blocking, snapshot_header, write_snapshot};
 use super::types::{Membership, NodeId, Peer, StoredMembership, log_id};
 use super::{Consistency, Raft, RaftError};
-use crate::consensus::AgreementError;
+use crate::consensus::ConsensusError;
 use crate::model::State;
 use crate::store::StoreError;
-use crate::store::directory::{Directory, Membership as Served};
-use crate::store::file_system::{Disk, Media};
+use crate::store::directory::{DataDirectory, DirectoryMembership};
+use crate::store::file_system::{Disk, FileSystem};
 use crate::store::log::{
-    Done, LogEngine, LogOptions, OnFailure, Position, SegmentLog, Vote, path_in,
+    Completion, LogEngine, LogOptions, OnFailure, Position, SegmentLog, Vote, log_dir,
 };
-use crate::store::snapshot::{SnapshotFile, Snapshots};
+use crate::store::snapshot::{SnapshotFile, SnapshotStore};
 
 /// The first member of a restored cluster. Its cluster id is new, so the number was never used in it.
 const FIRST_NODE: NodeId = 1;
 /// How long writing a snapshot may take.
-const SAVE_LIMIT: Duration = Duration::from_secs(60);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a restore made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// The mesh index that it goes on from.
     pub index: u64,
     /// The mesh's new incarnation.
@@ -47,40 +47,40 @@ pub struct SavedSnapshot {
 impl Raft {
     /// Saves every write that was acknowledged before the call or, without a quorum, the local
     /// state.
-    pub async fn save_snapshot(&self) -> Result<SavedSnapshot, AgreementError> {
+    pub async fn save_snapshot(&self) -> Result<SavedSnapshot, ConsensusError> {
         let core = self.require_core()?;
         let confirmed = self.read(Consistency::Consistent).await;
         self.require_data()?;
-        if let Err(why) = &confirmed {
-            tracing::warn!(%why, "saving a snapshot that may lack the latest writes");
+        if let Err(reason) = &confirmed {
+            tracing::warn!(why = %reason, "saving a snapshot that may lack the latest writes");
         }
         // openraft's own word comes a little later than the answer to a write.
-        let wanted = self.0.state.borrow().log_index();
+        let target = self.0.state.borrow().log_index();
         let is_covered =
-            |covered: Option<super::types::LogId>| covered.map_or(0, |id| id.index) >= wanted;
+            |covered: Option<super::types::LogId>| covered.map_or(0, |id| id.index) >= target;
         if !is_covered(core.metrics().snapshot) {
             let (state, snapshots) = (self.0.state.borrow().clone(), core.stores.snapshots.clone());
-            let room = blocking(move || Ok(snapshots.admit(size(&state)))).await;
-            if let Ok(Err(full)) = room {
+            let space = run_blocking(move || Ok(snapshots.check_space(encoded_size(&state)))).await;
+            if let Ok(Err(error)) = space {
                 let text = format!(
                     "{}; free up space on this controller's disk",
-                    full.full_text()
+                    error.full_text()
                 );
-                return Err(AgreementError::Unavailable(text));
+                return Err(ConsensusError::Unavailable(text));
             }
         }
         // One that is being written already may have begun too early, and none is begun beside it: then it takes another.
         let mut covered = core.metrics().snapshot;
         while !is_covered(covered) {
-            let asked = core.engine.trigger().snapshot().await;
-            asked.map_err(|fatal| AgreementError::Unavailable(fatal.to_string()))?;
+            let triggered = core.engine.trigger().snapshot().await;
+            triggered.map_err(|fatal| ConsensusError::Unavailable(fatal.to_string()))?;
             let written = core
                 .engine
-                .wait(Some(SAVE_LIMIT))
-                .metrics(|now| now.snapshot != covered, "a snapshot")
+                .wait(Some(SAVE_TIMEOUT))
+                .metrics(|metrics| metrics.snapshot != covered, "a snapshot")
                 .await;
             let written = written.map_err(|_| {
-                AgreementError::Unavailable(
+                ConsensusError::Unavailable(
                     "timed out writing the snapshot; see the controller's log".into(),
                 )
             });
@@ -88,7 +88,7 @@ impl Raft {
         }
         let file = core.stores.snapshots.current();
         let file =
-            file.ok_or_else(|| AgreementError::Unavailable("there is nothing to save yet".into()))?;
+            file.ok_or_else(|| ConsensusError::Unavailable("there is nothing to save yet".into()))?;
         Ok(SavedSnapshot {
             file,
             is_stale: confirmed.is_err(),
@@ -105,13 +105,13 @@ pub fn restore(
     cluster: &str,
     address: &str,
     check: impl FnOnce(&State) -> Result<(), String>,
-) -> Result<Restored, RaftError> {
-    let media: Arc<dyn Media> = Arc::new(Disk);
-    let unreadable = |error: StoreError| match error.for_backup() {
-        StoreError::Refused(text) => RaftError::Refused(text),
+) -> Result<RestoreSummary, RaftError> {
+    let fs: Arc<dyn FileSystem> = Arc::new(Disk);
+    let read_error = |error: StoreError| match error.for_backup() {
+        StoreError::Rejected(text) => RaftError::Rejected(text),
         other => RaftError::Store(other),
     };
-    let file = SnapshotFile::open(snapshot).map_err(unreadable)?;
+    let file = SnapshotFile::open(snapshot).map_err(read_error)?;
     let from_cluster = file.header().cluster.clone();
     if from_cluster == cluster {
         let text = format!(
@@ -119,23 +119,23 @@ pub fn restore(
              running; create new secrets with `maille-controller init --keep-kek-of OLD_SECRETS`, \
              and restore with the new ones (see docs/guides/backup-and-restore.md)"
         );
-        return Err(RaftError::Refused(text));
+        return Err(RaftError::Rejected(text));
     }
-    let body = file.chunks().map_err(unreadable)?.concat();
+    let body = file.chunks().map_err(read_error)?.concat();
     let old = State::decode(Cursor::new(body))
-        .map_err(|error| RaftError::Refused(format!("cannot read the snapshot: {error}")))?;
-    check(&old).map_err(RaftError::Refused)?;
-    let directory = Directory::open(data_dir, media.clone())?;
+        .map_err(|error| RaftError::Rejected(format!("cannot read the snapshot: {error}")))?;
+    check(&old).map_err(RaftError::Rejected)?;
+    let directory = DataDirectory::open(data_dir, fs.clone())?;
     if directory.identity().membership.is_some() || data_dir.join("log").exists() {
         let text = format!(
             "{} already contains controller data; restore into an empty directory",
             data_dir.display()
         );
-        return Err(RaftError::Refused(text));
+        return Err(RaftError::Rejected(text));
     }
     let state = old.restored(cluster, new_incarnation());
     let Some(position) = file.header().position else {
-        return Err(RaftError::Refused(
+        return Err(RaftError::Rejected(
             "the snapshot is from an empty cluster".into(),
         ));
     };
@@ -143,14 +143,14 @@ pub fn restore(
         directory: directory.id().to_string(),
         address: address.to_owned(),
     };
-    let snapshots = Snapshots::open(&data_dir.join("snapshots"), media.clone())?;
-    write_alone(&snapshots, cluster, &state, position, (FIRST_NODE, peer))?;
-    begin_log(data_dir, &directory, media, position)?;
-    directory.join(Served {
+    let snapshots = SnapshotStore::open(&data_dir.join("snapshots"), fs.clone())?;
+    write_single_member_snapshot(&snapshots, cluster, &state, position, (FIRST_NODE, peer))?;
+    init_log(data_dir, &directory, fs, position)?;
+    directory.join(DirectoryMembership {
         cluster: cluster.to_owned(),
         node: FIRST_NODE,
     })?;
-    Ok(Restored {
+    Ok(RestoreSummary {
         index: state.mesh().index(),
         incarnation: state.mesh().incarnation(),
         from_cluster,
@@ -164,8 +164,8 @@ pub(super) fn new_incarnation() -> u64 {
 }
 
 /// Writes the snapshot that a cluster of one member goes on from.
-pub(super) fn write_alone(
-    snapshots: &Snapshots,
+pub(super) fn write_single_member_snapshot(
+    snapshots: &SnapshotStore,
     cluster: &str,
     state: &State,
     position: Position,
@@ -175,33 +175,33 @@ pub(super) fn write_alone(
     let members = members.map_err(|error| RaftError::Engine(error.to_string()))?;
     let id = Some(log_id(position));
     let membership = StoredMembership::new(id, members);
-    write(
+    write_snapshot(
         snapshots,
-        &header_of(cluster, state, id, &membership),
+        &snapshot_header(cluster, state, id, &membership),
         state,
     )?;
     Ok(())
 }
 
 /// An empty log that goes on behind the snapshot's last entry, in a later term.
-fn begin_log(
+fn init_log(
     data_dir: &Path,
-    directory: &Directory,
-    media: Arc<dyn Media>,
+    directory: &DataDirectory,
+    fs: Arc<dyn FileSystem>,
     position: Position,
 ) -> Result<(), StoreError> {
     let on_failure = OnFailure(Arc::new(|error| {
         tracing::error!(error = error.full_text(), "cannot write the Raft log")
     }));
-    let options = LogOptions::new(path_in(data_dir), directory.id(), media, on_failure);
+    let options = LogOptions::new(log_dir(data_dir), directory.id(), fs, on_failure);
     SegmentLog::create(&options)?;
     let log = SegmentLog::open(options)?;
-    durable(|done| log.save_vote(led_by(position), done))?;
-    durable(|done| log.purge(position, done))
+    write_durably(|done| log.save_vote(vote_at(position), done))?;
+    write_durably(|done| log.purge(position, done))
 }
 
 /// The vote for whoever led when the entry there was written: the next one is of a later term.
-pub(super) const fn led_by(position: Position) -> Vote {
+pub(super) const fn vote_at(position: Position) -> Vote {
     Vote {
         term: position.term,
         node: position.leader,
@@ -210,9 +210,9 @@ pub(super) const fn led_by(position: Position) -> Vote {
 }
 
 /// Has the log write something, and waits until it is durable.
-pub(super) fn durable(write: impl FnOnce(Done)) -> Result<(), StoreError> {
-    let (sent, written) = std::sync::mpsc::channel();
-    write(Box::new(move |result| drop(sent.send(result))));
-    let ended = |_| StoreError::Closed("the log writer has stopped".into());
-    written.recv().map_err(ended)?
+pub(super) fn write_durably(write: impl FnOnce(Completion)) -> Result<(), StoreError> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    write(Box::new(move |result| drop(sender.send(result))));
+    let closed = |_| StoreError::Closed("the log writer has stopped".into());
+    receiver.recv().map_err(closed)?
 }

@@ -16,30 +16,30 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_server::{Peer, PeerServer};
 
-use super::core::Core;
-use super::network::LARGEST_MESSAGE;
-use super::propose::{Refused, WRITE_LIMIT};
+use super::core::RaftNode;
+use super::network::MAX_MESSAGE_SIZE;
+use super::propose::{LeaderError, WRITE_TIMEOUT};
 use super::state_machine::SnapshotData;
-use super::status::check_majority;
+use super::status::require_quorum;
 use super::types::{NodeId, Types};
 use super::wire::{self, WireError};
 use super::{Raft, check_quorum, issuance_archive};
-use crate::consensus::RosterSource;
+use crate::consensus::LocalClients;
 use crate::model::{Command, Proposal};
 use crate::peer_ca::PeerIdentity;
 use crate::tls::Caller;
 
 /// Serves the peers' calls.
 #[derive(Debug, Clone)]
-pub(super) struct Service {
+pub(super) struct PeerService {
     raft: Raft,
 }
 
 /// The server with its limits. A client that has not answered a ping within `keepalive`, which is also the time between two, is cut off.
 pub(super) fn server(raft: Raft, keepalive: Duration) -> Router {
-    let service = PeerServer::new(Service { raft })
-        .max_decoding_message_size(LARGEST_MESSAGE)
-        .max_encoding_message_size(LARGEST_MESSAGE);
+    let service = PeerServer::new(PeerService { raft })
+        .max_decoding_message_size(MAX_MESSAGE_SIZE)
+        .max_encoding_message_size(MAX_MESSAGE_SIZE);
     tonic::transport::Server::builder()
         .tcp_nodelay(true)
         .initial_stream_window_size(8 << 20)
@@ -49,7 +49,7 @@ pub(super) fn server(raft: Raft, keepalive: Duration) -> Router {
         .add_service(service)
 }
 
-fn unreadable(error: WireError) -> Status {
+fn decode_error(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -60,28 +60,33 @@ fn message(payload: Bytes) -> Response<proto::RaftMessage> {
     })
 }
 
-impl Service {
-    fn core(&self) -> Result<Arc<Core>, Status> {
+impl PeerService {
+    fn core(&self) -> Result<Arc<RaftNode>, Status> {
         self.raft
             .core()
             .ok_or_else(|| Status::unavailable("this controller is not a cluster member yet"))
     }
 
     /// The running member, if the call is meant for it and comes from whom it says.
-    fn member(
+    fn check_envelope(
         &self,
         envelope: Option<&proto::Envelope>,
         extensions: &Extensions,
-    ) -> Result<Arc<Core>, Status> {
+    ) -> Result<Arc<RaftNode>, Status> {
         let core = self.core()?;
         let envelope =
             envelope.ok_or_else(|| Status::invalid_argument("the request has no envelope"))?;
-        envelope::check(envelope, &core, extensions.get()).map_err(Status::failed_precondition)?;
+        envelope::validate(envelope, &core, extensions.get())
+            .map_err(Status::failed_precondition)?;
         Ok(core)
     }
 
-    fn voting_member(&self, request: &Request<proto::RaftMessage>) -> Result<Arc<Core>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+    fn check_vote_request(
+        &self,
+        request: &Request<proto::RaftMessage>,
+    ) -> Result<Arc<RaftNode>, Status> {
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         if !core.may_vote() {
             return Err(Status::unavailable(
                 "this controller has just restarted and cannot vote until an earlier leader lease has expired",
@@ -92,7 +97,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Peer for Service {
+impl Peer for PeerService {
     type AppendStream = BoxStream<'static, Result<proto::RaftMessage, Status>>;
 
     async fn append(
@@ -104,68 +109,69 @@ impl Peer for Service {
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
-        let core = self.member(first.envelope.as_ref(), &extensions)?;
+        let core = self.check_envelope(first.envelope.as_ref(), &extensions)?;
         let from = first.envelope.map_or(0, |envelope| envelope.from_node);
-        let first = wire::decode_append(first.payload).map_err(unreadable)?;
-        let heard = core.clone();
+        let first = wire::decode_append(first.payload).map_err(decode_error)?;
+        let contacted = core.clone();
         let entries = futures_util::stream::iter([first])
-            .chain(readable(messages, core.clone(), from))
-            .inspect(move |_| heard.hear());
-        let answers = core.engine.stream_append(entries);
-        let answers = answers.map(|answer| match answer {
-            Ok(answer) => Ok(proto::RaftMessage {
+            .chain(decode_appends(messages, core.clone(), from))
+            .inspect(move |_| contacted.record_leader_contact());
+        let responses = core.engine.stream_append(entries);
+        let responses = responses.map(|response| match response {
+            Ok(response) => Ok(proto::RaftMessage {
                 envelope: None,
-                payload: wire::encode_appended(&answer),
+                payload: wire::encode_append_response(&response),
             }),
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn vote(
         &self,
         request: Request<proto::RaftMessage>,
     ) -> Result<Response<proto::RaftMessage>, Status> {
-        let core = self.voting_member(&request)?;
-        let vote = wire::decode_vote(request.into_inner().payload).map_err(unreadable)?;
-        let answer = core
+        let core = self.check_vote_request(&request)?;
+        let vote = wire::decode_vote(request.into_inner().payload).map_err(decode_error)?;
+        let response = core
             .engine
             .vote(vote)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(message(wire::encode_voted(&answer)))
+        Ok(message(wire::encode_vote_response(&response)))
     }
 
     async fn pre_vote(
         &self,
         request: Request<proto::RaftMessage>,
     ) -> Result<Response<proto::RaftMessage>, Status> {
-        let core = self.voting_member(&request)?;
-        let vote = wire::decode_vote(request.into_inner().payload).map_err(unreadable)?;
-        let answer = core
+        let core = self.check_vote_request(&request)?;
+        let vote = wire::decode_vote(request.into_inner().payload).map_err(decode_error)?;
+        let response = core
             .engine
             .pre_vote(vote)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(message(wire::encode_voted(&answer)))
+        Ok(message(wire::encode_vote_response(&response)))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<proto::RaftMessage>,
     ) -> Result<Response<proto::RaftMessage>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let payload = request.into_inner().payload;
-        if wire::kind_of(&payload) == Some(wire::kind::WISH) {
-            let wish = wire::decode_wish(payload.clone()).map_err(unreadable)?;
-            let fulfilled = self.raft.fulfil(&core, wish).await;
-            fulfilled.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        if wire::kind_of(&payload) == Some(wire::kind::LEADER_REQUEST) {
+            let op = wire::decode_leader_request(payload.clone()).map_err(decode_error)?;
+            let result = self.raft.handle_leader_request(&core, op).await;
+            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
             return Ok(message(payload));
         }
-        let transfer = wire::decode_transfer(payload).map_err(unreadable)?;
-        let answer = core.engine.handle_transfer_leader(transfer).await;
-        let answer = answer.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        Ok(message(wire::encode_transferred(&answer)))
+        let transfer = wire::decode_transfer(payload).map_err(decode_error)?;
+        let response = core.engine.handle_transfer_leader(transfer).await;
+        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        Ok(message(wire::encode_transfer_response(&response)))
     }
 
     async fn install_snapshot(
@@ -177,23 +183,24 @@ impl Peer for Service {
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
-        let core = self.member(first.envelope.as_ref(), &extensions)?;
-        let (vote, meta) = wire::decode_snapshot(first.header).map_err(unreadable)?;
+        let core = self.check_envelope(first.envelope.as_ref(), &extensions)?;
+        let (vote, meta) = wire::decode_snapshot(first.header).map_err(decode_error)?;
         let received = snapshot::receive(&core.stores.snapshots, parts).await?;
         let snapshot = Snapshot {
             meta,
             snapshot: SnapshotData::Received(received),
         };
-        let answer = core.engine.install_full_snapshot(vote, snapshot).await;
-        let answer = answer.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        Ok(message(wire::encode_installed(&answer)))
+        let response = core.engine.install_full_snapshot(vote, snapshot).await;
+        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        Ok(message(wire::encode_snapshot_response(&response)))
     }
 
     async fn forward(
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<Response<proto::ForwardResponse>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let forwarded = request.into_inner();
         let from = forwarded
             .envelope
@@ -206,22 +213,22 @@ impl Peer for Service {
         }
         let proposal = Proposal::decode(forwarded.proposal)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let limit = WRITE_LIMIT.min(Duration::from_millis(forwarded.timeout_millis.into()));
-        let deadline = tokio::time::Instant::now() + limit;
-        let answer = match core.engine.is_leader() {
-            true => self.raft.propose_here(proposal, deadline).await,
-            false => Err(Refused::NotLeader),
+        let timeout = WRITE_TIMEOUT.min(Duration::from_millis(forwarded.timeout_millis.into()));
+        let deadline = tokio::time::Instant::now() + timeout;
+        let response = match core.engine.is_leader() {
+            true => self.raft.propose_as_leader(proposal, deadline).await,
+            false => Err(LeaderError::NotLeader),
         };
-        let answer = match answer {
+        let response = match response {
             Ok(applied) => proto::forward_response::Answer::Applied(applied.encode()),
-            Err(Refused::NotLeader) => {
+            Err(LeaderError::NotLeader) => {
                 proto::forward_response::Answer::NotLeader(not_leader(&core))
             }
-            Err(Refused::Unavailable(text)) => return Err(Status::resource_exhausted(text)),
-            Err(Refused::Unknown(text)) => return Err(Status::unavailable(text)),
+            Err(LeaderError::Unavailable(text)) => return Err(Status::resource_exhausted(text)),
+            Err(LeaderError::Unknown(text)) => return Err(Status::unavailable(text)),
         };
         Ok(Response::new(proto::ForwardResponse {
-            answer: Some(answer),
+            answer: Some(response),
         }))
     }
 
@@ -229,25 +236,26 @@ impl Peer for Service {
         &self,
         request: Request<proto::ReadIndexRequest>,
     ) -> Result<Response<proto::ReadIndexResponse>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let envelope = request.get_ref().envelope.as_ref();
         let from = envelope.map_or(0, |envelope| envelope.from_node);
-        let answer = match self.raft.read_index(&core, request.get_ref().quorum).await {
+        let response = match self.raft.read_index(&core, request.get_ref().quorum).await {
             // Whoever leads knows every member; others may only lag.
             Ok(_) if core.peer(from).is_none() => {
                 let text = format!("node {from} is no longer a member of this cluster");
                 return Err(Status::not_found(text));
             }
             Ok(index) => proto::read_index_response::Answer::LogIndex(index),
-            Err(Refused::NotLeader) => {
+            Err(LeaderError::NotLeader) => {
                 proto::read_index_response::Answer::NotLeader(not_leader(&core))
             }
-            Err(Refused::Unavailable(text) | Refused::Unknown(text)) => {
+            Err(LeaderError::Unavailable(text) | LeaderError::Unknown(text)) => {
                 return Err(Status::unavailable(text));
             }
         };
         Ok(Response::new(proto::ReadIndexResponse {
-            answer: Some(answer),
+            answer: Some(response),
         }))
     }
 
@@ -255,12 +263,13 @@ impl Peer for Service {
         &self,
         request: Request<proto::ConfirmRequest>,
     ) -> Result<Response<proto::ConfirmResponse>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let own = check_quorum::own_vote(&core).await;
-        let own = own.map_err(|_| Status::unavailable("this controller is shutting down"))?;
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let vote = check_quorum::current_vote(&core).await;
+        let vote = vote.map_err(|_| Status::unavailable("this controller is shutting down"))?;
         let (term, leader) = (request.get_ref().term, request.get_ref().leader);
         Ok(Response::new(proto::ConfirmResponse {
-            confirmed: check_quorum::confirms(own, term, leader),
+            confirmed: check_quorum::confirms(vote, term, leader),
             time_millis: (self.raft.0.settings.clock)(),
         }))
     }
@@ -284,20 +293,22 @@ impl Peer for Service {
             .announce(&hello.directory, &hello.peer_address);
         let core = self.raft.core();
         if let Some(core) = &core {
-            self.raft.0.held.look(&core.metrics());
+            self.raft.0.match_indexes.observe(&core.metrics());
         }
         let peers = core.as_ref().map(|core| core.peers()).unwrap_or_default();
         // A member that is starting is one already: nobody may count it among those that found a cluster.
-        let known = self.raft.0.directory.identity().membership;
+        let stored = self.raft.0.directory.identity().membership;
         let node = core.as_ref().map(|core| core.node);
-        let node = node.or(known.map(|membership| membership.node));
+        let node = node.or(stored.map(|membership| membership.node));
         let your_node = peers
             .iter()
             .find(|(_, peer)| peer.directory == hello.directory)
             .map(|(id, _)| *id);
         let digest = core.as_ref().and_then(|core| core.comparison.digest());
-        let held = core.zip(your_node).and_then(|(core, it)| core.held_by(it));
-        let (term, your_last) = held.unwrap_or_default();
+        let progress = core
+            .zip(your_node)
+            .and_then(|(core, id)| core.match_index(id));
+        let (term, your_last) = progress.unwrap_or_default();
         Ok(Response::new(proto::HelloResponse {
             name: settings.name.clone(),
             directory: self.raft.0.directory.id().to_string(),
@@ -311,7 +322,7 @@ impl Peer for Service {
             your_node: your_node.unwrap_or_default(),
             your_last,
             term,
-            held: self.raft.0.held.tell(),
+            held: self.raft.0.match_indexes.to_proto(),
             digest,
         }))
     }
@@ -321,8 +332,10 @@ impl Peer for Service {
         request: Request<proto::JoinRequest>,
     ) -> Result<Response<proto::JoinResponse>, Status> {
         let core = self.core()?;
-        let proved = Caller::leaf_in(request.extensions());
-        let proved = proved.and_then(PeerIdentity::of).map(|peer| peer.directory);
+        let authenticated = Caller::leaf_from(request.extensions());
+        let authenticated = authenticated
+            .and_then(PeerIdentity::from_certificate)
+            .map(|peer| peer.directory);
         let join = request.into_inner();
         if join.cluster_id != self.raft.0.settings.cluster {
             return Err(Status::failed_precondition(
@@ -330,17 +343,19 @@ impl Peer for Service {
             ));
         }
         // Whoever passes a call on proves its own directory, not the joining one's.
-        let is_member = proved
-            .as_ref()
-            .is_some_and(|proved| core.peers().values().any(|peer| peer.directory == *proved));
-        if proved.as_ref() != Some(&join.directory) && !is_member {
+        let is_member = authenticated.as_ref().is_some_and(|authenticated| {
+            core.peers()
+                .values()
+                .any(|peer| peer.directory == *authenticated)
+        });
+        if authenticated.as_ref() != Some(&join.directory) && !is_member {
             return Err(Status::permission_denied(
                 "the peer certificate belongs to another data directory",
             ));
         }
-        let answer = self.raft.take_in(&core, join, !is_member).await?;
+        let response = self.raft.handle_join(&core, join, !is_member).await?;
         Ok(Response::new(proto::JoinResponse {
-            answer: Some(answer),
+            answer: Some(response),
         }))
     }
 
@@ -348,7 +363,8 @@ impl Peer for Service {
         &self,
         request: Request<proto::RenewLeasesRequest>,
     ) -> Result<Response<proto::RenewLeasesResponse>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let not_leader = !core.engine.is_leader();
         let unknown = match self.raft.0.leases.get() {
             Some(sink) if !not_leader => sink.renew(&request.get_ref().leases),
@@ -356,7 +372,7 @@ impl Peer for Service {
             None => return Err(Status::unavailable("this controller is starting")),
         };
         if !not_leader {
-            check_majority(&core)?;
+            require_quorum(&core)?;
         }
         Ok(Response::new(proto::RenewLeasesResponse {
             unknown,
@@ -368,10 +384,10 @@ impl Peer for Service {
         &self,
         request: Request<proto::RosterRequest>,
     ) -> Result<Response<proto::RosterResponse>, Status> {
-        self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+        self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let clients = self.clients()?;
         // Who compares numbers would send clients on to this controller, and they could only come back.
-        if request.get_ref().count_only && !clients.serves() {
+        if request.get_ref().count_only && !clients.is_serving() {
             return Err(Status::unavailable(
                 "this controller is not serving clients yet",
             ));
@@ -394,7 +410,7 @@ impl Peer for Service {
         &self,
         request: Request<proto::PreviewHereRequest>,
     ) -> Result<Response<proto::PreviewHereResponse>, Status> {
-        self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
+        self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let request = request.into_inner();
         let command = Command::decode(request.command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -408,10 +424,10 @@ impl Peer for Service {
         &self,
         request: Request<proto::LoadsHereRequest>,
     ) -> Result<Response<proto::LoadsHereResponse>, Status> {
-        self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let asked = <proto::LoadsRequest as prost::Message>::decode(request.into_inner().request)
+        self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let query = <proto::LoadsRequest as prost::Message>::decode(request.into_inner().request)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let loads = self.clients()?.loads(&asked)?;
+        let loads = self.clients()?.loads(&query)?;
         Ok(Response::new(proto::LoadsHereResponse {
             loads: prost::Message::encode_to_vec(&loads).into(),
         }))
@@ -421,33 +437,34 @@ impl Peer for Service {
         &self,
         request: Request<proto::IssuedHereRequest>,
     ) -> Result<Response<proto::IssuedHereResponse>, Status> {
-        let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let records = issuance_archive::some(&core, request.get_ref().from).await;
+        let core =
+            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+        let records = issuance_archive::read_batch(&core, request.get_ref().from).await;
         let records = records.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::IssuedHereResponse {
-            records: issuance_archive::encoded(&records),
+            records: issuance_archive::encode_records(&records),
         }))
     }
 }
 
-impl Service {
+impl PeerService {
     /// Who knows this controller's xDS clients.
-    fn clients(&self) -> Result<&Arc<dyn RosterSource>, Status> {
+    fn clients(&self) -> Result<&Arc<dyn LocalClients>, Status> {
         let clients = self.raft.0.clients.get();
         clients.ok_or_else(|| Status::unavailable("this controller is starting"))
     }
 }
 
-fn not_leader(core: &Core) -> proto::NotLeader {
+fn not_leader(core: &RaftNode) -> proto::NotLeader {
     proto::NotLeader {
         leader: core.metrics().current_leader.unwrap_or_default(),
     }
 }
 
 /// The requests of a stream, up to the first that cannot be read: what follows it must not be applied.
-fn readable(
+fn decode_appends(
     messages: Streaming<proto::RaftMessage>,
-    core: Arc<Core>,
+    core: Arc<RaftNode>,
     from: NodeId,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static {
     futures_util::stream::unfold((messages, core), move |(mut messages, core)| async move {
@@ -455,7 +472,7 @@ fn readable(
             Ok(message) => message?,
             Err(status) => {
                 tracing::debug!(%status, "a log replication stream failed");
-                core.sever(from);
+                core.on_stream_broken(from);
                 return None;
             }
         };

@@ -11,9 +11,9 @@ use crate::store::log::{LogEngine, LogOptions, OnFailure, SEGMENT_BYTES, Segment
 /// Entries a follower may lack and still be sent entries, beyond a snapshot's distance: else a snapshot would not cure its lag.
 const LAG_BEYOND_SNAPSHOT: u64 = 1000;
 /// Entries in one message to a follower.
-const MESSAGE_ENTRIES: u64 = 1000;
+const MAX_MESSAGE_ENTRIES: u64 = 1000;
 /// How long sending and installing a snapshot may take.
-const SNAPSHOT_LIMIT: Duration = Duration::from_secs(60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unreachable peer is left alone, growing.
 const BACKOFF: &str = "50ms 100ms 200ms ...500ms";
 
@@ -46,9 +46,9 @@ pub struct Timing {
     /// Between two heartbeats.
     pub heartbeat: Duration,
     /// The least time without a leader before an election.
-    pub election_least: Duration,
+    pub election_min: Duration,
     /// The most; also the leader's lease.
-    pub election_most: Duration,
+    pub election_max: Duration,
     /// Whether a restarted leader leads on without an election. It loses acknowledged writes with a log that answers after `append` has
     /// returned: its log may be shorter than its followers', and it would use the same log ids again. Never set but to show that.
     pub leader_restore: bool,
@@ -59,8 +59,8 @@ impl Default for Timing {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
-            election_least: Duration::from_millis(250),
-            election_most: Duration::from_millis(450),
+            election_min: Duration::from_millis(250),
+            election_max: Duration::from_millis(450),
             leader_restore: false,
         }
     }
@@ -68,7 +68,7 @@ impl Default for Timing {
 
 /// Where others reach this controller, `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Addresses {
+pub struct AdvertisedAddresses {
     /// The peer port.
     pub peers: String,
     /// The xDS port.
@@ -79,7 +79,7 @@ pub struct Addresses {
 
 /// How a controller takes part.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct RaftSettings {
     /// Its name, unique in the cluster.
     pub name: String,
     /// The cluster's id, from the secrets.
@@ -87,7 +87,7 @@ pub struct Settings {
     /// The mesh's trust domain; becomes part of the state when the cluster is made.
     pub trust_domain: String,
     /// Where others reach it.
-    pub advertise: Addresses,
+    pub advertise: AdvertisedAddresses,
     /// Peer ports to look for a cluster at; this controller's own may be among them.
     pub peers: Vec<String>,
     /// How many controllers found the cluster together; 0: it joins one by token.
@@ -99,11 +99,11 @@ pub struct Settings {
     /// Entries between two snapshots.
     pub snapshot_every: u64,
     /// Entries kept in the log behind a snapshot.
-    pub keep_log: u64,
+    pub log_retention: u64,
     /// How long after its end a certificate stays on this controller's record.
-    pub keep_issuance: Duration,
+    pub issuance_retention: Duration,
     /// Bytes of the disk that this record may take; `None`: a part of it.
-    pub issuance_room: Option<u64>,
+    pub issuance_max_bytes: Option<u64>,
     /// Bytes of the disk that are kept free; `None`: a part of it.
     pub reserve: Option<u64>,
     /// The size of a log segment.
@@ -118,7 +118,7 @@ pub struct Settings {
     pub on_failure: OnFailure,
 }
 
-impl Settings {
+impl RaftSettings {
     /// The size of a log segment unless set.
     pub const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
 
@@ -127,8 +127,8 @@ impl Settings {
         Config {
             cluster_name: self.cluster.clone(),
             heartbeat_interval: millis(self.timing.heartbeat),
-            election_timeout_min: millis(self.timing.election_least),
-            election_timeout_max: millis(self.timing.election_most),
+            election_timeout_min: millis(self.timing.election_min),
+            election_timeout_max: millis(self.timing.election_max),
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(self.timing.leader_restore),
             // One client is to be as fast as the disk: followers get an entry while the leader still syncs it.
@@ -139,9 +139,11 @@ impl Settings {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             // `trimming` cuts.
             max_in_snapshot_log_to_keep: u64::MAX,
-            replication_lag_threshold: self.snapshot_every + self.keep_log + LAG_BEYOND_SNAPSHOT,
-            max_payload_entries: MESSAGE_ENTRIES,
-            install_snapshot_timeout: millis(SNAPSHOT_LIMIT),
+            replication_lag_threshold: self.snapshot_every
+                + self.log_retention
+                + LAG_BEYOND_SNAPSHOT,
+            max_payload_entries: MAX_MESSAGE_ENTRIES,
+            install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
             backoff: BACKOFF.to_owned(),
             ..Config::default()
         }

@@ -10,14 +10,15 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
-use super::divergence::{Comparison, is_due};
+use super::divergence::{DivergenceCheck, is_due};
 use super::payload;
 use super::types::{
-    Answers, Entry, LogId, NodeId, Payload, SnapshotMeta, StoredMembership, Types, log_id, position,
+    BatchResults, Entry, LogId, NodeId, Payload, SnapshotMeta, StoredMembership, Types, log_id,
+    position,
 };
-use crate::model::{Applied, IssuanceRecord, State};
+use crate::model::{ApplyResult, IssuanceRecord, State};
 use crate::store::StoreError;
-use crate::store::snapshot::{Header, SnapshotFile, Snapshots, Unpublished};
+use crate::store::snapshot::{PendingSnapshot, SnapshotFile, SnapshotHeader, SnapshotStore};
 use crate::store::table::{Row, Table, Tables};
 use prost::Message;
 
@@ -27,45 +28,45 @@ pub(super) enum SnapshotData {
     /// One of ours, verified.
     Published(SnapshotFile),
     /// Received whole, not yet verified.
-    Received(Unpublished),
+    Received(PendingSnapshot),
     /// None was written: there was no room. openraft, which always wants an answer, goes by its position, and it has none.
-    PutOff,
+    Deferred,
 }
 
 /// The state and where it stands.
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct StateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Who votes by a change of members that is agreed on as a whole: a new one does not before, and one that leaves still does.
     voters: watch::Sender<BTreeSet<NodeId>>,
     state: State,
     published: watch::Sender<Arc<State>>,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     tables: Arc<Tables>,
-    comparison: Arc<Comparison>,
+    divergence: Arc<DivergenceCheck>,
     cluster: String,
 }
 
 /// Writes the state of one moment into a file.
 #[derive(Debug)]
-pub(super) struct Builder {
+pub(super) struct StateSnapshotBuilder {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: State,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     cluster: String,
 }
 
-impl Machine {
+impl StateMachine {
     /// An empty state; openraft installs the newest snapshot into it at once.
     pub(super) fn new(
         cluster: String,
-        snapshots: Snapshots,
+        snapshots: SnapshotStore,
         tables: Arc<Tables>,
         published: watch::Sender<Arc<State>>,
         voters: watch::Sender<BTreeSet<NodeId>>,
-        comparison: Arc<Comparison>,
+        divergence: Arc<DivergenceCheck>,
     ) -> Self {
         Self {
             applied: None,
@@ -75,29 +76,29 @@ impl Machine {
             published,
             snapshots,
             tables,
-            comparison,
+            divergence,
             cluster,
         }
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<Answers> {
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<BatchResults> {
         let recorded = self.state.issuance().count();
         let time = self.state.time_millis();
-        let answers = replay(&mut self.state, &entry)?;
+        let responses = replay(&mut self.state, &entry)?;
         self.archive(recorded);
         self.applied = Some(entry.log_id);
         if let Payload::Membership(membership) = entry.payload {
-            self.agree_on(StoredMembership::new(Some(entry.log_id), membership));
+            self.commit_membership(StoredMembership::new(Some(entry.log_id), membership));
         }
         let state = Arc::new(self.state.clone());
         if is_due(time, state.time_millis()) {
-            self.comparison.put(state.clone());
+            self.divergence.schedule(state.clone());
         }
         self.published.send_replace(state);
-        Ok(Answers(answers))
+        Ok(BatchResults(responses))
     }
 
-    fn agree_on(&mut self, membership: StoredMembership) {
+    fn commit_membership(&mut self, membership: StoredMembership) {
         self.voters.send_replace(voters(&membership));
         self.membership = membership;
     }
@@ -109,26 +110,28 @@ impl Machine {
         }
         let new = self.state.issuance().records_from(recorded + 1);
         let rows: Vec<Row> = new.map(|record| issuance_row(record)).collect();
-        self.tables.note(rows);
+        self.tables.write_deferred(rows);
     }
 }
 
 /// Who votes already, or still: while one set of voters replaces another, both have to agree, and the former stands first.
-fn voters(agreed: &StoredMembership) -> BTreeSet<NodeId> {
-    let sets = agreed.membership().get_joint_config();
+fn voters(committed: &StoredMembership) -> BTreeSet<NodeId> {
+    let sets = committed.membership().get_joint_config();
     sets.first().cloned().unwrap_or_default()
 }
 
 /// What an entry does to the state; answers its proposals.
-pub(super) fn replay(state: &mut State, entry: &Entry) -> io::Result<Vec<Applied>> {
+pub(super) fn replay(state: &mut State, entry: &Entry) -> io::Result<Vec<ApplyResult>> {
     let index = entry.log_id.index;
     let Payload::Normal(batch) = &entry.payload else {
         state.skip(index);
         return Ok(Vec::new());
     };
-    let proposals = payload::proposals(batch)?;
-    let answers = proposals.iter().map(|one| state.apply(index, one));
-    Ok(answers.collect())
+    let proposals = payload::decode_batch(batch)?;
+    let responses = proposals
+        .iter()
+        .map(|proposal| state.apply(index, proposal));
+    Ok(responses.collect())
 }
 
 pub(super) fn issuance_row(record: &IssuanceRecord) -> Row {
@@ -139,9 +142,9 @@ pub(super) fn issuance_row(record: &IssuanceRecord) -> Row {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -153,16 +156,16 @@ impl RaftStateMachine<Types> for Machine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let answers = self.apply_entry(entry)?;
+            let responses = self.apply_entry(entry)?;
             if let Some(responder) = responder {
-                responder.send(answers);
+                responder.send(responses);
             }
         }
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
+        StateSnapshotBuilder {
             applied: self.applied,
             membership: self.membership.clone(),
             state: self.state.clone(),
@@ -176,13 +179,13 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        let is_from_a_peer = matches!(snapshot, SnapshotData::Received(_));
+        let is_from_peer = matches!(snapshot, SnapshotData::Received(_));
         let (snapshots, cluster) = (self.snapshots.clone(), self.cluster.clone());
-        let state = blocking(move || {
+        let state = run_blocking(move || {
             let file = match snapshot {
                 SnapshotData::Published(file) => snapshots.adopt(file)?,
                 SnapshotData::Received(received) => snapshots.publish(received)?,
-                SnapshotData::PutOff => {
+                SnapshotData::Deferred => {
                     return Err(io::Error::other("there is no snapshot to install"));
                 }
             };
@@ -200,16 +203,16 @@ impl RaftStateMachine<Types> for Machine {
         .await?;
         self.state = state;
         self.applied = meta.last_log_id;
-        self.agree_on(meta.last_membership.clone());
+        self.commit_membership(meta.last_membership.clone());
         let rows = self
             .state
             .issuance()
             .records_from(0)
             .map(|record| issuance_row(record))
             .collect();
-        self.tables.note(rows);
+        self.tables.write_deferred(rows);
         self.published.send_replace(Arc::new(self.state.clone()));
-        if is_from_a_peer {
+        if is_from_peer {
             let entry = self.state.log_index();
             tracing::info!(entry, "installed a snapshot from a peer");
         }
@@ -223,48 +226,49 @@ impl RaftStateMachine<Types> for Machine {
             return Ok(None);
         };
         Ok(Some(Snapshot {
-            meta: meta_of(file.header())?,
+            meta: snapshot_meta(file.header())?,
             snapshot: SnapshotData::Published(file),
         }))
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for StateSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, SnapshotData>, io::Error> {
-        let header = header_of(&self.cluster, &self.state, self.applied, &self.membership);
+        let header = snapshot_header(&self.cluster, &self.state, self.applied, &self.membership);
         let (state, snapshots) = (self.state.clone(), self.snapshots.clone());
-        let written = blocking(move || Ok(write_if_it_fits(&snapshots, &header, &state)?)).await?;
+        let written =
+            run_blocking(move || Ok(write_or_defer(&snapshots, &header, &state)?)).await?;
         Ok(match written {
             Some(file) => Snapshot {
-                meta: meta_of(file.header())?,
+                meta: snapshot_meta(file.header())?,
                 snapshot: SnapshotData::Published(file),
             },
             None => Snapshot {
                 meta: SnapshotMeta::default(),
-                snapshot: SnapshotData::PutOff,
+                snapshot: SnapshotData::Deferred,
             },
         })
     }
 }
 
 /// What a snapshot of this state takes, in bytes.
-pub(super) fn size(state: &State) -> u64 {
+pub(super) fn encoded_size(state: &State) -> u64 {
     state.encode().map(|chunk| chunk.len() as u64).sum()
 }
 
 /// Writes a snapshot, or puts it off where the disk has no room for it.
-fn write_if_it_fits(
-    snapshots: &Snapshots,
-    header: &Header,
+fn write_or_defer(
+    snapshots: &SnapshotStore,
+    header: &SnapshotHeader,
     state: &State,
 ) -> Result<Option<SnapshotFile>, StoreError> {
-    let bytes = size(state);
-    let admitted = snapshots.admit(bytes);
-    match admitted.and_then(|()| write(snapshots, header, state)) {
-        Err(full) if full.is_full() => {
-            snapshots.put_off(bytes, &full);
+    let bytes = encoded_size(state);
+    let space = snapshots.check_space(bytes);
+    match space.and_then(|()| write_snapshot(snapshots, header, state)) {
+        Err(error) if error.is_disk_full() => {
+            snapshots.defer(bytes, &error);
             Ok(None)
         }
         written => written.map(Some),
@@ -272,9 +276,9 @@ fn write_if_it_fits(
 }
 
 /// Writes a state into a snapshot file and publishes it. Where a peer's newer snapshot was installed meanwhile, that one is answered.
-pub(super) fn write(
-    snapshots: &Snapshots,
-    header: &Header,
+pub(super) fn write_snapshot(
+    snapshots: &SnapshotStore,
+    header: &SnapshotHeader,
     state: &State,
 ) -> Result<SnapshotFile, StoreError> {
     let mut writer = snapshots.create(header)?;
@@ -284,13 +288,13 @@ pub(super) fn write(
     snapshots.publish_unless_newer(writer.finish()?)
 }
 
-pub(super) fn header_of(
+pub(super) fn snapshot_header(
     cluster: &str,
     state: &State,
     applied: Option<LogId>,
     membership: &StoredMembership,
-) -> Header {
-    Header {
+) -> SnapshotHeader {
+    SnapshotHeader {
         cluster: cluster.to_owned(),
         level: state.mesh().level(),
         position: applied.as_ref().map(position),
@@ -298,7 +302,7 @@ pub(super) fn header_of(
     }
 }
 
-pub(super) fn meta_of(header: &Header) -> io::Result<SnapshotMeta> {
+pub(super) fn snapshot_meta(header: &SnapshotHeader) -> io::Result<SnapshotMeta> {
     Ok(SnapshotMeta {
         last_log_id: header.position.map(log_id),
         last_membership: super::wire::decode_stored_membership(header.membership.clone())?,
@@ -306,7 +310,7 @@ pub(super) fn meta_of(header: &Header) -> io::Result<SnapshotMeta> {
 }
 
 /// Runs what reads or writes files where it holds nothing up.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work)
@@ -323,14 +327,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_voter_counts_once_the_whole_change_is_agreed_on() {
+    fn new_voter_counts_once_the_whole_change_is_committed() {
         let (old, new) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 3]));
-        let agreed = |sets: Vec<BTreeSet<NodeId>>| {
+        let committed = |sets: Vec<BTreeSet<NodeId>>| {
             let nodes = [1, 2, 3].map(|id| (id, Peer::default()));
             let membership = Membership::new(sets, BTreeMap::from(nodes)).unwrap();
             voters(&StoredMembership::new(None, membership))
         };
-        assert_eq!(agreed(vec![old.clone(), new.clone()]), old);
-        assert_eq!(agreed(vec![new.clone()]), new);
+        assert_eq!(committed(vec![old.clone(), new.clone()]), old);
+        assert_eq!(committed(vec![new.clone()]), new);
     }
 }

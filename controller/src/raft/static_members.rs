@@ -10,39 +10,42 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1 as proto;
 
-use super::core::Core;
-use super::members::MembersError;
+use super::core::RaftNode;
+use super::members::MembershipError;
 use super::types::NodeId;
 use super::{MemberStatus, Raft};
-use crate::config::numbered;
+use crate::config::split_ordinal;
 
 /// How long a member that is named no more may be silent before it goes: it may be that only this controller's configuration is new.
-const DISMISS_AFTER: Duration = Duration::from_secs(60);
+const UNLISTED_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Raft {
     /// Authorizes a join without a token: the configuration must list the controller, and any
     /// member with its name must be unreachable.
-    pub(super) fn check_named(&self, join: &proto::JoinRequest) -> Result<(), Status> {
+    pub(super) fn check_listed(&self, join: &proto::JoinRequest) -> Result<(), Status> {
         let settings = &self.0.settings;
         if !settings.peers_are_members {
             return Err(Status::permission_denied(
                 "the join request has no controller token; create one with `maille token create --controller`",
             ));
         }
-        let is_named = settings.peers.contains(&join.peer_address)
+        let is_listed = settings.peers.contains(&join.peer_address)
             || is_sibling(&settings.advertise.peers, &join.peer_address);
-        if !is_named {
+        if !is_listed {
             // Perhaps not yet: a new configuration reaches one controller after the other.
             return Err(Status::unavailable(format!(
                 "the leader's configuration does not list {} among its peers",
                 join.peer_address
             )));
         }
-        let Some(lost) = self.namesake(join) else {
+        let Some(existing) = self.member_with_same_name(join) else {
             return Ok(());
         };
         let members = self.members();
-        if members.iter().any(|one| one.id == lost && one.is_reachable) {
+        if members
+            .iter()
+            .any(|status| status.id == existing && status.is_reachable)
+        {
             return Err(Status::unavailable(format!(
                 "the existing member named {} is still reachable",
                 join.name
@@ -52,28 +55,28 @@ impl Raft {
     }
 
     /// Removes members that are named no more and have been silent since the time that is kept in `silent`.
-    pub(super) async fn dismiss(
+    pub(super) async fn remove_unlisted(
         &self,
-        core: &Core,
-        silent: &mut BTreeMap<NodeId, Instant>,
-    ) -> Result<(), MembersError> {
+        core: &RaftNode,
+        unreachable_since: &mut BTreeMap<NodeId, Instant>,
+    ) -> Result<(), MembershipError> {
         let settings = &self.0.settings;
         if !settings.peers_are_members {
             return Ok(());
         }
-        let is_gone = |one: &MemberStatus| {
-            !one.is_reachable && !settings.peers.contains(&one.member.peer_address)
+        let is_gone = |status: &MemberStatus| {
+            !status.is_reachable && !settings.peers.contains(&status.member.peer_address)
         };
         let gone: BTreeMap<NodeId, String> = self
             .members()
             .into_iter()
             .filter(is_gone)
-            .map(|one| (one.id, one.member.name))
+            .map(|status| (status.id, status.member.name))
             .collect();
-        silent.retain(|id, _| gone.contains_key(id));
+        unreachable_since.retain(|id, _| gone.contains_key(id));
         for (id, name) in gone {
-            let since = *silent.entry(id).or_insert_with(Instant::now);
-            if since.elapsed() >= DISMISS_AFTER {
+            let since = *unreachable_since.entry(id).or_insert_with(Instant::now);
+            if since.elapsed() >= UNLISTED_TIMEOUT {
                 self.remove(core, id).await?;
                 tracing::info!(
                     name,
@@ -87,12 +90,12 @@ impl Raft {
 
 /// Whether two addresses differ in a controller's number alone. Then one is as good as named: a StatefulSet tells the controllers that are there of a
 /// higher count only once the new ones are ready.
-fn is_sibling(own: &str, other: &str) -> bool {
-    fn family(address: &str) -> Option<(&str, &str)> {
+fn is_sibling(local: &str, other: &str) -> bool {
+    fn without_ordinal(address: &str) -> Option<(&str, &str)> {
         let (name, domain) = address.split_once('.')?;
-        Some((numbered(name)?.0, domain))
+        Some((split_ordinal(name)?.0, domain))
     }
-    family(own).is_some_and(|own| family(other) == Some(own))
+    without_ordinal(local).is_some_and(|local| without_ordinal(other) == Some(local))
 }
 
 #[cfg(test)]
@@ -100,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn siblings_differ_in_their_number_alone() {
+    fn siblings_differ_only_in_their_ordinal() {
         let check = |other: &str, expected| {
             assert_eq!(is_sibling("c-0.mesh.test:4701", other), expected, "{other}");
         };

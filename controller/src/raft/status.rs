@@ -5,19 +5,19 @@ use std::time::Duration;
 use openraft::Instant;
 
 use super::Raft;
-use super::core::Core;
-use super::network::in_time;
+use super::core::RaftNode;
+use super::network::with_timeout;
 use super::types::NodeId;
-use crate::consensus::AgreementError;
+use crate::consensus::ConsensusError;
 use crate::model::Member;
 use xds_api::maille::v1 as proto;
 
 /// How long another controller may take to take renewals.
-const CALL_LIMIT: Duration = Duration::from_secs(1);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This controller's Raft, in numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Status {
+pub struct RaftStatus {
     /// The leader's name; empty where there is none.
     pub leader: String,
     /// The election term.
@@ -55,9 +55,9 @@ pub struct MemberStatus {
 
 impl Raft {
     /// This controller's Raft, in numbers.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftStatus {
         let Some(core) = self.core() else {
-            return Status::default();
+            return RaftStatus::default();
         };
         let metrics = core.metrics();
         let index = |id: &Option<super::types::LogId>| id.as_ref().map_or(0, |id| id.index);
@@ -65,8 +65,8 @@ impl Raft {
             .stores
             .snapshots
             .current()
-            .map_or(0, |snapshot| snapshot.inspection().bytes);
-        Status {
+            .map_or(0, |snapshot| snapshot.info().bytes);
+        RaftStatus {
             leader: metrics
                 .current_leader
                 .map(|leader| self.name_of(leader))
@@ -103,28 +103,28 @@ impl Raft {
             });
             let is_self = *id == core.node;
             // A learner to which nothing has been replicated yet stands there with nothing: it lacks all.
-            let held = metrics
+            let match_index = metrics
                 .replication
                 .as_ref()
-                .and_then(|all| all.get(id))
+                .and_then(|by_node| by_node.get(id))
                 .map(|matched| matched.as_ref().map_or(0, |matched| matched.index));
             MemberStatus {
                 id: *id,
                 member,
                 is_voter: voters.contains(id),
                 is_leader: metrics.current_leader == Some(*id),
-                is_reachable: is_self || self.has_answered(&metrics, *id),
+                is_reachable: is_self || self.is_reachable(&metrics, *id),
                 lag: match is_self {
                     true => 0,
-                    false => held.map_or(0, |held| last.saturating_sub(held)),
+                    false => match_index.map_or(0, |match_index| last.saturating_sub(match_index)),
                 },
             }
         };
         membership.nodes().map(describe).collect()
     }
 
-    fn has_answered(&self, metrics: &super::core::Metrics, node: NodeId) -> bool {
-        answered_within(metrics, node, self.0.settings.timing.election_most)
+    fn is_reachable(&self, metrics: &super::core::EngineMetrics, node: NodeId) -> bool {
+        acked_within(metrics, node, self.0.settings.timing.election_max)
     }
 
     pub(super) fn name_of(&self, node: NodeId) -> String {
@@ -136,36 +136,36 @@ impl Raft {
     }
 
     /// Tells the leader which leases were renewed here.
-    pub(super) async fn pass_leases_on(
+    pub(super) async fn forward_lease_renewals(
         &self,
         leases: Vec<proto::LeaseId>,
-    ) -> Result<(), AgreementError> {
+    ) -> Result<(), ConsensusError> {
         let core = self.require_core()?;
         let leader = self
-            .find_leader(tokio::time::Instant::now() + CALL_LIMIT)
+            .wait_for_leader(tokio::time::Instant::now() + RENEWAL_TIMEOUT)
             .await?;
         if leader == core.node {
             if let Some(sink) = self.0.leases.get() {
                 sink.renew(&leases);
             }
-            return check_majority(&core);
+            return require_quorum(&core);
         }
         let unavailable = |text: String| {
-            AgreementError::Unavailable(format!(
+            ConsensusError::Unavailable(format!(
                 "the leader did not accept the lease renewals: {text}"
             ))
         };
-        let called = self.within(|| core.call(leader));
+        let connection = self.in_runtime(|| core.client_for(leader));
         let (mut client, envelope) =
-            called.ok_or_else(|| unavailable("it is no longer a member".into()))?;
+            connection.ok_or_else(|| unavailable("it is no longer a member".into()))?;
         let request = proto::RenewLeasesRequest {
             envelope: Some(envelope),
             leases,
         };
-        let answer = in_time(CALL_LIMIT, client.renew_leases(request))
+        let response = with_timeout(RENEWAL_TIMEOUT, client.renew_leases(request))
             .await
             .map_err(|status| unavailable(status.message().to_owned()))?;
-        match answer.not_leader {
+        match response.not_leader {
             true => Err(unavailable("it is no longer the leader".into())),
             false => Ok(()),
         }
@@ -173,35 +173,38 @@ impl Raft {
 }
 
 /// On a leader: refuses renewals where no majority answers it, for another may lead by now.
-pub(super) fn check_majority(core: &Core) -> Result<(), AgreementError> {
-    if silence(core) > CALL_LIMIT {
+pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
+    if time_since_contact(core) > RENEWAL_TIMEOUT {
         let text = "the leader cannot reach a quorum";
-        return Err(AgreementError::Unavailable(text.into()));
+        return Err(ConsensusError::Unavailable(text.into()));
     }
     Ok(())
 }
 
 /// Whether a leader heard of a member within some time.
-pub(super) fn answered_within(
-    metrics: &super::core::Metrics,
+pub(super) fn acked_within(
+    metrics: &super::core::EngineMetrics,
     node: NodeId,
-    time: Duration,
+    window: Duration,
 ) -> bool {
-    let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&node));
-    let acked = heard.and_then(|acked| acked.as_ref());
-    acked.is_some_and(|acked| acked.elapsed() < time)
+    let heartbeat = metrics
+        .heartbeat
+        .as_ref()
+        .and_then(|by_node| by_node.get(&node));
+    let acked = heartbeat.and_then(|acked| acked.as_ref());
+    acked.is_some_and(|acked| acked.elapsed() < window)
 }
 
 /// How long ago this member heard of a leader, or, on a leader, of a quorum.
-pub(super) fn silence(core: &Core) -> Duration {
+pub(super) fn time_since_contact(core: &RaftNode) -> Duration {
     let metrics = core.metrics();
-    let leads = metrics.current_leader == Some(core.node);
+    let is_leader = metrics.current_leader == Some(core.node);
     let mut voters = metrics.membership_config.membership().voter_ids();
     let is_alone = voters.all(|voter| voter == core.node);
     match metrics.last_quorum_acked {
         // Nobody acknowledges a majority of one.
-        _ if leads && is_alone => Duration::ZERO,
-        Some(acked) if leads => acked.elapsed(),
-        _ => core.silence(),
+        _ if is_leader && is_alone => Duration::ZERO,
+        Some(acked) if is_leader => acked.elapsed(),
+        _ => core.since_leader_contact(),
     }
 }

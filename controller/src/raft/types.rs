@@ -7,7 +7,7 @@ use openraft::alias::{LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftLeaderIdExt, RaftVote};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::model::Applied;
+use crate::model::ApplyResult;
 use crate::store::log;
 
 /// A member's id in the cluster. Never used twice.
@@ -16,8 +16,8 @@ pub type NodeId = u64;
 openraft::declare_raft_types!(
     /// The types of this cluster.
     pub(super) Types:
-        D = Batch,
-        R = Answers,
+        D = ProposalBatch,
+        R = BatchResults,
         NodeId = NodeId,
         Node = Peer,
 );
@@ -26,7 +26,7 @@ pub(super) type LogId = LogIdOf<Types>;
 pub(super) type Vote = VoteOf<Types>;
 pub(super) type LeaderId = openraft::alias::LeaderIdOf<Types>;
 pub(super) type Entry = openraft::alias::EntryOf<Types>;
-pub(super) type Payload = openraft::EntryPayload<Batch, NodeId, Peer>;
+pub(super) type Payload = openraft::EntryPayload<ProposalBatch, NodeId, Peer>;
 pub(super) type Membership = openraft::Membership<NodeId, Peer>;
 pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
@@ -42,20 +42,20 @@ pub(super) struct Peer {
 
 /// What one log entry carries: proposals, as `batch` frames them.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Batch(pub(super) Bytes);
+pub(super) struct ProposalBatch(pub(super) Bytes);
 
 /// The answers to a batch's proposals, in their order. Only where somebody waits for them.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct Answers(pub(super) Vec<Applied>);
+pub(super) struct BatchResults(pub(super) Vec<ApplyResult>);
 
-impl fmt::Debug for Batch {
+impl fmt::Debug for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Never the content: it holds hashes and ciphertexts, and logs are read by many.
         write!(f, "Batch({} bytes)", self.0.len())
     }
 }
 
-impl fmt::Display for Batch {
+impl fmt::Display for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self:?}")
     }
@@ -63,29 +63,29 @@ impl fmt::Display for Batch {
 
 // openraft's `serde` feature asks for these. Neither the disk nor the wire uses them: see `payload` and `wire`.
 
-impl Serialize for Batch {
+impl Serialize for ProposalBatch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Batch {
+impl<'de> Deserialize<'de> for ProposalBatch {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Vec::<u8>::deserialize(deserializer).map(|bytes| Self(bytes.into()))
     }
 }
 
-impl Serialize for Answers {
+impl Serialize for BatchResults {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.iter().map(|applied| applied.encode().to_vec()))
     }
 }
 
-impl<'de> Deserialize<'de> for Answers {
+impl<'de> Deserialize<'de> for BatchResults {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let encoded = Vec::<Vec<u8>>::deserialize(deserializer)?;
         let decode =
-            |bytes: Vec<u8>| Applied::decode(bytes.into()).map_err(serde::de::Error::custom);
+            |bytes: Vec<u8>| ApplyResult::decode(bytes.into()).map_err(serde::de::Error::custom);
         encoded
             .into_iter()
             .map(decode)
@@ -115,6 +115,6 @@ pub(super) fn stored_vote(vote: &Vote) -> log::Vote {
     }
 }
 
-pub(super) fn vote(stored: log::Vote) -> Vote {
+pub(super) fn from_stored_vote(stored: log::Vote) -> Vote {
     Vote::from_leader_id(LeaderId::new(stored.term, stored.node), stored.committed)
 }

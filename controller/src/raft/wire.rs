@@ -10,7 +10,8 @@ use prost::Message;
 
 use super::payload::{self, PayloadError};
 use super::types::{
-    LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position, stored_vote, vote,
+    LogId, SnapshotMeta, StoredMembership, Types, Vote, from_stored_vote, log_id, position,
+    stored_vote,
 };
 use crate::store::log;
 
@@ -27,7 +28,7 @@ pub(super) enum WireError {
     #[error("a peer message has kind {found}, expected {expected}")]
     Kind { found: u8, expected: u8 },
     #[error("a peer message is truncated or lacks a field")]
-    Short,
+    Truncated,
     #[error("cannot decode a peer message")]
     Malformed(#[from] prost::DecodeError),
     #[error("cannot decode a log entry from a peer")]
@@ -84,7 +85,7 @@ struct AppendRow {
 
 /// `higher` or `conflict` where it was refused; else the last entry that matches.
 #[derive(Clone, PartialEq, Message)]
-struct AppendedRow {
+struct AppendResponseRow {
     #[prost(message, optional, tag = "1")]
     matching: Option<LogIdRow>,
     #[prost(message, optional, tag = "2")]
@@ -104,7 +105,7 @@ struct VoteRequestRow {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct VoteAnswerRow {
+struct VoteResponseRow {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteRow>,
     #[prost(bool, tag = "2")]
@@ -125,15 +126,15 @@ struct TransferRow {
 
 /// Both unset: accepted.
 #[derive(Clone, PartialEq, Message)]
-struct TransferAnswerRow {
+struct TransferResponseRow {
     #[prost(message, optional, tag = "1")]
-    vote_changed: Option<Votes>,
+    vote_changed: Option<VoteMismatch>,
     #[prost(message, optional, tag = "2")]
-    not_flushed: Option<LogIds>,
+    not_flushed: Option<LogIdMismatch>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Votes {
+struct VoteMismatch {
     #[prost(message, optional, tag = "1")]
     expected: Option<VoteRow>,
     #[prost(message, optional, tag = "2")]
@@ -141,7 +142,7 @@ struct Votes {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct LogIds {
+struct LogIdMismatch {
     #[prost(message, optional, tag = "1")]
     expected: Option<LogIdRow>,
     #[prost(message, optional, tag = "2")]
@@ -168,10 +169,10 @@ struct StoredMembershipRow {
 
 /// A wish on its way to who can fulfil it.
 #[derive(Clone, PartialEq, Message)]
-struct WishRow {
+struct LeaderRequestRow {
     /// 1: hand leadership over · 2: remove a member · 3: lead.
     #[prost(uint32, tag = "1")]
-    what: u32,
+    op: u32,
     /// Which member; 0 with 1: the voter that is furthest along.
     #[prost(uint64, tag = "2")]
     node: u64,
@@ -179,29 +180,29 @@ struct WishRow {
 
 /// What an administrator wants of the leader, or a leader of a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum LeaderRequest {
     /// That it hands leadership over; to `None`: to the voter that is furthest along.
-    HandOver(Option<u64>),
+    Transfer(Option<u64>),
     /// That it removes a member.
     Remove(u64),
     /// That a voter leads, since the leader's disk is nearly full. It says whether its own has room; then leadership is handed over.
-    Lead,
+    CanLead,
 }
 
 /// The kinds of messages; the numbers are part of the format.
 pub(super) mod kind {
     pub(in crate::raft) const APPEND: u8 = 1;
-    pub(in crate::raft) const APPENDED: u8 = 2;
+    pub(in crate::raft) const APPEND_RESPONSE: u8 = 2;
     pub(in crate::raft) const VOTE: u8 = 3;
-    pub(in crate::raft) const VOTED: u8 = 4;
+    pub(in crate::raft) const VOTE_RESPONSE: u8 = 4;
     pub(in crate::raft) const TRANSFER: u8 = 5;
-    pub(in crate::raft) const TRANSFERRED: u8 = 6;
+    pub(in crate::raft) const TRANSFER_RESPONSE: u8 = 6;
     pub(in crate::raft) const SNAPSHOT: u8 = 7;
-    pub(in crate::raft) const INSTALLED: u8 = 8;
-    pub(in crate::raft) const WISH: u8 = 9;
+    pub(in crate::raft) const SNAPSHOT_RESPONSE: u8 = 8;
+    pub(in crate::raft) const LEADER_REQUEST: u8 = 9;
 }
 
-fn put(kind: u8, row: &impl Message) -> Bytes {
+fn encode_message(kind: u8, row: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(2 + row.encoded_len());
     out.put_u8(FORMAT as u8);
     out.put_u8(kind);
@@ -215,9 +216,9 @@ pub(super) fn kind_of(bytes: &Bytes) -> Option<u8> {
     bytes.get(1).copied()
 }
 
-fn take<M: Message + Default>(expected: u8, mut bytes: Bytes) -> Result<M, WireError> {
+fn decode_message<M: Message + Default>(expected: u8, mut bytes: Bytes) -> Result<M, WireError> {
     if bytes.len() < 2 {
-        return Err(WireError::Short);
+        return Err(WireError::Truncated);
     }
     let head = bytes.split_to(2);
     if u32::from(head[0]) != FORMAT {
@@ -266,8 +267,8 @@ fn put_vote(vote: &Vote) -> VoteRow {
 }
 
 fn get_vote(row: Option<VoteRow>) -> Result<Vote, WireError> {
-    let row = row.ok_or(WireError::Short)?;
-    Ok(vote(log::Vote {
+    let row = row.ok_or(WireError::Truncated)?;
+    Ok(from_stored_vote(log::Vote {
         term: row.term,
         node: row.node,
         committed: row.committed,
@@ -276,7 +277,7 @@ fn get_vote(row: Option<VoteRow>) -> Result<Vote, WireError> {
 
 pub(super) fn encode_append(request: AppendEntriesRequest<Types>) -> Bytes {
     let entries = request.entries.into_iter().map(|entry| {
-        let stored = payload::store(entry);
+        let stored = payload::to_stored(entry);
         EntryRow {
             id: Some(put_position(stored.position)),
             kind: stored.kind.into(),
@@ -289,16 +290,16 @@ pub(super) fn encode_append(request: AppendEntriesRequest<Types>) -> Bytes {
         entries: entries.collect(),
         committed: request.leader_commit.as_ref().map(put_id),
     };
-    put(kind::APPEND, &row)
+    encode_message(kind::APPEND, &row)
 }
 
 pub(super) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<Types>, WireError> {
-    let row: AppendRow = take(kind::APPEND, bytes)?;
+    let row: AppendRow = decode_message(kind::APPEND, bytes)?;
     let mut entries = Vec::with_capacity(row.entries.len());
     for entry in row.entries {
-        entries.push(payload::load(log::Entry {
-            position: get_position(entry.id.ok_or(WireError::Short)?),
-            kind: u8::try_from(entry.kind).map_err(|_| WireError::Short)?,
+        entries.push(payload::from_stored(log::Entry {
+            position: get_position(entry.id.ok_or(WireError::Truncated)?),
+            kind: u8::try_from(entry.kind).map_err(|_| WireError::Truncated)?,
             payload: entry.payload,
         })?);
     }
@@ -310,18 +311,18 @@ pub(super) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<Types>,
     })
 }
 
-pub(super) fn encode_appended(result: &StreamAppendResult<Types>) -> Bytes {
-    let mut row = AppendedRow::default();
+pub(super) fn encode_append_response(result: &StreamAppendResult<Types>) -> Bytes {
+    let mut row = AppendResponseRow::default();
     match result {
         Ok(matching) => row.matching = matching.as_ref().map(put_id),
         Err(StreamAppendError::Conflict(id)) => row.conflict = Some(put_id(id)),
         Err(StreamAppendError::HigherVote(vote)) => row.higher = Some(put_vote(vote)),
     }
-    put(kind::APPENDED, &row)
+    encode_message(kind::APPEND_RESPONSE, &row)
 }
 
-pub(super) fn decode_appended(bytes: Bytes) -> Result<StreamAppendResult<Types>, WireError> {
-    let row: AppendedRow = take(kind::APPENDED, bytes)?;
+pub(super) fn decode_append_response(bytes: Bytes) -> Result<StreamAppendResult<Types>, WireError> {
+    let row: AppendResponseRow = decode_message(kind::APPEND_RESPONSE, bytes)?;
     Ok(match (row.higher, row.conflict) {
         (Some(higher), _) => Err(StreamAppendError::HigherVote(get_vote(Some(higher))?)),
         (None, Some(conflict)) => Err(StreamAppendError::Conflict(get_id(conflict))),
@@ -335,11 +336,11 @@ pub(super) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {
         last: request.last_log_id.as_ref().map(put_id),
         transfer: request.leadership_transfer,
     };
-    put(kind::VOTE, &row)
+    encode_message(kind::VOTE, &row)
 }
 
 pub(super) fn decode_vote(bytes: Bytes) -> Result<VoteRequest<Types>, WireError> {
-    let row: VoteRequestRow = take(kind::VOTE, bytes)?;
+    let row: VoteRequestRow = decode_message(kind::VOTE, bytes)?;
     Ok(VoteRequest {
         vote: get_vote(row.vote)?,
         last_log_id: row.last.map(get_id),
@@ -347,17 +348,17 @@ pub(super) fn decode_vote(bytes: Bytes) -> Result<VoteRequest<Types>, WireError>
     })
 }
 
-pub(super) fn encode_voted(response: &VoteResponse<Types>) -> Bytes {
-    let row = VoteAnswerRow {
+pub(super) fn encode_vote_response(response: &VoteResponse<Types>) -> Bytes {
+    let row = VoteResponseRow {
         vote: Some(put_vote(&response.vote)),
         granted: response.vote_granted,
         last: response.last_log_id.as_ref().map(put_id),
     };
-    put(kind::VOTED, &row)
+    encode_message(kind::VOTE_RESPONSE, &row)
 }
 
-pub(super) fn decode_voted(bytes: Bytes) -> Result<VoteResponse<Types>, WireError> {
-    let row: VoteAnswerRow = take(kind::VOTED, bytes)?;
+pub(super) fn decode_vote_response(bytes: Bytes) -> Result<VoteResponse<Types>, WireError> {
+    let row: VoteResponseRow = decode_message(kind::VOTE_RESPONSE, bytes)?;
     Ok(VoteResponse {
         vote: get_vote(row.vote)?,
         vote_granted: row.granted,
@@ -371,11 +372,11 @@ pub(super) fn encode_transfer(request: &TransferLeaderRequest<Types>) -> Bytes {
         to: *request.to_node_id(),
         last: request.last_log_id().map(put_id),
     };
-    put(kind::TRANSFER, &row)
+    encode_message(kind::TRANSFER, &row)
 }
 
 pub(super) fn decode_transfer(bytes: Bytes) -> Result<TransferLeaderRequest<Types>, WireError> {
-    let row: TransferRow = take(kind::TRANSFER, bytes)?;
+    let row: TransferRow = decode_message(kind::TRANSFER, bytes)?;
     Ok(TransferLeaderRequest::new(
         get_vote(row.from)?,
         row.to,
@@ -383,28 +384,30 @@ pub(super) fn decode_transfer(bytes: Bytes) -> Result<TransferLeaderRequest<Type
     ))
 }
 
-pub(super) fn encode_transferred(response: &TransferLeaderResponse<Types>) -> Bytes {
-    let mut row = TransferAnswerRow::default();
+pub(super) fn encode_transfer_response(response: &TransferLeaderResponse<Types>) -> Bytes {
+    let mut row = TransferResponseRow::default();
     match response {
         Ok(()) => {}
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-            row.vote_changed = Some(Votes {
+            row.vote_changed = Some(VoteMismatch {
                 expected: Some(put_vote(expected)),
                 actual: Some(put_vote(actual)),
             });
         }
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-            row.not_flushed = Some(LogIds {
+            row.not_flushed = Some(LogIdMismatch {
                 expected: expected.as_ref().map(put_id),
                 actual: actual.as_ref().map(put_id),
             });
         }
     }
-    put(kind::TRANSFERRED, &row)
+    encode_message(kind::TRANSFER_RESPONSE, &row)
 }
 
-pub(super) fn decode_transferred(bytes: Bytes) -> Result<TransferLeaderResponse<Types>, WireError> {
-    let row: TransferAnswerRow = take(kind::TRANSFERRED, bytes)?;
+pub(super) fn decode_transfer_response(
+    bytes: Bytes,
+) -> Result<TransferLeaderResponse<Types>, WireError> {
+    let row: TransferResponseRow = decode_message(kind::TRANSFER_RESPONSE, bytes)?;
     Ok(match (row.vote_changed, row.not_flushed) {
         (Some(votes), _) => Err(TransferLeaderError::VoteChanged {
             expected: get_vote(votes.expected)?,
@@ -424,11 +427,11 @@ pub(super) fn encode_snapshot(vote: &Vote, meta: &SnapshotMeta) -> Bytes {
         last: meta.last_log_id.as_ref().map(put_id),
         membership: encode_stored_membership(&meta.last_membership),
     };
-    put(kind::SNAPSHOT, &row)
+    encode_message(kind::SNAPSHOT, &row)
 }
 
 pub(super) fn decode_snapshot(bytes: Bytes) -> Result<(Vote, SnapshotMeta), WireError> {
-    let row: SnapshotRow = take(kind::SNAPSHOT, bytes)?;
+    let row: SnapshotRow = decode_message(kind::SNAPSHOT, bytes)?;
     let meta = SnapshotMeta {
         last_log_id: row.last.map(get_id),
         last_membership: decode_stored_membership(row.membership)?,
@@ -436,38 +439,38 @@ pub(super) fn decode_snapshot(bytes: Bytes) -> Result<(Vote, SnapshotMeta), Wire
     Ok((get_vote(row.vote)?, meta))
 }
 
-pub(super) fn encode_installed(response: &SnapshotResponse<Types>) -> Bytes {
-    let row = VoteAnswerRow {
+pub(super) fn encode_snapshot_response(response: &SnapshotResponse<Types>) -> Bytes {
+    let row = VoteResponseRow {
         vote: Some(put_vote(&response.vote)),
-        ..VoteAnswerRow::default()
+        ..VoteResponseRow::default()
     };
-    put(kind::INSTALLED, &row)
+    encode_message(kind::SNAPSHOT_RESPONSE, &row)
 }
 
-pub(super) fn decode_installed(bytes: Bytes) -> Result<SnapshotResponse<Types>, WireError> {
-    let row: VoteAnswerRow = take(kind::INSTALLED, bytes)?;
+pub(super) fn decode_snapshot_response(bytes: Bytes) -> Result<SnapshotResponse<Types>, WireError> {
+    let row: VoteResponseRow = decode_message(kind::SNAPSHOT_RESPONSE, bytes)?;
     Ok(SnapshotResponse::new(get_vote(row.vote)?))
 }
 
-pub(super) fn encode_wish(wish: Wish) -> Bytes {
-    let row = match wish {
-        Wish::HandOver(to) => WishRow {
-            what: 1,
+pub(super) fn encode_leader_request(request: LeaderRequest) -> Bytes {
+    let row = match request {
+        LeaderRequest::Transfer(to) => LeaderRequestRow {
+            op: 1,
             node: to.unwrap_or_default(),
         },
-        Wish::Remove(node) => WishRow { what: 2, node },
-        Wish::Lead => WishRow { what: 3, node: 0 },
+        LeaderRequest::Remove(node) => LeaderRequestRow { op: 2, node },
+        LeaderRequest::CanLead => LeaderRequestRow { op: 3, node: 0 },
     };
-    put(kind::WISH, &row)
+    encode_message(kind::LEADER_REQUEST, &row)
 }
 
-pub(super) fn decode_wish(bytes: Bytes) -> Result<Wish, WireError> {
-    let row: WishRow = take(kind::WISH, bytes)?;
-    match row.what {
-        1 => Ok(Wish::HandOver((row.node != 0).then_some(row.node))),
-        2 => Ok(Wish::Remove(row.node)),
-        3 => Ok(Wish::Lead),
-        _ => Err(WireError::Short),
+pub(super) fn decode_leader_request(bytes: Bytes) -> Result<LeaderRequest, WireError> {
+    let row: LeaderRequestRow = decode_message(kind::LEADER_REQUEST, bytes)?;
+    match row.op {
+        1 => Ok(LeaderRequest::Transfer((row.node != 0).then_some(row.node))),
+        2 => Ok(LeaderRequest::Remove(row.node)),
+        3 => Ok(LeaderRequest::CanLead),
+        _ => Err(WireError::Truncated),
     }
 }
 

@@ -9,17 +9,17 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use xds_api::maille::v1::LeaseId;
 
-use super::table::{Lease, Table};
-use crate::consensus::{Agreement, LeaseSink};
-use crate::model::command::{EndInstances, InstanceEnd};
+use super::table::{LeaseKey, LeaseTable};
+use crate::consensus::{Consensus, LeaseSink};
+use crate::model::command::{InstanceRemoval, RemoveInstances};
 use crate::model::{Command, Name, Proposal};
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
 /// Between two looks: a fraction of a lease, and cheap at tens of thousands of instances.
-const LOOK: Duration = Duration::from_secs(1);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Ends in one entry.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 /// The leases at this controller; they count while it leads. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -29,29 +29,29 @@ pub struct Leases {
 
 #[derive(Debug)]
 struct Inner {
-    table: Mutex<Table>,
-    held: Gauge,
-    ended: Counter,
+    table: Mutex<LeaseTable>,
+    retained: Gauge,
+    expired: Counter,
 }
 
 impl Leases {
     /// An empty table with its metrics.
     pub fn new(metrics: &Metrics) -> Self {
-        let (held, ended) = (Gauge::default(), Counter::default());
+        let (retained, expired) = (Gauge::default(), Counter::default());
         metrics.register(|registry| {
             let text =
                 "Instances whose lease has expired but that are retained because too many leases expired at once";
-            registry.register("leases_held", text, held.clone());
+            registry.register("leases_held", text, retained.clone());
             registry.register(
                 "leases_ended",
                 "Instances removed because their lease expired",
-                ended.clone(),
+                expired.clone(),
             );
         });
         let inner = Inner {
             table: Mutex::default(),
-            held,
-            ended,
+            retained,
+            expired,
         };
         Self {
             inner: Arc::new(inner),
@@ -59,17 +59,17 @@ impl Leases {
     }
 
     /// Watches over the leases until the stage stops.
-    pub fn start(&self, stage: &Stage, agreement: Arc<dyn Agreement>, controller: &str) {
-        let watch = watch(
+    pub fn start(&self, stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) {
+        let task = run(
             self.clone(),
-            agreement,
+            consensus,
             format!("controller {controller}"),
             stage.stopping(),
         );
-        stage.vital("leases", watch);
+        stage.spawn_critical("leases", task);
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, LeaseTable> {
         self.inner
             .table
             .lock()
@@ -77,29 +77,29 @@ impl Leases {
     }
 
     /// One look. Answers the writes that it calls for.
-    fn look(&self, agreement: &dyn Agreement, now: Instant) -> Vec<EndInstances> {
-        let state = agreement.state().borrow().clone();
-        let found = self.table().look(state.mesh(), now);
-        let held = i64::try_from(found.held).unwrap_or(i64::MAX);
-        alarm(self.inner.held.set(held), held);
-        let ends: Vec<InstanceEnd> = found
-            .ended
+    fn collect_expired(&self, consensus: &dyn Consensus, now: Instant) -> Vec<RemoveInstances> {
+        let state = consensus.state().borrow().clone();
+        let expiry = self.table().expire(state.mesh(), now);
+        let retained = i64::try_from(expiry.retained).unwrap_or(i64::MAX);
+        log_mass_expiry(self.inner.retained.set(retained), retained);
+        let ends: Vec<InstanceRemoval> = expiry
+            .expired
             .into_iter()
-            .map(|lease| InstanceEnd {
+            .map(|lease| InstanceRemoval {
                 name: lease.name,
                 generation: lease.generation,
             })
             .collect();
-        ends.chunks(BATCH)
-            .map(|ends| EndInstances {
-                ends: ends.to_vec(),
+        ends.chunks(BATCH_SIZE)
+            .map(|ends| RemoveInstances {
+                removals: ends.to_vec(),
             })
             .collect()
     }
 }
 
 /// Says when some begin to be held, and when none is any more.
-fn alarm(before: i64, held: i64) {
+fn log_mass_expiry(before: i64, held: i64) {
     match (before, held) {
         (0, 1..) => error!(
             held,
@@ -120,11 +120,11 @@ impl LeaseSink for Leases {
                 namespace: id.namespace.clone(),
                 name: id.name.clone(),
             };
-            let lease = Lease {
+            let lease = LeaseKey {
                 name,
                 generation: id.generation,
             };
-            if !table.knows(&lease) {
+            if !table.contains(&lease) {
                 unknown.push(id.clone());
             }
             table.renew(lease, now);
@@ -133,54 +133,58 @@ impl LeaseSink for Leases {
     }
 }
 
-async fn watch(
+async fn run(
     leases: Leases,
-    agreement: Arc<dyn Agreement>,
+    consensus: Arc<dyn Consensus>,
     author: String,
     stopping: CancellationToken,
 ) {
-    let mut leads = agreement.leads();
+    let mut is_leader = consensus.leader_watch();
     loop {
         leases.table().clear();
-        leases.inner.held.set(0);
+        leases.inner.retained.set(0);
         tokio::select! {
             () = stopping.cancelled() => return,
-            led = leads.wait_for(|leads| *leads) => if led.is_err() { return },
+            elected = is_leader.wait_for(|is_leader| *is_leader) => if elected.is_err() { return },
         }
         tokio::select! {
             () = stopping.cancelled() => return,
-            lost = leads.wait_for(|leads| !*leads) => if lost.is_err() { return },
-            () = lead(&leases, agreement.as_ref(), &author) => {}
+            lost = is_leader.wait_for(|is_leader| !*is_leader) => if lost.is_err() { return },
+            () = expire_loop(&leases, consensus.as_ref(), &author) => {}
         }
     }
 }
 
-async fn lead(leases: &Leases, agreement: &dyn Agreement, author: &str) {
-    let mut clock = tokio::time::interval(LOOK);
-    clock.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+async fn expire_loop(leases: &Leases, consensus: &dyn Consensus, author: &str) {
+    let mut ticker = tokio::time::interval(EXPIRY_INTERVAL);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        clock.tick().await;
-        for ends in leases.look(agreement, Instant::now()) {
-            let count = ends.ends.len() as u64;
-            let names: Vec<String> = ends.ends.iter().map(|end| end.name.to_string()).collect();
+        ticker.tick().await;
+        for batch in leases.collect_expired(consensus, Instant::now()) {
+            let count = batch.removals.len() as u64;
+            let names: Vec<String> = batch
+                .removals
+                .iter()
+                .map(|end| end.name.to_string())
+                .collect();
             let proposal = Proposal {
                 author: author.to_owned(),
                 client: String::new(),
                 sequence: 0,
                 time_millis: 0,
-                command: Command::EndInstances(ends),
+                command: Command::RemoveInstances(batch),
             };
             // What could not be written is found again at the next look.
-            match agreement.propose(proposal).await {
+            match consensus.propose(proposal).await {
                 Ok(_) => {
-                    leases.inner.ended.inc_by(count);
+                    leases.inner.expired.inc_by(count);
                     info!(
                         instances = names.join(" "),
                         "leases expired; removed the instances from the mesh"
                     );
                 }
-                Err(failure) => {
-                    warn!(%failure, count, "cannot remove instances whose lease has expired")
+                Err(error) => {
+                    warn!(failure = %error, count, "cannot remove instances whose lease has expired")
                 }
             }
         }

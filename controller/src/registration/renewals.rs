@@ -8,93 +8,93 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use xds_api::maille::v1::LeaseId;
 
-use crate::consensus::Agreement;
+use crate::consensus::Consensus;
 use crate::supervise::Stage;
 
 /// How long renewals are gathered: far below a lease, and one call instead of thousands.
-const GATHER: Duration = Duration::from_millis(500);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 /// Renewals in one call: some megabyte.
-const BATCH: usize = 10_000;
+const BATCH_SIZE: usize = 10_000;
 /// Renewals that wait: one a registered instance. What comes beyond is refused and comes again a third of a lease later.
-const WAITING: usize = 100_000;
+const MAX_PENDING: usize = 100_000;
 /// Where none gets through for so long, clients are sent elsewhere: an election is over in a second, and they have another two thirds of a lease.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SHED_AFTER: Duration = Duration::from_secs(3);
 /// So many clients a second: where nobody leads they find nothing better, and each costs a handshake.
-const SENT_AWAY: u32 = 100;
+const MAX_SHED_PER_SEC: u32 = 100;
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Renewals {
-    waiting: Arc<Mutex<HashMap<(String, String), u64>>>,
-    way: Arc<Mutex<Way>>,
+pub(super) struct RenewalBatcher {
+    pending: Arc<Mutex<HashMap<(String, String), u64>>>,
+    shedder: Arc<Mutex<LoadShedder>>,
 }
 
 /// The way to the leader.
 #[derive(Debug, Default)]
-struct Way {
+struct LoadShedder {
     /// When the first went that has not got through.
     blocked_since: Option<Instant>,
     /// When the second began in which clients were last sent elsewhere, and how many renewed since.
-    second: Option<(Instant, u32)>,
+    window: Option<(Instant, u32)>,
 }
 
-impl Way {
-    fn sends_away(&mut self, now: Instant) -> bool {
+impl LoadShedder {
+    fn should_shed(&mut self, now: Instant) -> bool {
         let blocked = self.blocked_since.map(|since| now.duration_since(since));
-        if blocked.is_none_or(|blocked| blocked < PATIENCE) {
+        if blocked.is_none_or(|blocked| blocked < SHED_AFTER) {
             return false;
         }
-        let second = self.second;
-        let second = second.filter(|(began, _)| now.duration_since(*began).as_secs() == 0);
-        let (began, before) = second.unwrap_or((now, 0));
-        self.second = Some((began, before.saturating_add(1)));
-        before < SENT_AWAY
+        let window = self.window;
+        let window = window.filter(|(start, _)| now.duration_since(*start).as_secs() == 0);
+        let (start, count) = window.unwrap_or((now, 0));
+        self.window = Some((start, count.saturating_add(1)));
+        count < MAX_SHED_PER_SEC
     }
 }
 
-impl Renewals {
+impl RenewalBatcher {
     /// Starts the task that sends.
-    pub(super) fn start(stage: &Stage, agreement: Arc<dyn Agreement>) -> Self {
+    pub(super) fn start(stage: &Stage, consensus: Arc<dyn Consensus>) -> Self {
         let renewals = Self::default();
-        stage.vital(
+        stage.spawn_critical(
             "lease renewals",
-            run(renewals.clone(), agreement, stage.stopping()),
+            run(renewals.clone(), consensus, stage.stopping()),
         );
         renewals
     }
 
     /// Notes that a lease was renewed here. Answers whether there was room.
     pub(super) fn add(&self, namespace: &str, name: &str, generation: u64) -> bool {
-        let mut waiting = self
-            .waiting
+        let mut pending = self
+            .pending
             .lock()
             .expect("no code panics while it holds the renewals");
         let key = (namespace.to_owned(), name.to_owned());
-        if waiting.len() >= WAITING && !waiting.contains_key(&key) {
+        if pending.len() >= MAX_PENDING && !pending.contains_key(&key) {
             return false;
         }
-        let newest = waiting.entry(key).or_insert(generation);
+        let newest = pending.entry(key).or_insert(generation);
         *newest = generation.max(*newest);
         true
     }
 
     /// Whether whoever renews here now is to go to another controller: the leader does not hear of it from this one, and would take the instance out.
-    pub(super) fn sends_away(&self, now: Instant) -> bool {
-        self.way().sends_away(now)
+    pub(super) fn should_shed(&self, now: Instant) -> bool {
+        self.shedder().should_shed(now)
     }
 
-    fn way(&self) -> MutexGuard<'_, Way> {
-        self.way
+    fn shedder(&self) -> MutexGuard<'_, LoadShedder> {
+        self.shedder
             .lock()
             .expect("no code panics while it holds the way")
     }
 
-    fn take(&self) -> Vec<LeaseId> {
-        let mut waiting = self
-            .waiting
+    fn drain(&self) -> Vec<LeaseId> {
+        let mut pending = self
+            .pending
             .lock()
             .expect("no code panics while it holds the renewals");
-        let taken = std::mem::take(&mut *waiting);
+        let taken = std::mem::take(&mut *pending);
         taken
             .into_iter()
             .map(|((namespace, name), generation)| LeaseId {
@@ -106,23 +106,23 @@ impl Renewals {
     }
 }
 
-async fn run(renewals: Renewals, agreement: Arc<dyn Agreement>, stopping: CancellationToken) {
+async fn run(renewals: RenewalBatcher, consensus: Arc<dyn Consensus>, stopping: CancellationToken) {
     loop {
         tokio::select! {
             () = stopping.cancelled() => return,
-            () = tokio::time::sleep(GATHER) => {}
+            () = tokio::time::sleep(FLUSH_INTERVAL) => {}
         }
-        let all = renewals.take();
-        for batch in all.chunks(BATCH) {
+        let pending = renewals.drain();
+        for batch in pending.chunks(BATCH_SIZE) {
             renewals
-                .way()
+                .shedder()
                 .blocked_since
                 .get_or_insert_with(Instant::now);
-            match agreement.renew_leases(batch.to_vec()).await {
-                Ok(()) => renewals.way().blocked_since = None,
-                Err(failure) => {
+            match consensus.renew_leases(batch.to_vec()).await {
+                Ok(()) => renewals.shedder().blocked_since = None,
+                Err(error) => {
                     // They wait for the next round.
-                    debug!(%failure, count = batch.len(), "lease renewals did not reach the leader");
+                    debug!(failure = %error, count = batch.len(), "lease renewals did not reach the leader");
                     for lease in batch {
                         renewals.add(&lease.namespace, &lease.name, lease.generation);
                     }
@@ -137,16 +137,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_sent_away_where_nothing_gets_through_and_so_many_a_second() {
-        let begin = Instant::now();
-        let mut way = Way::default();
-        assert!(!way.sends_away(begin + PATIENCE));
-        way.blocked_since = Some(begin);
-        assert!(!way.sends_away(begin + PATIENCE / 2));
+    fn clients_are_shed_at_a_limited_rate_while_the_leader_is_unreachable() {
+        let start = Instant::now();
+        let mut shedder = LoadShedder::default();
+        assert!(!shedder.should_shed(start + SHED_AFTER));
+        shedder.blocked_since = Some(start);
+        assert!(!shedder.should_shed(start + SHED_AFTER / 2));
         for second in 0..2 {
-            let now = begin + PATIENCE + Duration::from_secs(second);
-            let sent = (0..1_000).filter(|_| way.sends_away(now)).count();
-            assert_eq!(sent, SENT_AWAY as usize);
+            let now = start + SHED_AFTER + Duration::from_secs(second);
+            let shed = (0..1_000).filter(|_| shedder.should_shed(now)).count();
+            assert_eq!(shed, MAX_SHED_PER_SEC as usize);
         }
     }
 }

@@ -16,15 +16,15 @@ use bytes::{Buf, BufMut};
 use super::StoreError;
 use super::log::Position;
 
-const NAME: &str = "committed";
+const FILE_NAME: &str = "committed";
 const FORMAT: u32 = 1;
 /// The format, the position, and a checksum of both.
-const BYTES: usize = 4 + 24 + 4;
+const FILE_BYTES: usize = 4 + 24 + 4;
 
 /// The open file. A thread writes it, because even an unsynced write can wait for the file system.
 #[derive(Debug)]
 pub struct CommitHint {
-    found: Option<Position>,
+    initial: Option<Position>,
     latest: Arc<Mutex<Position>>,
     writer: Option<(SyncSender<()>, JoinHandle<()>)>,
 }
@@ -36,16 +36,16 @@ impl CommitHint {
     /// The writer thread cannot be started. A file that cannot be used, for example on a full disk,
     /// is not an error.
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
-        let path = directory.join(NAME);
-        let found = std::fs::read(&path).ok().and_then(|bytes| decode(&bytes));
+        let path = directory.join(FILE_NAME);
+        let initial = std::fs::read(&path).ok().and_then(|bytes| decode(&bytes));
         let latest = Arc::<Mutex<Position>>::default();
-        let (wake, woken) = mpsc::sync_channel(1);
+        let (wake, wakeups) = mpsc::sync_channel(1);
         let mut options = File::options();
         let file = options.write(true).create(true).truncate(false).open(&path);
         let shared = Arc::clone(&latest);
         let write = move || {
             let Ok(file) = file else { return };
-            for () in woken {
+            for () in wakeups {
                 let position = *shared.lock().unwrap_or_else(PoisonError::into_inner);
                 if let Err(error) = file.write_all_at(&encode(position), 0) {
                     tracing::debug!(%error, "cannot write the commit hint");
@@ -57,15 +57,15 @@ impl CommitHint {
             .spawn(write)
             .map_err(|error| StoreError::io("start the writer thread of", &path, error))?;
         Ok(Self {
-            found,
+            initial,
             latest,
             writer: Some((wake, thread)),
         })
     }
 
     /// Returns the position that the file held when it was opened.
-    pub const fn found(&self) -> Option<Position> {
-        self.found
+    pub const fn initial(&self) -> Option<Position> {
+        self.initial
     }
 
     /// Records a position without blocking.
@@ -90,7 +90,7 @@ impl Drop for CommitHint {
 }
 
 fn encode(position: Position) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(BYTES);
+    let mut bytes = Vec::with_capacity(FILE_BYTES);
     bytes.put_u32_le(FORMAT);
     bytes.put_u64_le(position.term);
     bytes.put_u64_le(position.leader);
@@ -100,7 +100,7 @@ fn encode(position: Position) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<Position> {
-    let mut fields = bytes.get(size_of_val(&FORMAT)..BYTES)?;
+    let mut fields = bytes.get(size_of_val(&FORMAT)..FILE_BYTES)?;
     let position = Position {
         term: fields.get_u64_le(),
         leader: fields.get_u64_le(),
@@ -124,21 +124,21 @@ mod tests {
     }
 
     #[test]
-    fn the_last_position_is_found_again() {
+    fn last_position_survives_reopening() {
         let directory = tempfile::tempdir().unwrap();
         let hint = CommitHint::open(directory.path()).unwrap();
-        assert_eq!(hint.found(), None);
+        assert_eq!(hint.initial(), None);
         (1..=1000).for_each(|index| hint.set(at(index)));
         drop(hint);
-        let found = CommitHint::open(directory.path()).unwrap().found();
+        let found = CommitHint::open(directory.path()).unwrap().initial();
         assert_eq!(found, Some(at(1000)));
     }
 
     #[test]
-    fn a_damaged_file_is_ignored() {
+    fn corrupt_file_is_ignored() {
         let good = encode(at(7));
         assert_eq!(decode(&good), Some(at(7)));
-        for offset in 0..BYTES {
+        for offset in 0..FILE_BYTES {
             let mut flipped = good.clone();
             flipped[offset] ^= 1;
             assert_eq!(decode(&flipped), None, "byte {offset}");

@@ -12,15 +12,15 @@ use rustix::fs::FlockOperation;
 use uuid::Uuid;
 
 use super::StoreError;
-use super::file_system::{self, Media};
+use super::file_system::{self, FileSystem};
 
 const FORMAT: u32 = 1;
-const IDENTITY: &str = "identity";
-const LOCK: &str = "lock";
+const IDENTITY_FILE: &str = "identity";
+const LOCK_FILE: &str = "lock";
 /// Stands where the member that the directory served is one no more.
-const LEFT: &str = "left";
+const LEFT_MARKER: &str = "left";
 /// What a member keeps here beside its identity.
-const DATA: [&str; 3] = ["log", "tables", "snapshots"];
+const DATA_DIRS: [&str; 3] = ["log", "tables", "snapshots"];
 
 /// Drawn when a directory is made, never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,7 +62,7 @@ impl fmt::Debug for DirectoryId {
 
 /// Which member of which cluster a directory serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Membership {
+pub struct DirectoryMembership {
     /// The cluster's id.
     pub cluster: String,
     /// The node's id in it.
@@ -71,41 +71,41 @@ pub struct Membership {
 
 /// What a directory is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct DirectoryIdentity {
     /// Its own id.
     pub directory: DirectoryId,
     /// Whom it serves; `None` before it has joined a cluster.
-    pub membership: Option<Membership>,
+    pub membership: Option<DirectoryMembership>,
 }
 
 /// A data directory, held by this process.
 #[derive(Debug)]
-pub struct Directory {
+pub struct DataDirectory {
     path: PathBuf,
-    identity: Mutex<Identity>,
-    media: Arc<dyn Media>,
+    identity: Mutex<DirectoryIdentity>,
+    fs: Arc<dyn FileSystem>,
     /// The lock lives as long as the file is open.
     lock: Mutex<Option<File>>,
 }
 
-impl Directory {
+impl DataDirectory {
     /// Takes the directory, making it where there is none, and emptying it where its member has left.
-    pub fn open(path: &Path, media: Arc<dyn Media>) -> Result<Self, StoreError> {
-        file_system::make_directory(media.as_ref(), path)?;
+    pub fn open(path: &Path, fs: Arc<dyn FileSystem>) -> Result<Self, StoreError> {
+        file_system::create_directory(fs.as_ref(), path)?;
         let lock = lock(path)?;
-        if path.join(LEFT).exists() {
-            clear(path, media.as_ref())?;
+        if path.join(LEFT_MARKER).exists() {
+            clear(path, fs.as_ref())?;
         }
-        let file = path.join(IDENTITY);
+        let file = path.join(IDENTITY_FILE);
         let identity = match fs::read_to_string(&file) {
             Ok(text) => parse(&file, &text)?,
-            Err(e) if e.kind() == ErrorKind::NotFound => create(path, media.as_ref())?,
+            Err(e) if e.kind() == ErrorKind::NotFound => create(path, fs.as_ref())?,
             Err(e) => return Err(StoreError::io("read", &file, e)),
         };
         Ok(Self {
             path: path.to_path_buf(),
             identity: Mutex::new(identity),
-            media,
+            fs,
             lock: Mutex::new(Some(lock)),
         })
     }
@@ -116,12 +116,12 @@ impl Directory {
     }
 
     /// How its bytes are made durable.
-    pub fn media(&self) -> &Arc<dyn Media> {
-        &self.media
+    pub fn fs(&self) -> &Arc<dyn FileSystem> {
+        &self.fs
     }
 
     /// What it is.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> DirectoryIdentity {
         self.identity.lock().expect("held for copies only").clone()
     }
 
@@ -136,16 +136,16 @@ impl Directory {
     }
 
     /// Writes down whom it serves, once and for good.
-    pub fn join(&self, membership: Membership) -> Result<(), StoreError> {
+    pub fn join(&self, membership: DirectoryMembership) -> Result<(), StoreError> {
         let mut identity = self.identity.lock().expect("held for copies only");
-        if let Some(present) = &identity.membership {
-            if *present == membership {
+        if let Some(current) = &identity.membership {
+            if *current == membership {
                 return Ok(());
             }
             return Err(StoreError::Foreign {
                 path: self.path.clone(),
-                what: "cluster member",
-                found: format!("node {} of cluster {}", present.node, present.cluster),
+                kind: "cluster member",
+                found: format!("node {} of cluster {}", current.node, current.cluster),
                 expected: format!("node {} of cluster {}", membership.node, membership.cluster),
             });
         }
@@ -153,26 +153,30 @@ impl Directory {
     }
 
     /// Writes down that it serves another member of its cluster from now on: whoever knew the one before knows nobody here.
-    pub fn begin_anew(&self, node: u64) -> Result<(), StoreError> {
+    pub fn reassign_node(&self, node: u64) -> Result<(), StoreError> {
         let mut identity = self.identity.lock().expect("held for copies only");
-        let Some(present) = identity.membership.clone() else {
+        let Some(current) = identity.membership.clone() else {
             let text = format!(
                 "{} does not belong to a cluster member",
                 self.path.display()
             );
-            return Err(StoreError::Refused(text));
+            return Err(StoreError::Rejected(text));
         };
-        self.rewrite(&mut identity, Membership { node, ..present })
+        self.rewrite(&mut identity, DirectoryMembership { node, ..current })
     }
 
-    fn rewrite(&self, identity: &mut Identity, membership: Membership) -> Result<(), StoreError> {
-        let next = Identity {
+    fn rewrite(
+        &self,
+        identity: &mut DirectoryIdentity,
+        membership: DirectoryMembership,
+    ) -> Result<(), StoreError> {
+        let next = DirectoryIdentity {
             membership: Some(membership),
             ..identity.clone()
         };
         file_system::replace_file(
-            self.media.as_ref(),
-            &self.path.join(IDENTITY),
+            self.fs.as_ref(),
+            &self.path.join(IDENTITY_FILE),
             render(&next).as_bytes(),
         )?;
         *identity = next;
@@ -181,7 +185,7 @@ impl Directory {
 
     /// Writes down that it serves nobody any more: whoever opens it next begins anew.
     pub fn leave(&self) -> Result<(), StoreError> {
-        file_system::replace_file(self.media.as_ref(), &self.path.join(LEFT), &[])?;
+        file_system::replace_file(self.fs.as_ref(), &self.path.join(LEFT_MARKER), &[])?;
         let mut identity = self.identity.lock().expect("held for copies only");
         identity.membership = None;
         Ok(())
@@ -189,7 +193,7 @@ impl Directory {
 }
 
 fn lock(path: &Path) -> Result<File, StoreError> {
-    let file = path.join(LOCK);
+    let file = path.join(LOCK_FILE);
     let lock = File::create(&file).map_err(|e| StoreError::io("create", &file, e))?;
     match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(lock),
@@ -201,50 +205,50 @@ fn lock(path: &Path) -> Result<File, StoreError> {
 }
 
 /// Takes away what a member has left behind. The mark goes last, so that a clearing that was cut off is finished by the next.
-fn clear(path: &Path, media: &dyn Media) -> Result<(), StoreError> {
-    let [identity, mark] = [IDENTITY, LEFT].map(|name| path.join(name));
+fn clear(path: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
+    let [identity, marker] = [IDENTITY_FILE, LEFT_MARKER].map(|name| path.join(name));
     let sync = || {
-        let synced = media.sync_directory(path);
+        let synced = fs.sync_directory(path);
         synced.map_err(|e| StoreError::io("sync the directory", path, e))
     };
-    for name in DATA {
+    for name in DATA_DIRS {
         let data = path.join(name);
-        removed(&data, fs::remove_dir_all(&data))?;
+        ignore_not_found(&data, fs::remove_dir_all(&data))?;
     }
-    removed(&identity, fs::remove_file(&identity))?;
+    ignore_not_found(&identity, fs::remove_file(&identity))?;
     sync()?;
-    removed(&mark, fs::remove_file(&mark))?;
+    ignore_not_found(&marker, fs::remove_file(&marker))?;
     sync()?;
     tracing::info!(path = %path.display(), "cleared the data directory because its controller had left the cluster");
     Ok(())
 }
 
 /// What is not there need not be removed.
-fn removed(path: &Path, outcome: io::Result<()>) -> Result<(), StoreError> {
+fn ignore_not_found(path: &Path, outcome: io::Result<()>) -> Result<(), StoreError> {
     match outcome {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(StoreError::io("remove", path, e)),
         _ => Ok(()),
     }
 }
 
-fn create(path: &Path, media: &dyn Media) -> Result<Identity, StoreError> {
-    for name in DATA {
+fn create(path: &Path, fs: &dyn FileSystem) -> Result<DirectoryIdentity, StoreError> {
+    for name in DATA_DIRS {
         if path.join(name).exists() {
-            return Err(StoreError::damaged(
-                &path.join(IDENTITY),
+            return Err(StoreError::corrupt(
+                &path.join(IDENTITY_FILE),
                 "the file is missing, but the directory contains data",
             ));
         }
     }
-    let identity = Identity {
+    let identity = DirectoryIdentity {
         directory: DirectoryId::random(),
         membership: None,
     };
-    file_system::replace_file(media, &path.join(IDENTITY), render(&identity).as_bytes())?;
+    file_system::replace_file(fs, &path.join(IDENTITY_FILE), render(&identity).as_bytes())?;
     Ok(identity)
 }
 
-fn render(identity: &Identity) -> String {
+fn render(identity: &DirectoryIdentity) -> String {
     let mut text = format!(
         "maille-directory {FORMAT}\ndirectory {}\n",
         identity.directory
@@ -260,26 +264,26 @@ fn render(identity: &Identity) -> String {
     text
 }
 
-fn parse(path: &Path, text: &str) -> Result<Identity, StoreError> {
-    let damaged = |what: &str| StoreError::damaged(path, what);
+fn parse(path: &Path, text: &str) -> Result<DirectoryIdentity, StoreError> {
+    let corrupt = |reason: &str| StoreError::corrupt(path, reason);
     let (content, checksum) = text
         .rsplit_once("crc32c ")
-        .ok_or_else(|| damaged("it has no checksum"))?;
+        .ok_or_else(|| corrupt("it has no checksum"))?;
     if u32::from_str_radix(checksum.trim(), 16) != Ok(crc32c::crc32c(content.as_bytes())) {
-        return Err(damaged("checksum mismatch"));
+        return Err(corrupt("checksum mismatch"));
     }
     let mut lines = content
         .lines()
         .map(|line| line.split_once(' ').unwrap_or((line, "")));
-    let (_, format) = lines.next().ok_or_else(|| damaged("it is empty"))?;
+    let (_, format) = lines.next().ok_or_else(|| corrupt("it is empty"))?;
     let format: u32 = format
         .parse()
-        .map_err(|_| damaged("its format version is not a number"))?;
+        .map_err(|_| corrupt("its format version is not a number"))?;
     if format != FORMAT {
         return Err(StoreError::Format {
             path: path.to_path_buf(),
             found: format,
-            known: FORMAT,
+            supported: FORMAT,
         });
     }
     let (mut directory, mut cluster, mut node) = (None, None, None);
@@ -288,20 +292,20 @@ fn parse(path: &Path, text: &str) -> Result<Identity, StoreError> {
             "directory" => directory = DirectoryId::parse(value),
             "cluster" => cluster = Some(value.to_owned()),
             "node" => node = value.parse().ok(),
-            _ => return Err(damaged("it has an unknown line")),
+            _ => return Err(corrupt("it has an unknown line")),
         }
     }
     let membership = match (cluster, node) {
-        (Some(cluster), Some(node)) => Some(Membership { cluster, node }),
+        (Some(cluster), Some(node)) => Some(DirectoryMembership { cluster, node }),
         (None, None) => None,
         _ => {
-            return Err(damaged(
+            return Err(corrupt(
                 "it names a cluster without a node, or a node without a cluster",
             ));
         }
     };
-    Ok(Identity {
-        directory: directory.ok_or_else(|| damaged("it has no directory ID"))?,
+    Ok(DirectoryIdentity {
+        directory: directory.ok_or_else(|| corrupt("it has no directory ID"))?,
         membership,
     })
 }
@@ -312,17 +316,17 @@ mod tests {
     use super::*;
     use crate::store::file_system::Disk;
 
-    fn membership(node: u64) -> Membership {
-        Membership {
+    fn membership(node: u64) -> DirectoryMembership {
+        DirectoryMembership {
             cluster: "c".into(),
             node,
         }
     }
 
     #[test]
-    fn a_directory_keeps_its_identity_and_joins_once() {
-        let home = tempfile::tempdir().unwrap();
-        let first = Directory::open(home.path(), Arc::new(Disk)).unwrap();
+    fn directory_keeps_its_identity_and_joins_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap();
         let id = first.id();
         first.join(membership(3)).unwrap();
         assert!(matches!(
@@ -330,10 +334,10 @@ mod tests {
             Err(StoreError::Foreign { .. })
         ));
         drop(first);
-        let again = Directory::open(home.path(), Arc::new(Disk)).unwrap();
+        let reopened = DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap();
         assert_eq!(
-            again.identity(),
-            Identity {
+            reopened.identity(),
+            DirectoryIdentity {
                 directory: id,
                 membership: Some(membership(3))
             }
@@ -341,57 +345,57 @@ mod tests {
     }
 
     #[test]
-    fn who_opens_a_directory_that_was_left_begins_anew() {
-        let home = tempfile::tempdir().unwrap();
-        let first = Directory::open(home.path(), Arc::new(Disk)).unwrap();
+    fn directory_is_cleared_after_leaving_the_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap();
         let id = first.id();
         first.join(membership(3)).unwrap();
-        fs::create_dir_all(home.path().join("log/segments")).unwrap();
+        fs::create_dir_all(dir.path().join("log/segments")).unwrap();
         first.leave().unwrap();
         drop(first);
         for _ in 0..2 {
-            let again = Directory::open(home.path(), Arc::new(Disk)).unwrap();
-            assert_eq!(again.identity().membership, None);
-            assert_ne!(again.id(), id);
-            assert!(!home.path().join("log").exists());
-            again.join(membership(4)).unwrap();
-            again.leave().unwrap();
+            let reopened = DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap();
+            assert_eq!(reopened.identity().membership, None);
+            assert_ne!(reopened.id(), id);
+            assert!(!dir.path().join("log").exists());
+            reopened.join(membership(4)).unwrap();
+            reopened.leave().unwrap();
             // Cut off in the middle of it.
-            fs::remove_file(home.path().join(IDENTITY)).unwrap();
-            fs::create_dir(home.path().join("tables")).unwrap();
+            fs::remove_file(dir.path().join(IDENTITY_FILE)).unwrap();
+            fs::create_dir(dir.path().join("tables")).unwrap();
         }
     }
 
     #[test]
-    fn a_directory_has_one_user() {
-        let home = tempfile::tempdir().unwrap();
-        let _first = Directory::open(home.path(), Arc::new(Disk)).unwrap();
-        let second = Directory::open(home.path(), Arc::new(Disk)).unwrap_err();
+    fn directory_cannot_be_opened_twice() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap();
+        let second = DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap_err();
         assert!(matches!(second, StoreError::InUse { .. }), "{second}");
     }
 
     #[test]
-    fn a_changed_or_missing_identity_is_refused() {
-        let home = tempfile::tempdir().unwrap();
-        drop(Directory::open(home.path(), Arc::new(Disk)).unwrap());
-        let file = home.path().join(IDENTITY);
+    fn corrupt_or_missing_identity_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(DataDirectory::open(dir.path(), Arc::new(Disk)).unwrap());
+        let file = dir.path().join(IDENTITY_FILE);
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, text.replacen("directory ", "directory 0", 2)).unwrap();
         assert!(matches!(
-            Directory::open(home.path(), Arc::new(Disk)),
-            Err(StoreError::Damaged { .. })
+            DataDirectory::open(dir.path(), Arc::new(Disk)),
+            Err(StoreError::Corrupt { .. })
         ));
         fs::remove_file(&file).unwrap();
-        fs::create_dir(home.path().join("log")).unwrap();
+        fs::create_dir(dir.path().join("log")).unwrap();
         assert!(matches!(
-            Directory::open(home.path(), Arc::new(Disk)),
-            Err(StoreError::Damaged { .. })
+            DataDirectory::open(dir.path(), Arc::new(Disk)),
+            Err(StoreError::Corrupt { .. })
         ));
     }
 
     #[test]
-    fn the_identity_of_format_1_keeps_its_text() {
-        let identity = Identity {
+    fn identity_format_1_matches_golden_text() {
+        let identity = DirectoryIdentity {
             directory: DirectoryId::from_bytes(*b"0123456789abcdef"),
             membership: Some(membership(7)),
         };

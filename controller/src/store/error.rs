@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 
 /// Why the store refused or failed. Clonable, because one failed sync answers every writer that waited for it.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -23,35 +23,35 @@ pub enum StoreError {
     /// What is on the disk is not what was acknowledged. Never repaired in place: a voter that lost a part of its log could elect a leader that
     /// lacks a committed entry.
     #[error(
-        "{} is corrupt: {what}. Nothing was changed. Move the data directory aside, remove this \
+        "{} is corrupt: {reason}. Nothing was changed. Move the data directory aside, remove this \
          member from the cluster (`maille members remove`), and join it again with an empty \
          directory and a controller token. If no other member is left, restore a snapshot (`maille \
          snapshot restore`)",
         path.display()
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// Where, and what was expected.
-        what: String,
+        reason: String,
     },
     /// The file was written by a newer version.
-    #[error("{} has format {found}, but this version supports formats up to {known}; run the version that wrote it", path.display())]
+    #[error("{} has format {found}, but this version supports formats up to {supported}; run the version that wrote it", path.display())]
     Format {
         /// The file.
         path: PathBuf,
         /// The format found.
         found: u32,
         /// The newest that this version reads.
-        known: u32,
+        supported: u32,
     },
     /// A file or a directory that belongs to another cluster, node or directory.
-    #[error("{} belongs to another {what}: found {found}, expected {expected}. Use this controller's own directory, or an empty one", path.display())]
+    #[error("{} belongs to another {kind}: found {found}, expected {expected}. Use this controller's own directory, or an empty one", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
         /// Which identity differs.
-        what: &'static str,
+        kind: &'static str,
         /// What the file says.
         found: String,
         /// What it should say.
@@ -68,7 +68,7 @@ pub enum StoreError {
     Closed(String),
     /// The caller asked for what cannot be stored.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl StoreError {
@@ -82,10 +82,10 @@ impl StoreError {
     }
 
     /// A file whose content is not what was written.
-    pub fn damaged(path: &Path, what: impl Into<String>) -> Self {
-        Self::Damaged {
+    pub fn corrupt(path: &Path, reason: impl Into<String>) -> Self {
+        Self::Corrupt {
             path: path.to_path_buf(),
-            what: what.into(),
+            reason: reason.into(),
         }
     }
 
@@ -93,8 +93,8 @@ impl StoreError {
     #[must_use]
     pub fn for_backup(self) -> Self {
         match self {
-            Self::Damaged { path, what } => Self::Refused(format!(
-                "{} is corrupt: {what}. Nothing was changed. Copy the file again, or use another \
+            Self::Corrupt { path, reason } => Self::Rejected(format!(
+                "{} is corrupt: {reason}. Nothing was changed. Copy the file again, or use another \
                  backup",
                 path.display()
             )),
@@ -103,19 +103,19 @@ impl StoreError {
     }
 
     /// Whether the system said that there is no room.
-    pub fn is_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
     }
 
     /// The text with its causes, for logs and for errors that cross to another vocabulary.
     pub fn full_text(&self) -> String {
-        full_text(self)
+        error_chain(self)
     }
 }
 
 impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> Self {
-        let kind = if error.is_full() {
+        let kind = if error.is_disk_full() {
             io::ErrorKind::StorageFull
         } else {
             io::ErrorKind::Other

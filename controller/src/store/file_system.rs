@@ -6,10 +6,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::StoreError;
-use super::disk_space::Space;
+use super::disk_space::DiskMonitor;
 
 /// The calls that make data durable, and what there is to write to. The product uses [`Disk`]; a test stands in to fail a sync or to leave one out.
-pub trait Media: Send + Sync + Debug + 'static {
+pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Returns once the file's data, and the size needed to read it, survive a power cut.
     fn sync_data(&self, file: &File) -> io::Result<()>;
 
@@ -17,8 +17,8 @@ pub trait Media: Send + Sync + Debug + 'static {
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
     /// What may still be written to the file system of `path`, in bytes.
-    fn free(&self, path: &Path) -> Result<u64, StoreError> {
-        Ok(Space::new(path, None).room()?.free)
+    fn free_bytes(&self, path: &Path) -> Result<u64, StoreError> {
+        Ok(DiskMonitor::new(path, None).usage()?.free)
     }
 }
 
@@ -26,7 +26,7 @@ pub trait Media: Send + Sync + Debug + 'static {
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Disk;
 
-impl Media for Disk {
+impl FileSystem for Disk {
     fn sync_data(&self, file: &File) -> io::Result<()> {
         file.sync_data()
     }
@@ -37,27 +37,24 @@ impl Media for Disk {
 }
 
 /// Writes a small file so that after a power cut it is the old one or the new one, never a part.
-pub fn replace_file(media: &dyn Media, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let temporary = temporary_path(path);
     let mut file = File::create(&temporary).map_err(|e| StoreError::io("create", &temporary, e))?;
     file.write_all(bytes)
         .map_err(|e| StoreError::io("write", &temporary, e))?;
-    media
-        .sync_data(&file)
+    fs.sync_data(&file)
         .map_err(|e| StoreError::io("sync", &temporary, e))?;
     fs::rename(&temporary, path).map_err(|e| StoreError::io("rename to", path, e))?;
     let parent = parent_of(path);
-    media
-        .sync_directory(parent)
+    fs.sync_directory(parent)
         .map_err(|e| StoreError::io("sync the directory", parent, e))
 }
 
 /// Makes a directory and its name durable. An existing one is fine.
-pub fn make_directory(media: &dyn Media, path: &Path) -> Result<(), StoreError> {
+pub fn create_directory(fs: &dyn FileSystem, path: &Path) -> Result<(), StoreError> {
     fs::create_dir_all(path).map_err(|e| StoreError::io("create the directory", path, e))?;
     let parent = parent_of(path);
-    media
-        .sync_directory(parent)
+    fs.sync_directory(parent)
         .map_err(|e| StoreError::io("sync the directory", parent, e))
 }
 
@@ -91,23 +88,23 @@ pub(crate) mod tests {
 
     /// A disk that is full until it is given room.
     #[derive(Debug, Default)]
-    pub(crate) struct Crowded {
-        has_room: AtomicBool,
+    pub(crate) struct FullDiskFs {
+        has_space: AtomicBool,
         /// How often room was asked for beside the snapshots.
-        asked: AtomicU32,
+        space_checks: AtomicU32,
     }
 
-    impl Crowded {
-        pub(crate) fn make_room(&self) {
-            self.has_room.store(true, Ordering::SeqCst);
+    impl FullDiskFs {
+        pub(crate) fn free_up_space(&self) {
+            self.has_space.store(true, Ordering::SeqCst);
         }
 
-        pub(crate) fn asked(&self) -> u32 {
-            self.asked.load(Ordering::SeqCst)
+        pub(crate) fn space_checks(&self) -> u32 {
+            self.space_checks.load(Ordering::SeqCst)
         }
     }
 
-    impl Media for Crowded {
+    impl FileSystem for FullDiskFs {
         fn sync_data(&self, file: &File) -> io::Result<()> {
             Disk.sync_data(file)
         }
@@ -116,11 +113,11 @@ pub(crate) mod tests {
             Disk.sync_directory(path)
         }
 
-        fn free(&self, path: &Path) -> Result<u64, StoreError> {
+        fn free_bytes(&self, path: &Path) -> Result<u64, StoreError> {
             if path.ends_with("snapshots") {
-                self.asked.fetch_add(1, Ordering::SeqCst);
+                self.space_checks.fetch_add(1, Ordering::SeqCst);
             }
-            Ok(match self.has_room.load(Ordering::SeqCst) {
+            Ok(match self.has_space.load(Ordering::SeqCst) {
                 true => u64::MAX,
                 false => 0,
             })
@@ -129,9 +126,9 @@ pub(crate) mod tests {
 
     /// Makes nothing durable on the thread of a writer: that one panics.
     #[derive(Debug)]
-    pub(crate) struct Panicking;
+    pub(crate) struct PanickingFs;
 
-    impl Media for Panicking {
+    impl FileSystem for PanickingFs {
         fn sync_data(&self, file: &File) -> io::Result<()> {
             let thread = std::thread::current();
             let is_writer = thread.name().is_some_and(|name| name.ends_with("-writer"));

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut};
 
 use super::StoreError;
-use super::file_system::{Media, replace_file};
+use super::file_system::{FileSystem, replace_file};
 use super::log::Position;
 
 const MAGIC: &[u8; 8] = b"MAILLEHW";
@@ -18,11 +18,11 @@ const FORMAT: u32 = 1;
 /// A slot is a sector of its own, so that a torn write cannot reach the other.
 const SLOT_BYTES: usize = 512;
 const USED_BYTES: usize = 8 + 4 + 8 + 1 + 24 + 4;
-const NAME: &str = "mark";
+const FILE_NAME: &str = "mark";
 
 /// What was durable when the mark was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, PartialOrd, Ord)]
-pub(super) struct Water {
+pub(super) struct HighWaterMark {
     /// The number of the last durable write.
     pub(super) sequence: u64,
     /// The log's last entry at that moment; for people who look at a damaged log.
@@ -31,27 +31,27 @@ pub(super) struct Water {
 
 /// The open mark file.
 #[derive(Debug)]
-pub(super) struct Mark {
+pub(super) struct MarkFile {
     file: File,
     path: PathBuf,
-    water: Water,
+    value: HighWaterMark,
     next_slot: u64,
 }
 
-impl Mark {
+impl MarkFile {
     /// Begins a mark where there is none. One that is there stays: it tells data that is gone from data that never was.
-    pub(super) fn create(directory: &Path, media: &dyn Media) -> Result<(), StoreError> {
-        let path = directory.join(NAME);
+    pub(super) fn create(directory: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
+        let path = directory.join(FILE_NAME);
         if path.exists() {
             return Ok(());
         }
-        let mut bytes = encode(Water::default());
-        bytes.extend(encode(Water::default()));
-        replace_file(media, &path, &bytes)
+        let mut bytes = encode(HighWaterMark::default());
+        bytes.extend(encode(HighWaterMark::default()));
+        replace_file(fs, &path, &bytes)
     }
 
     pub(super) fn open(directory: &Path) -> Result<Self, StoreError> {
-        let path = directory.join(NAME);
+        let path = directory.join(FILE_NAME);
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -60,20 +60,20 @@ impl Mark {
             .open(&path)
             .map_err(|e| match e.kind() {
                 std::io::ErrorKind::NotFound => {
-                    StoreError::damaged(&path, "the high-water mark is missing")
+                    StoreError::corrupt(&path, "the high-water mark is missing")
                 }
                 _ => StoreError::io("open", &path, e),
             })?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         file.read_exact_at(&mut bytes, 0)
-            .map_err(|_| StoreError::damaged(&path, "the high-water mark is truncated"))?;
+            .map_err(|_| StoreError::corrupt(&path, "the high-water mark is truncated"))?;
         let slots = [
             decode(&path, &bytes[..SLOT_BYTES])?,
             decode(&path, &bytes[SLOT_BYTES..])?,
         ];
         let newest = if slots[1] > slots[0] { 1 } else { 0 };
-        let Some(water) = slots[newest] else {
-            return Err(StoreError::damaged(
+        let Some(value) = slots[newest] else {
+            return Err(StoreError::corrupt(
                 &path,
                 "no slot of the high-water mark has a valid checksum",
             ));
@@ -81,35 +81,35 @@ impl Mark {
         Ok(Self {
             file,
             path,
-            water,
+            value,
             next_slot: 1 - newest as u64,
         })
     }
 
-    pub(super) fn water(&self) -> Water {
-        self.water
+    pub(super) fn value(&self) -> HighWaterMark {
+        self.value
     }
 
-    pub(super) fn write(&mut self, water: Water) -> Result<(), StoreError> {
-        if water == self.water {
+    pub(super) fn write(&mut self, value: HighWaterMark) -> Result<(), StoreError> {
+        if value == self.value {
             return Ok(());
         }
         self.file
-            .write_all_at(&encode(water), self.next_slot * SLOT_BYTES as u64)
+            .write_all_at(&encode(value), self.next_slot * SLOT_BYTES as u64)
             .map_err(|e| StoreError::io("write", &self.path, e))?;
-        self.water = water;
+        self.value = value;
         self.next_slot = 1 - self.next_slot;
         Ok(())
     }
 }
 
-fn encode(water: Water) -> Vec<u8> {
+fn encode(value: HighWaterMark) -> Vec<u8> {
     let mut out = Vec::with_capacity(SLOT_BYTES);
     out.put_slice(MAGIC);
     out.put_u32_le(FORMAT);
-    out.put_u64_le(water.sequence);
-    let last = water.last.unwrap_or_default();
-    out.put_u8(u8::from(water.last.is_some()));
+    out.put_u64_le(value.sequence);
+    let last = value.last.unwrap_or_default();
+    out.put_u8(u8::from(value.last.is_some()));
     out.put_u64_le(last.term);
     out.put_u64_le(last.leader);
     out.put_u64_le(last.index);
@@ -120,7 +120,7 @@ fn encode(water: Water) -> Vec<u8> {
 }
 
 /// `None`: this slot is torn.
-fn decode(path: &Path, bytes: &[u8]) -> Result<Option<Water>, StoreError> {
+fn decode(path: &Path, bytes: &[u8]) -> Result<Option<HighWaterMark>, StoreError> {
     let used = &bytes[..USED_BYTES];
     let (content, mut checksum) = used.split_at(USED_BYTES - 4);
     if &content[..8] != MAGIC {
@@ -133,7 +133,7 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Option<Water>, StoreError> {
         return Err(StoreError::Format {
             path: path.to_path_buf(),
             found: format,
-            known: FORMAT,
+            supported: FORMAT,
         });
     }
     if crc32c::crc32c(content) != checksum.get_u32_le() {
@@ -146,7 +146,7 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Option<Water>, StoreError> {
         leader: rest.get_u64_le(),
         index: rest.get_u64_le(),
     };
-    Ok(Some(Water {
+    Ok(Some(HighWaterMark {
         sequence,
         last: present.then_some(last),
     }))

@@ -21,10 +21,10 @@ use bytes::Bytes;
 
 use super::StoreError;
 use super::directory::DirectoryId;
-use super::file_system::{self, Media};
+use super::file_system::{self, FileSystem};
 use super::high_water_mark;
-use index::Index;
-use writer::{Job, Writer};
+use index::LogIndex;
+use writer::{LogJob, LogWriter};
 
 /// The size of a segment. Large enough that a rotation is rare, small enough that purging gives room back soon and that opening reads it at once.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
@@ -76,7 +76,7 @@ pub struct LogState {
 }
 
 /// Called once with the outcome of a write, from the writer's thread and in the order of the calls.
-pub type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+pub type Completion = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 /// What Raft needs of a log. All writes are carried out in the order of the calls.
 pub trait LogEngine: Send + Sync + Debug + 'static {
@@ -87,16 +87,16 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     fn read(&self, range: Range<u64>, limit_bytes: usize) -> Result<Vec<Entry>, StoreError>;
 
     /// Adds entries to the end. They can be read at once; `done` is called when they are durable.
-    fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), StoreError>;
+    fn append(&self, entries: Vec<Entry>, done: Completion) -> Result<(), StoreError>;
 
     /// Replaces the vote.
-    fn save_vote(&self, vote: Vote, done: Done);
+    fn save_vote(&self, vote: Vote, done: Completion);
 
     /// Removes the entries from index `from` on.
-    fn truncate(&self, from: u64, done: Done);
+    fn truncate(&self, from: u64, done: Completion);
 
     /// Removes the entries up to `position`, which a verified snapshot covers.
-    fn purge(&self, position: Position, done: Done);
+    fn purge(&self, position: Position, done: Completion);
 
     /// Bytes on the disk.
     fn disk_bytes(&self) -> u64;
@@ -114,7 +114,7 @@ pub struct LogOptions {
     /// Bytes of entries kept in memory.
     pub cache_bytes: usize,
     /// How bytes are made durable.
-    pub media: Arc<dyn Media>,
+    pub fs: Arc<dyn FileSystem>,
     /// Told of the first failed write or sync. The product ends the process there.
     pub on_failure: OnFailure,
 }
@@ -125,7 +125,7 @@ pub struct OnFailure(pub Arc<dyn Fn(&StoreError) + Send + Sync>);
 
 impl OnFailure {
     /// Runs a store's writer. A panic there is a failure, too: all that comes after it would be lost, and mostly nobody waits for an answer.
-    pub(super) fn guard(&self, write: impl FnOnce()) {
+    pub(super) fn run_reporting_panic(&self, write: impl FnOnce()) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(write)) {
             (self.0)(&StoreError::Closed("the writer thread panicked".to_owned()));
             resume_unwind(panic);
@@ -144,7 +144,7 @@ impl LogOptions {
     pub fn new(
         path: impl Into<PathBuf>,
         directory: DirectoryId,
-        media: Arc<dyn Media>,
+        fs: Arc<dyn FileSystem>,
         on_failure: OnFailure,
     ) -> Self {
         Self {
@@ -152,7 +152,7 @@ impl LogOptions {
             directory,
             segment_bytes: SEGMENT_BYTES,
             cache_bytes: CACHE_BYTES,
-            media,
+            fs,
             on_failure,
         }
     }
@@ -161,20 +161,20 @@ impl LogOptions {
 /// The segment log.
 #[derive(Debug)]
 pub struct SegmentLog {
-    index: Arc<Mutex<Index>>,
+    index: Arc<Mutex<LogIndex>>,
     path: PathBuf,
     segment_bytes: u64,
     closing: Arc<AtomicBool>,
-    jobs: Option<Sender<Job>>,
+    jobs: Option<Sender<LogJob>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl SegmentLog {
     /// Makes an empty log in a directory that has none.
     pub fn create(options: &LogOptions) -> Result<(), StoreError> {
-        file_system::make_directory(options.media.as_ref(), &options.path)?;
+        file_system::create_directory(options.fs.as_ref(), &options.path)?;
         if segment::list(&options.path)?.is_empty() {
-            high_water_mark::Mark::create(&options.path, options.media.as_ref())?;
+            high_water_mark::MarkFile::create(&options.path, options.fs.as_ref())?;
             segment::create_first(options)?;
         }
         Ok(())
@@ -189,7 +189,7 @@ impl SegmentLog {
         let segment_bytes = options.segment_bytes;
         let on_failure = options.on_failure.clone();
         let closing = Arc::new(AtomicBool::new(false));
-        let writer = Writer::new(
+        let writer = LogWriter::new(
             options,
             recovered.tail,
             recovered.mark,
@@ -199,7 +199,7 @@ impl SegmentLog {
         );
         let thread = std::thread::Builder::new()
             .name("log-writer".into())
-            .spawn(move || on_failure.guard(|| writer.run()))
+            .spawn(move || on_failure.run_reporting_panic(|| writer.run()))
             .map_err(|e| StoreError::io("start the writer thread of", &path, e))?;
         Ok(Self {
             index,
@@ -211,16 +211,16 @@ impl SegmentLog {
         })
     }
 
-    fn index(&self) -> MutexGuard<'_, Index> {
+    fn index(&self) -> MutexGuard<'_, LogIndex> {
         self.index
             .lock()
             .expect("the index is only held for short, panic-free sections")
     }
 
-    fn send(&self, job: Job) {
+    fn send(&self, job: LogJob) {
         let Some(jobs) = &self.jobs else { return };
-        if let Err(refused) = jobs.send(job) {
-            refused.0.finish(Err(StoreError::Closed(
+        if let Err(unsent) = jobs.send(job) {
+            unsent.0.finish(Err(StoreError::Closed(
                 "the writer thread has stopped".into(),
             )));
         }
@@ -235,31 +235,31 @@ impl LogEngine for SegmentLog {
     fn read(&self, range: Range<u64>, limit_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         loop {
             // Two steps, so that a read from the disk does not hold up the writer.
-            let found = self.index().find(range.clone(), limit_bytes);
-            let first = found.first().map(index::Slot::position);
-            let loaded = found
+            let slots = self.index().find(range.clone(), limit_bytes);
+            let first = slots.first().map(index::Slot::position);
+            let loaded = slots
                 .into_iter()
                 .map(|slot| slot.load(&self.path))
                 .collect();
             let purged = self.index().state().purged;
             // A segment may be removed between the steps; then its entries are purged, and the range starts later.
-            let overtaken =
+            let was_purged =
                 first.is_some_and(|first| purged.is_some_and(|purged| purged.index >= first.index));
             match loaded {
-                Err(_) if overtaken => continue,
+                Err(_) if was_purged => continue,
                 loaded => return loaded,
             }
         }
     }
 
-    fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), StoreError> {
-        let most = (self.segment_bytes - segment::HEADER_BYTES) as usize;
+    fn append(&self, entries: Vec<Entry>, done: Completion) -> Result<(), StoreError> {
+        let max_bytes = (self.segment_bytes - segment::HEADER_BYTES) as usize;
         if let Some(entry) = entries
             .iter()
-            .find(|entry| record::entry_bytes(entry) > most)
+            .find(|entry| record::entry_bytes(entry) > max_bytes)
         {
-            return Err(StoreError::Refused(format!(
-                "entry {} has {} bytes, but a segment holds at most {most}",
+            return Err(StoreError::Rejected(format!(
+                "entry {} has {} bytes, but a segment holds at most {max_bytes}",
                 entry.position.index,
                 entry.payload.len()
             )));
@@ -267,27 +267,27 @@ impl LogEngine for SegmentLog {
         // The queue is filled under the lock, so that it has the order of the index.
         let mut index = self.index();
         index.append(&entries)?;
-        self.send(Job::Append(entries, done));
+        self.send(LogJob::Append(entries, done));
         Ok(())
     }
 
-    fn save_vote(&self, vote: Vote, done: Done) {
+    fn save_vote(&self, vote: Vote, done: Completion) {
         let mut index = self.index();
         index.set_vote(vote);
-        self.send(Job::Vote(vote, done));
+        self.send(LogJob::Vote(vote, done));
     }
 
-    fn truncate(&self, from: u64, done: Done) {
+    fn truncate(&self, from: u64, done: Completion) {
         let mut index = self.index();
         index.truncate(from);
         let last = index.state().last;
-        self.send(Job::Truncate { from, last, done });
+        self.send(LogJob::Truncate { from, last, done });
     }
 
-    fn purge(&self, position: Position, done: Done) {
+    fn purge(&self, position: Position, done: Completion) {
         let mut index = self.index();
         index.purge(position);
-        self.send(Job::Purge(position, done));
+        self.send(LogJob::Purge(position, done));
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -309,7 +309,7 @@ impl Drop for SegmentLog {
 }
 
 /// The segments' directory under a data directory.
-pub fn path_in(data_dir: &Path) -> PathBuf {
+pub fn log_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("log")
 }
 

@@ -19,65 +19,65 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::StoreError;
-use super::file_system::{self, Media};
+use super::file_system::{self, FileSystem};
 use super::log::{Position, SEGMENT_BYTES};
 
-pub use format::{FORMAT, Header, LARGEST_CHUNK};
-pub use reader::{Inspection, SnapshotFile, inspect};
-pub use writer::{Receiver, Unpublished, Writer};
+pub use format::{FORMAT, MAX_CHUNK_BYTES, SnapshotHeader};
+pub use reader::{SnapshotFile, SnapshotInfo, inspect};
+pub use writer::{PendingSnapshot, SnapshotReceiver, SnapshotWriter};
 
 /// Snapshots kept: the newest and the one before it, in case the newest cannot be read.
-const KEPT: usize = 2;
+const RETAINED_SNAPSHOTS: usize = 2;
 /// What stays free behind a snapshot: the log goes on while it is written.
-const FOR_THE_LOG: u64 = SEGMENT_BYTES;
+const LOG_HEADROOM: u64 = SEGMENT_BYTES;
 
 /// The snapshots of a data directory.
 #[derive(Debug, Clone)]
-pub struct Snapshots {
+pub struct SnapshotStore {
     path: PathBuf,
-    media: Arc<dyn Media>,
+    fs: Arc<dyn FileSystem>,
     current: Arc<Mutex<Option<SnapshotFile>>>,
     /// The size of the snapshot that was put off; 0: none was.
-    wanted: Arc<AtomicU64>,
+    deferred_bytes: Arc<AtomicU64>,
 }
 
 /// What became of a written file.
-enum Offered {
+enum PublishOutcome {
     Published(SnapshotFile),
     /// This one, already there, is newer.
-    Newer(SnapshotFile),
+    Superseded(SnapshotFile),
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Opens the directory, verifies the snapshots from the newest on, and takes the first that is whole.
-    pub fn open(path: &Path, media: Arc<dyn Media>) -> Result<Self, StoreError> {
-        file_system::make_directory(media.as_ref(), path)?;
+    pub fn open(path: &Path, fs: Arc<dyn FileSystem>) -> Result<Self, StoreError> {
+        file_system::create_directory(fs.as_ref(), path)?;
         remove_unfinished(path)?;
         let mut current = None;
-        let mut damage = None;
+        let mut corruption = None;
         for name in list(path)?.into_iter().rev() {
             match SnapshotFile::open(&path.join(&name)) {
-                Ok(found) => {
-                    current = Some(found);
+                Ok(file) => {
+                    current = Some(file);
                     break;
                 }
                 Err(error @ StoreError::Format { .. }) => return Err(error),
                 Err(error) => {
                     tracing::error!(error = error.full_text(), "a snapshot is corrupt");
-                    damage = Some(error);
+                    corruption = Some(error);
                 }
             }
         }
         if current.is_none()
-            && let Some(error) = damage
+            && let Some(error) = corruption
         {
             return Err(error);
         }
         Ok(Self {
             path: path.to_path_buf(),
-            media,
+            fs,
             current: Arc::new(Mutex::new(current)),
-            wanted: Arc::default(),
+            deferred_bytes: Arc::default(),
         })
     }
 
@@ -87,8 +87,8 @@ impl Snapshots {
     }
 
     /// Refuses a snapshot, or the next part of one, of so many bytes where the disk has no room for it.
-    pub fn admit(&self, bytes: u64) -> Result<(), StoreError> {
-        let (free, needed) = (self.media.free(&self.path)?, bytes + FOR_THE_LOG);
+    pub fn check_space(&self, bytes: u64) -> Result<(), StoreError> {
+        let (free, needed) = (self.fs.free_bytes(&self.path)?, bytes + LOG_HEADROOM);
         if free >= needed {
             return Ok(());
         }
@@ -97,43 +97,43 @@ impl Snapshots {
             free >> 20,
             (needed >> 20) + 1
         );
-        let full = io::Error::new(io::ErrorKind::StorageFull, text);
-        Err(StoreError::io("write a snapshot to", &self.path, full))
+        let error = io::Error::new(io::ErrorKind::StorageFull, text);
+        Err(StoreError::io("write a snapshot to", &self.path, error))
     }
 
     /// Notes that a snapshot of so many bytes of this process's own state waits for room. It is never urgent, for the log holds all that it would.
-    pub fn put_off(&self, bytes: u64, full: &StoreError) {
-        if self.wanted.swap(bytes.max(1), Ordering::SeqCst) == 0 {
+    pub fn defer(&self, bytes: u64, error: &StoreError) {
+        if self.deferred_bytes.swap(bytes.max(1), Ordering::SeqCst) == 0 {
             tracing::warn!(
-                error = full.full_text(),
+                error = error.full_text(),
                 "snapshot postponed until there is enough disk space; the Raft log grows in the meantime"
             );
         }
     }
 
     /// Whether the snapshot that was put off has room now; `None`: none was.
-    pub fn may_go_on(&self) -> Option<bool> {
-        match self.wanted.load(Ordering::SeqCst) {
+    pub fn deferred_fits(&self) -> Option<bool> {
+        match self.deferred_bytes.load(Ordering::SeqCst) {
             0 => None,
-            bytes => Some(self.admit(bytes).is_ok()),
+            bytes => Some(self.check_space(bytes).is_ok()),
         }
     }
 
     /// Begins a snapshot of this process's own state.
-    pub fn create(&self, header: &Header) -> Result<Writer, StoreError> {
-        Writer::create(&self.temporary(), header)
+    pub fn create(&self, header: &SnapshotHeader) -> Result<SnapshotWriter, StoreError> {
+        SnapshotWriter::create(&self.temp_path(), header)
     }
 
     /// Begins to receive a snapshot file from elsewhere.
-    pub fn receive(&self) -> Result<Receiver, StoreError> {
-        Receiver::create(&self.temporary())
+    pub fn receive(&self) -> Result<SnapshotReceiver, StoreError> {
+        SnapshotReceiver::create(&self.temp_path())
     }
 
     /// Publishes a written file: syncs, renames, reads back. An older one than the current is refused.
-    pub fn publish(&self, unpublished: Unpublished) -> Result<SnapshotFile, StoreError> {
-        match self.offer(unpublished)? {
-            Offered::Published(file) => Ok(file),
-            Offered::Newer(_) => Err(StoreError::Refused(
+    pub fn publish(&self, unpublished: PendingSnapshot) -> Result<SnapshotFile, StoreError> {
+        match self.try_publish(unpublished)? {
+            PublishOutcome::Published(file) => Ok(file),
+            PublishOutcome::Superseded(_) => Err(StoreError::Rejected(
                 "a newer snapshot already exists".into(),
             )),
         }
@@ -142,32 +142,32 @@ impl Snapshots {
     /// Publishes a written file, unless a newer one has come meanwhile; answers the newest.
     pub fn publish_unless_newer(
         &self,
-        unpublished: Unpublished,
+        unpublished: PendingSnapshot,
     ) -> Result<SnapshotFile, StoreError> {
-        match self.offer(unpublished)? {
-            Offered::Published(file) | Offered::Newer(file) => Ok(file),
+        match self.try_publish(unpublished)? {
+            PublishOutcome::Published(file) | PublishOutcome::Superseded(file) => Ok(file),
         }
     }
 
-    fn offer(&self, unpublished: Unpublished) -> Result<Offered, StoreError> {
-        let found = unpublished.sync_and_verify(self.media.as_ref())?;
+    fn try_publish(&self, unpublished: PendingSnapshot) -> Result<PublishOutcome, StoreError> {
+        let file = unpublished.sync_and_verify(self.fs.as_ref())?;
         let mut current = self.current.lock().expect("held for copies only");
-        if let Some(present) = current.as_ref()
-            && present.header().position > found.header().position
+        if let Some(existing) = current.as_ref()
+            && existing.header().position > file.header().position
         {
-            return Ok(Offered::Newer(present.clone()));
+            return Ok(PublishOutcome::Superseded(existing.clone()));
         }
-        let path = self.path.join(file_name(found.header().position));
+        let path = self.path.join(file_name(file.header().position));
         fs::rename(unpublished.path(), &path).map_err(|e| StoreError::io("rename to", &path, e))?;
-        unpublished.published();
-        self.media
+        unpublished.mark_published();
+        self.fs
             .sync_directory(&self.path)
             .map_err(|e| StoreError::io("sync the directory", &self.path, e))?;
         let published = SnapshotFile::open(&path)?;
         *current = Some(published.clone());
-        self.wanted.store(0, Ordering::SeqCst);
+        self.deferred_bytes.store(0, Ordering::SeqCst);
         self.prune()?;
-        Ok(Offered::Published(published))
+        Ok(PublishOutcome::Published(published))
     }
 
     /// Takes a snapshot over from another directory; one of this directory is as it is.
@@ -178,18 +178,18 @@ impl Snapshots {
         let mut receiver = self.receive()?;
         let mut offset = 0;
         loop {
-            let piece = file.read_raw(offset, LARGEST_CHUNK)?;
-            if piece.is_empty() {
+            let chunk = file.read_raw(offset, MAX_CHUNK_BYTES)?;
+            if chunk.is_empty() {
                 return self.publish(receiver.finish()?);
             }
-            receiver.write(&piece)?;
-            offset += piece.len() as u64;
+            receiver.write(&chunk)?;
+            offset += chunk.len() as u64;
         }
     }
 
     fn prune(&self) -> Result<(), StoreError> {
         let names = list(&self.path)?;
-        let surplus = names.len().saturating_sub(KEPT);
+        let surplus = names.len().saturating_sub(RETAINED_SNAPSHOTS);
         for name in &names[..surplus] {
             let path = self.path.join(name);
             fs::remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;
@@ -198,7 +198,7 @@ impl Snapshots {
     }
 
     /// A name of its own for each attempt: building and receiving may overlap.
-    fn temporary(&self) -> PathBuf {
+    fn temp_path(&self) -> PathBuf {
         self.path.join(format!("{}.tmp", uuid::Uuid::new_v4()))
     }
 }

@@ -21,24 +21,24 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use super::StoreError;
-use super::file_system::{self, Media};
-use super::high_water_mark::Mark;
-use super::log::{Done, OnFailure};
-use writer::{Job, Writer};
+use super::file_system::{self, FileSystem};
+use super::high_water_mark::MarkFile;
+use super::log::{Completion, OnFailure};
+use writer::{TableJob, TableWriter};
 
 /// sled's page cache. Its default is a gigabyte; the tables are small and read seldom.
 const CACHE_BYTES: u64 = 16 << 20;
 /// How often, and how long apart, the database's lock is tried: threads of one that this process has just closed may keep it for a moment.
-const LOCK_TRIES: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const LOCK_ATTEMPTS: u32 = 20;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The file that sled keeps everything in, and locks.
-const DATABASE: &str = "db";
+const DATABASE_FILE: &str = "db";
 /// The largest value: far under what sled would move to a blob file of its own.
-pub const LARGEST_VALUE: usize = 64 << 10;
+pub const MAX_VALUE_BYTES: usize = 64 << 10;
 /// Batches that may wait for the writer; a caller that brings more waits.
-const WAITING_BATCHES: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// Where the number of the last durable batch stands.
-const COMMITS: &[u8] = b"commits";
+const COMMITS_KEY: &[u8] = b"commits";
 
 /// The tables. A closed list: a name is part of the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +83,7 @@ pub struct Row {
 pub struct Tables {
     path: PathBuf,
     trees: Vec<sled::Tree>,
-    jobs: Option<SyncSender<Job>>,
+    jobs: Option<SyncSender<TableJob>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -91,43 +91,43 @@ impl Tables {
     /// Opens the tables in `path`, making them where there are none, and checks every row.
     pub fn open(
         path: &Path,
-        media: Arc<dyn Media>,
+        fs: Arc<dyn FileSystem>,
         on_failure: OnFailure,
     ) -> Result<Self, StoreError> {
         // The directory alone says nothing: a first start may have been cut off behind it.
-        let is_new = !path.join(DATABASE).exists();
-        file_system::make_directory(media.as_ref(), path)?;
+        let is_new = !path.join(DATABASE_FILE).exists();
+        file_system::create_directory(fs.as_ref(), path)?;
         if is_new {
-            Mark::create(path, media.as_ref())?;
+            MarkFile::create(path, fs.as_ref())?;
         }
         remove_unfinished(path)?;
-        let mark = Mark::open(path)?;
+        let mark = MarkFile::open(path)?;
         wait_for_lock(path)?;
         let (db, trees) = open_sled(path)?;
-        let file = file_system::open_file(&path.join(DATABASE))?;
+        let file = file_system::open_file(&path.join(DATABASE_FILE))?;
         let commits = verify(path, &trees, &mark)?;
         if is_new {
-            make_durable(&db, &file, path, media.as_ref())?;
+            make_durable(&db, &file, path, fs.as_ref())?;
         }
-        let (jobs, queue) = mpsc::sync_channel(WAITING_BATCHES);
-        let writer = Writer {
+        let (jobs, queue) = mpsc::sync_channel(QUEUE_CAPACITY);
+        let writer = TableWriter {
             path: path.to_path_buf(),
             db,
             file,
             trees: trees.clone(),
-            media,
+            fs,
             on_failure: on_failure.clone(),
             queue,
             mark,
             commits,
             pending: BTreeMap::new(),
-            waiting: Vec::new(),
+            completions: Vec::new(),
             is_full: false,
             failed: None,
         };
         let thread = std::thread::Builder::new()
             .name("table-writer".into())
-            .spawn(move || on_failure.guard(|| writer.run()))
+            .spawn(move || on_failure.run_reporting_panic(|| writer.run()))
             .map_err(|e| StoreError::io("start the writer thread of", path, e))?;
         Ok(Self {
             path: path.to_path_buf(),
@@ -142,7 +142,7 @@ impl Tables {
         let found = self
             .tree(table)
             .get(key)
-            .map_err(|e| self.failure("read a row of", e))?;
+            .map_err(|e| self.sled_error("read a row of", e))?;
         found
             .map(|value| row::decode(&self.path, table, key, &value))
             .transpose()
@@ -157,7 +157,7 @@ impl Tables {
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         let mut rows = Vec::new();
         for found in self.tree(table).range(from..).take(limit) {
-            let (key, value) = found.map_err(|e| self.failure("read a row of", e))?;
+            let (key, value) = found.map_err(|e| self.sled_error("read a row of", e))?;
             let value = row::decode(&self.path, table, &key, &value)?;
             rows.push((Bytes::copy_from_slice(&key), value));
         }
@@ -165,16 +165,16 @@ impl Tables {
     }
 
     /// Writes rows; `done` is called when they are durable, which a full disk delays. Waits only where many batches wait already.
-    pub fn write(&self, rows: Vec<Row>, done: Done) {
-        self.send(Job {
+    pub fn write(&self, rows: Vec<Row>, done: Completion) {
+        self.send(TableJob {
             rows,
             done: Some(done),
         });
     }
 
     /// Writes rows that need not be durable at once: they are within seconds.
-    pub fn note(&self, rows: Vec<Row>) {
-        self.send(Job { rows, done: None });
+    pub fn write_deferred(&self, rows: Vec<Row>) {
+        self.send(TableJob { rows, done: None });
     }
 
     /// Returns the directory of the tables.
@@ -184,24 +184,24 @@ impl Tables {
 
     /// Bytes on the disk.
     pub fn disk_bytes(&self) -> u64 {
-        fs::metadata(self.path.join(DATABASE)).map_or(0, |m| m.len())
+        fs::metadata(self.path.join(DATABASE_FILE)).map_or(0, |m| m.len())
     }
 
     fn tree(&self, table: Table) -> &sled::Tree {
         &self.trees[table as usize]
     }
 
-    fn send(&self, job: Job) {
+    fn send(&self, job: TableJob) {
         let Some(jobs) = &self.jobs else { return };
-        if let Err(refused) = jobs.send(job) {
-            refused.0.finish(Err(StoreError::Closed(
+        if let Err(unsent) = jobs.send(job) {
+            unsent.0.finish(Err(StoreError::Closed(
                 "the writer thread has stopped".into(),
             )));
         }
     }
 
-    fn failure(&self, action: &'static str, error: sled::Error) -> StoreError {
-        failure(&self.path, action, error)
+    fn sled_error(&self, action: &'static str, error: sled::Error) -> StoreError {
+        sled_error(&self.path, action, error)
     }
 }
 
@@ -216,10 +216,10 @@ impl Drop for Tables {
     }
 }
 
-fn failure(path: &Path, action: &'static str, error: sled::Error) -> StoreError {
+fn sled_error(path: &Path, action: &'static str, error: sled::Error) -> StoreError {
     match error {
         sled::Error::Io(source) => StoreError::io(action, path, source),
-        other => StoreError::damaged(path, other.to_string()),
+        other => StoreError::corrupt(path, other.to_string()),
     }
 }
 
@@ -241,7 +241,7 @@ fn remove_unfinished(path: &Path) -> Result<(), StoreError> {
 
 /// Returns once sled can have the lock of its file. It tries once, and its error does not say whether that was it.
 fn wait_for_lock(path: &Path) -> Result<(), StoreError> {
-    let database = path.join(DATABASE);
+    let database = path.join(DATABASE_FILE);
     // For writing, too: over NFS an exclusive lock takes that.
     let file = match File::options().read(true).write(true).open(&database) {
         Ok(file) => file,
@@ -249,13 +249,13 @@ fn wait_for_lock(path: &Path) -> Result<(), StoreError> {
         Err(e) => return Err(StoreError::io("open", &database, e)),
     };
     let lock = |operation| rustix::fs::flock(&file, operation);
-    let failed = |e: Errno| StoreError::io("lock", &database, e.into());
-    for _ in 0..LOCK_TRIES {
+    let lock_error = |e: Errno| StoreError::io("lock", &database, e.into());
+    for _ in 0..LOCK_ATTEMPTS {
         match lock(FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
+            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY_DELAY),
             // Not by closing the file: a child that is being started has it, too, for a moment.
-            Ok(()) => return lock(FlockOperation::Unlock).map_err(failed),
-            Err(e) => return Err(failed(e)),
+            Ok(()) => return lock(FlockOperation::Unlock).map_err(lock_error),
+            Err(e) => return Err(lock_error(e)),
         }
     }
     Err(StoreError::InUse {
@@ -277,35 +277,39 @@ fn open_sled(path: &Path) -> Result<(sled::Db, Vec<sled::Tree>), StoreError> {
         Ok((db, trees))
     }));
     match opened {
-        Ok(opened) => opened.map_err(|e| failure(path, "open", e)),
-        Err(_) => Err(StoreError::damaged(path, "the database cannot be read")),
+        Ok(opened) => opened.map_err(|e| sled_error(path, "open", e)),
+        Err(_) => Err(StoreError::corrupt(path, "the database cannot be read")),
     }
 }
 
 /// Reads every row once; answers the number of the last durable batch.
-fn verify(path: &Path, trees: &[sled::Tree], mark: &Mark) -> Result<u64, StoreError> {
+fn verify(path: &Path, trees: &[sled::Tree], mark: &MarkFile) -> Result<u64, StoreError> {
     let checked = catch_unwind(AssertUnwindSafe(|| {
         for table in Table::ALL {
             for found in trees[table as usize].iter() {
-                let (key, value) = found.map_err(|e| failure(path, "read a row of", e))?;
+                let (key, value) = found.map_err(|e| sled_error(path, "read a row of", e))?;
                 row::decode(path, table, &key, &value)?;
             }
         }
         trees[Table::Meta as usize]
-            .get(COMMITS)
-            .map_err(|e| failure(path, "read a row of", e))
+            .get(COMMITS_KEY)
+            .map_err(|e| sled_error(path, "read a row of", e))
     }));
-    let counted =
-        checked.map_err(|_| StoreError::damaged(path, "the database cannot be read"))??;
-    let commits = match counted {
-        Some(value) => row::decode_count(path, &row::decode(path, Table::Meta, COMMITS, &value)?)?,
+    let counter =
+        checked.map_err(|_| StoreError::corrupt(path, "the database cannot be read"))??;
+    let commits = match counter {
+        Some(value) => {
+            row::decode_count(path, &row::decode(path, Table::Meta, COMMITS_KEY, &value)?)?
+        }
         None => 0,
     };
-    let marked = mark.water().sequence;
-    if commits < marked {
-        return Err(StoreError::damaged(
+    let high_water = mark.value().sequence;
+    if commits < high_water {
+        return Err(StoreError::corrupt(
             path,
-            format!("it is truncated: it ends at batch {commits}, but batch {marked} was durable"),
+            format!(
+                "it is truncated: it ends at batch {commits}, but batch {high_water} was durable"
+            ),
         ));
     }
     Ok(commits)
@@ -315,14 +319,12 @@ fn make_durable(
     db: &sled::Db,
     file: &File,
     path: &Path,
-    media: &dyn Media,
+    fs: &dyn FileSystem,
 ) -> Result<(), StoreError> {
-    db.flush().map_err(|e| failure(path, "flush", e))?;
-    media
-        .sync_data(file)
+    db.flush().map_err(|e| sled_error(path, "flush", e))?;
+    fs.sync_data(file)
         .map_err(|e| StoreError::io("sync", path, e))?;
-    media
-        .sync_directory(path)
+    fs.sync_directory(path)
         .map_err(|e| StoreError::io("sync the directory", path, e))
 }
 

@@ -20,8 +20,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
-use super::handshake_limit::{Place, WaitingRoom};
-use crate::pki::{self, Facts};
+use super::handshake_limit::{HandshakeLimiter, HandshakePermit};
+use crate::pki::{self, CertificateInfo};
 use crate::supervise::Stage;
 
 /// How long a client may take from the accept to the end of its handshake, the wait for a slot included. A peer across an
@@ -30,9 +30,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a handshake keeps its slot. One that takes longer waits for its client: that costs no CPU, and it goes on without.
 const SLOT_TIME: Duration = Duration::from_millis(500);
 /// Connections that have shaken hands and wait for the server to take them.
-const READY: usize = 16;
+const READY_QUEUE: usize = 16;
 /// After a failed accept (no file descriptors, most likely): without a pause it would spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How many connections may come.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,7 @@ pub struct Caller {
     /// The client's certificates, the leaf first; empty where it presented none.
     pub chain: Arc<[CertificateDer<'static>]>,
     /// What the leaf says.
-    pub leaf: Option<Arc<Facts>>,
+    pub leaf: Option<Arc<CertificateInfo>>,
     /// The user at the other end of a local socket.
     pub local_user: Option<u32>,
 }
@@ -70,7 +70,7 @@ impl Caller {
     }
 
     /// What the certificate says with which a request came, by its extensions.
-    pub fn leaf_in(extensions: &Extensions) -> Option<&Facts> {
+    pub fn leaf_from(extensions: &Extensions) -> Option<&CertificateInfo> {
         extensions.get::<Self>()?.leaf.as_deref()
     }
 
@@ -92,25 +92,25 @@ impl Caller {
 
     /// The SPIFFE id that the client proved.
     pub fn spiffe_id(&self) -> Option<&str> {
-        self.leaf.as_deref().and_then(Facts::spiffe_id)
+        self.leaf.as_deref().and_then(CertificateInfo::spiffe_id)
     }
 }
 
 /// One accepted connection.
 #[derive(Debug)]
-pub struct Connection {
+pub struct TlsConnection {
     io: TlsStream<TcpStream>,
     pub(super) caller: Caller,
 }
 
-impl Connection {
+impl TlsConnection {
     /// Who is at the other end.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 }
 
-impl Connected for Connection {
+impl Connected for TlsConnection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
@@ -125,8 +125,8 @@ pub fn accept(
     listener: TcpListener,
     config: Arc<ServerConfig>,
     limits: AcceptLimits,
-) -> ReceiverStream<io::Result<Connection>> {
-    let (ready, connections) = mpsc::channel(READY);
+) -> ReceiverStream<io::Result<TlsConnection>> {
+    let (ready, connections) = mpsc::channel(READY_QUEUE);
     let task = run(
         stage.clone(),
         name,
@@ -135,7 +135,7 @@ pub fn accept(
         limits,
         ready,
     );
-    stage.vital(&format!("{name} accept"), task);
+    stage.spawn_critical(&format!("{name} accept"), task);
     ReceiverStream::new(connections)
 }
 
@@ -145,18 +145,18 @@ async fn run(
     listener: TcpListener,
     acceptor: TlsAcceptor,
     limits: AcceptLimits,
-    ready: mpsc::Sender<io::Result<Connection>>,
+    ready: mpsc::Sender<io::Result<TlsConnection>>,
 ) {
-    let room = WaitingRoom::new(name);
+    let limiter = HandshakeLimiter::new(name);
     let slots = Arc::new(Semaphore::new(limits.handshakes));
-    let mut bucket = Bucket::new(limits);
+    let mut bucket = TokenBucket::new(limits);
     let stopping = stage.stopping();
     loop {
         let next = async {
-            bucket.take().await;
-            (room.vacancy().await, listener.accept().await)
+            bucket.acquire().await;
+            (limiter.reserve().await, listener.accept().await)
         };
-        let (vacancy, accepted) = tokio::select! {
+        let (reservation, accepted) = tokio::select! {
             () = stopping.cancelled() => return,
             next = next => next,
         };
@@ -164,21 +164,21 @@ async fn run(
             Ok(accepted) => accepted,
             Err(failure) => {
                 warn!(port = name, %failure, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Some(place) = room.enter(vacancy, remote.ip()) else {
+        let Some(permit) = limiter.admit(reservation, remote.ip()) else {
             continue;
         };
         let (acceptor, ready, stopping) = (acceptor.clone(), ready.clone(), stopping.clone());
         let slots = Arc::clone(&slots);
-        stage.task("handshake", async move {
-            let shaken = tokio::select! {
+        stage.spawn("handshake", async move {
+            let result = tokio::select! {
                 () = stopping.cancelled() => return,
-                shaken = handshake(acceptor, &slots, place, socket, remote) => shaken,
+                result = handshake(acceptor, &slots, permit, socket, remote) => result,
             };
-            match shaken {
+            match result {
                 // An error means that the server has stopped taking connections.
                 Ok(connection) => drop(ready.send(Ok(connection)).await),
                 Err(failure) => debug!(port = name, %remote, %failure, "TLS handshake failed"),
@@ -190,12 +190,12 @@ async fn run(
 async fn handshake(
     acceptor: TlsAcceptor,
     slots: &Semaphore,
-    place: Place,
+    permit: HandshakePermit,
     socket: TcpStream,
     remote: SocketAddr,
-) -> io::Result<Connection> {
+) -> io::Result<TlsConnection> {
     socket.set_nodelay(true)?;
-    let shaking = async {
+    let negotiate = async {
         // Who says nothing takes no slot: a scanner, a balancer that connects in advance, a path that loses large packets.
         if socket.peek(&mut [0]).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -206,15 +206,15 @@ async fn handshake(
             .expect("the semaphore is never closed");
         let mut accepting = pin!(acceptor.accept(socket));
         match tokio::time::timeout(SLOT_TIME, accepting.as_mut()).await {
-            Ok(shaken) => shaken,
+            Ok(result) => result,
             Err(_) => {
                 drop(slot);
                 accepting.await
             }
         }
     };
-    let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaking).await??;
-    drop(place);
+    let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, negotiate).await??;
+    drop(permit);
     let chain: Arc<[CertificateDer<'static>]> = io
         .get_ref()
         .1
@@ -225,7 +225,7 @@ async fn handshake(
         Some(leaf) => Some(Arc::new(pki::parse(leaf).map_err(io::Error::other)?)),
         None => None,
     };
-    Ok(Connection {
+    Ok(TlsConnection {
         io,
         caller: Caller {
             remote: Some(remote),
@@ -237,33 +237,33 @@ async fn handshake(
 }
 
 /// A token bucket over the clock.
-struct Bucket {
+struct TokenBucket {
     per_second: f64,
     burst: f64,
-    filled: f64,
-    at: Instant,
+    tokens: f64,
+    updated_at: Instant,
 }
 
-impl Bucket {
+impl TokenBucket {
     fn new(limits: AcceptLimits) -> Self {
         let burst = f64::from(limits.burst.max(1));
         Self {
             per_second: f64::from(limits.per_second.max(1)),
             burst,
-            filled: burst,
-            at: Instant::now(),
+            tokens: burst,
+            updated_at: Instant::now(),
         }
     }
 
     /// How long to wait for the next token at `now`, taking it.
     fn delay(&mut self, now: Instant) -> Duration {
-        let passed = now.duration_since(self.at).as_secs_f64();
-        self.filled = (self.filled + passed * self.per_second).min(self.burst) - 1.0;
-        self.at = now;
-        Duration::from_secs_f64((-self.filled / self.per_second).max(0.0))
+        let elapsed = now.duration_since(self.updated_at).as_secs_f64();
+        self.tokens = (self.tokens + elapsed * self.per_second).min(self.burst) - 1.0;
+        self.updated_at = now;
+        Duration::from_secs_f64((-self.tokens / self.per_second).max(0.0))
     }
 
-    async fn take(&mut self) {
+    async fn acquire(&mut self) {
         let delay = self.delay(Instant::now());
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
@@ -271,7 +271,7 @@ impl Bucket {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for TlsConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -281,7 +281,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for TlsConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -321,25 +321,33 @@ pub(super) mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::pki::{Names, P256Key, Purpose, Term};
+    use crate::pki::{CertificatePurpose, P256Key, SubjectNames, Validity};
     use crate::supervise::Supervisor;
     use crate::tls::{RotatingCertificate, VERSIONS, provider};
 
     /// A server called `server`, and a client that trusts it.
     pub(in crate::tls) fn configs() -> (Arc<ServerConfig>, Arc<ClientConfig>) {
-        let names = |name: &str| Names {
+        let names = |name: &str| SubjectNames {
             common_name: name.to_owned(),
             dns: vec![name.to_owned()],
-            ..Names::default()
+            ..SubjectNames::default()
         };
-        let term = Term {
+        let validity = Validity {
             not_before: 0,
             not_after: i64::from(u32::MAX),
         };
         let (root_key, key) = (P256Key::generate().unwrap(), P256Key::generate().unwrap());
-        let root = pki::self_signed(&names("root"), term, &root_key).unwrap();
+        let root = pki::self_signed(&names("root"), validity, &root_key).unwrap();
         let server = names("server");
-        let leaf = pki::issue(&server, Purpose::Leaf, term, &key, &root, &root_key).unwrap();
+        let leaf = pki::issue(
+            &server,
+            CertificatePurpose::Leaf,
+            validity,
+            &key,
+            &root,
+            &root_key,
+        )
+        .unwrap();
         let certificate = RotatingCertificate::empty();
         certificate.set(vec![leaf], key);
         let mut roots = RootCertStore::empty();
@@ -358,7 +366,7 @@ pub(super) mod tests {
     }
 
     /// There is one slot. A client gets through although others came before it that have said this and no more.
-    async fn check(said: &[u8]) {
+    async fn check(prefix: &[u8]) {
         let (server, client) = configs();
         let mut supervisor = Supervisor::new();
         let stage = supervisor.stage("port");
@@ -370,45 +378,45 @@ pub(super) mod tests {
             burst: 100,
         };
         let mut connections = accept(&stage, "test", listener, server, limits);
-        let mut silent = Vec::new();
+        let mut stalled = Vec::new();
         for _ in 0..3 {
             let mut socket = TcpStream::connect(address).await.unwrap();
-            socket.write_all(said).await.unwrap();
-            silent.push(socket);
+            socket.write_all(prefix).await.unwrap();
+            stalled.push(socket);
         }
-        let calling = async {
+        let connect = async {
             let socket = TcpStream::connect(address).await?;
             let name = ServerName::try_from("server").unwrap();
             TlsConnector::from(client).connect(name, socket).await
         };
-        let both = async { tokio::join!(calling, connections.next()) };
-        let (called, taken) = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, both)
+        let both = async { tokio::join!(connect, connections.next()) };
+        let (connected, accepted) = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, both)
             .await
             .expect("the silent ones hold the slot");
-        called.unwrap();
-        taken.unwrap().unwrap();
+        connected.unwrap();
+        accepted.unwrap().unwrap();
         supervisor.stop().await;
     }
 
     #[tokio::test]
-    async fn connections_that_say_nothing_take_no_slot() {
+    async fn idle_connections_take_no_handshake_slot() {
         check(b"").await;
     }
 
     #[tokio::test]
-    async fn connections_that_fall_silent_in_the_handshake_give_their_slot_back() {
+    async fn stalled_handshakes_release_their_slot() {
         // How every handshake begins.
         check(b"\x16").await;
     }
 
     #[tokio::test]
-    async fn the_bucket_lets_a_burst_through_and_then_the_rate() {
-        let mut bucket = Bucket::new(AcceptLimits {
+    async fn token_bucket_allows_a_burst_then_the_rate() {
+        let mut bucket = TokenBucket::new(AcceptLimits {
             handshakes: 1,
             per_second: 10,
             burst: 3,
         });
-        let now = bucket.at;
+        let now = bucket.updated_at;
         let delays: Vec<u128> = (0..5).map(|_| bucket.delay(now).as_millis()).collect();
         assert_eq!(vec![0, 0, 0, 100, 200], delays);
         assert_eq!(0, bucket.delay(now + Duration::from_secs(1)).as_millis());

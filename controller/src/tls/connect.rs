@@ -27,8 +27,8 @@ pub struct Connector {
 }
 
 impl std::fmt::Debug for Connector {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Connector")
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connector")
             .field("name", &self.name)
             .finish_non_exhaustive()
     }

@@ -9,73 +9,77 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
 /// At one port. Each costs a file descriptor and a few kilobytes.
-const PLACES: usize = 4096;
+const MAX_PENDING: usize = 4096;
 /// From one address. Behind a NAT a thousand sidecars may come back at once, and each waits only for a moment; whoever says
 /// nothing leaves three quarters to the others.
-const PLACES_OF_ONE: usize = 1024;
+const MAX_PENDING_PER_IP: usize = 1024;
 
 /// Where connections of a port wait. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct WaitingRoom {
+pub(super) struct HandshakeLimiter {
     port: &'static str,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// By what [`counted_as`] makes of them.
-    addresses: Arc<Mutex<HashMap<IpAddr, Waiting>>>,
+    addresses: Arc<Mutex<HashMap<IpAddr, PendingCount>>>,
 }
 
 /// Those from one address.
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingCount {
     count: usize,
     /// The log says once that there are too many, until none of them waits any more.
-    is_told: bool,
+    is_logged: bool,
 }
 
 /// A connection's place, free again when this is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    room: WaitingRoom,
+pub(super) struct HandshakePermit {
+    limiter: HandshakeLimiter,
     address: IpAddr,
     _permit: OwnedSemaphorePermit,
 }
 
-impl WaitingRoom {
+impl HandshakeLimiter {
     pub(super) fn new(port: &'static str) -> Self {
         Self {
             port,
-            places: Arc::new(Semaphore::new(PLACES)),
+            permits: Arc::new(Semaphore::new(MAX_PENDING)),
             addresses: Arc::default(),
         }
     }
 
     /// Waits until there is a place for one more, whoever it will be.
-    pub(super) async fn vacancy(&self) -> OwnedSemaphorePermit {
-        let places = Arc::clone(&self.places);
-        let vacancy = places.acquire_owned().await;
-        vacancy.expect("the semaphore is never closed")
+    pub(super) async fn reserve(&self) -> OwnedSemaphorePermit {
+        let permits = Arc::clone(&self.permits);
+        let reservation = permits.acquire_owned().await;
+        reservation.expect("the semaphore is never closed")
     }
 
     /// Gives the place to a connection from `address`; none where too many from there wait already.
-    pub(super) fn enter(&self, vacancy: OwnedSemaphorePermit, address: IpAddr) -> Option<Place> {
-        let counted = counted_as(address);
+    pub(super) fn admit(
+        &self,
+        reservation: OwnedSemaphorePermit,
+        address: IpAddr,
+    ) -> Option<HandshakePermit> {
+        let key = limit_key(address);
         let mut addresses = self.addresses();
-        let waiting = addresses.entry(counted).or_default();
-        if waiting.count == PLACES_OF_ONE {
-            if !waiting.is_told {
-                waiting.is_told = true;
-                warn!(port = self.port, %address, "{PLACES_OF_ONE} connections from one address (or one IPv6 /64) have not completed the TLS handshake; closing further connections from it");
+        let pending = addresses.entry(key).or_default();
+        if pending.count == MAX_PENDING_PER_IP {
+            if !pending.is_logged {
+                pending.is_logged = true;
+                warn!(port = self.port, %address, "{MAX_PENDING_PER_IP} connections from one address (or one IPv6 /64) have not completed the TLS handshake; closing further connections from it");
             }
             return None;
         }
-        waiting.count += 1;
-        Some(Place {
-            room: self.clone(),
-            address: counted,
-            _permit: vacancy,
+        pending.count += 1;
+        Some(HandshakePermit {
+            limiter: self.clone(),
+            address: key,
+            _permit: reservation,
         })
     }
 
-    fn addresses(&self) -> MutexGuard<'_, HashMap<IpAddr, Waiting>> {
+    fn addresses(&self) -> MutexGuard<'_, HashMap<IpAddr, PendingCount>> {
         self.addresses
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -83,19 +87,19 @@ impl WaitingRoom {
 }
 
 /// The address that a client's place is counted under. Whoever has one address of IPv6 has its whole /64.
-fn counted_as(address: IpAddr) -> IpAddr {
+fn limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.into(),
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut waiting) = self.room.addresses().entry(self.address) {
-            waiting.get_mut().count -= 1;
-            if waiting.get().count == 0 {
-                waiting.remove();
+        if let Entry::Occupied(mut pending) = self.limiter.addresses().entry(self.address) {
+            pending.get_mut().count -= 1;
+            if pending.get().count == 0 {
+                pending.remove();
             }
         }
     }
@@ -107,32 +111,32 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_address_leaves_room_for_others_and_gets_its_places_back() {
-        let room = WaitingRoom::new("test");
-        let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
-        let mut places = Vec::new();
-        for _ in 0..PLACES_OF_ONE {
-            places.push(room.enter(room.vacancy().await, one).unwrap());
+    async fn one_address_cannot_exhaust_the_port_and_permits_are_released() {
+        let limiter = HandshakeLimiter::new("test");
+        let (first, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let mut permits = Vec::new();
+        for _ in 0..MAX_PENDING_PER_IP {
+            permits.push(limiter.admit(limiter.reserve().await, first).unwrap());
         }
-        assert!(room.enter(room.vacancy().await, one).is_none());
-        places.push(room.enter(room.vacancy().await, other).unwrap());
+        assert!(limiter.admit(limiter.reserve().await, first).is_none());
+        permits.push(limiter.admit(limiter.reserve().await, other).unwrap());
         assert_eq!(
-            PLACES - PLACES_OF_ONE - 1,
-            room.places.available_permits(),
+            MAX_PENDING - MAX_PENDING_PER_IP - 1,
+            limiter.permits.available_permits(),
             "who is refused keeps no place"
         );
-        places.remove(0);
-        places.push(room.enter(room.vacancy().await, one).unwrap());
+        permits.remove(0);
+        permits.push(limiter.admit(limiter.reserve().await, first).unwrap());
 
-        places.clear();
-        assert_eq!(PLACES, room.places.available_permits());
-        assert!(room.addresses().is_empty());
+        permits.clear();
+        assert_eq!(MAX_PENDING, limiter.permits.available_permits());
+        assert!(limiter.addresses().is_empty());
     }
 
     #[tokio::test]
-    async fn a_network_of_ipv6_counts_as_one_address() {
-        let room = WaitingRoom::new("test");
-        let mut places = Vec::new();
+    async fn ipv6_prefix_counts_as_one_address() {
+        let limiter = HandshakeLimiter::new("test");
+        let mut permits = Vec::new();
         for address in [
             "2001:db8::1",
             "2001:db8::ffff:0:0:2",
@@ -142,12 +146,12 @@ mod tests {
             "::ffff:10.0.0.2",
         ] {
             let address = address.parse().unwrap();
-            places.push(room.enter(room.vacancy().await, address).unwrap());
+            permits.push(limiter.admit(limiter.reserve().await, address).unwrap());
         }
-        let mut counts: Vec<String> = room
+        let mut counts: Vec<String> = limiter
             .addresses()
             .iter()
-            .map(|(address, waiting)| format!("{address} {}", waiting.count))
+            .map(|(address, pending)| format!("{address} {}", pending.count))
             .collect();
         counts.sort();
         assert_eq!(
@@ -160,7 +164,7 @@ mod tests {
             ]
         );
 
-        places.clear();
-        assert!(room.addresses().is_empty());
+        permits.clear();
+        assert!(limiter.addresses().is_empty());
     }
 }

@@ -17,49 +17,49 @@ use tonic::body::Body;
 use tower_service::Service;
 use tracing::debug;
 
-use super::Connection;
+use super::TlsConnection;
 use crate::quota::Quota;
 use crate::supervise::Stage;
 
 /// How long calls may go on once their connection was told to leave. Long-lived ones end by themselves at once; what is
 /// still there then is a client that reads nothing.
-const LEAVE_LIMIT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection's bounds.
 #[derive(Debug, Clone, Copy)]
-pub struct Http2 {
+pub struct Http2Limits {
     /// A client that is gone without a word is found after this and the timeout.
     pub keepalive: Duration,
     /// How long a client may take to answer a ping.
     pub keepalive_timeout: Duration,
     /// Calls at once.
-    pub streams: u32,
+    pub max_streams: u32,
     /// How long a client without a certificate may stay.
-    pub strangers: Duration,
+    pub anonymous_lifetime: Duration,
 }
 
 /// A handle on the connection that a call came by. Stands in the extensions of every request. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Link(CancellationToken);
+pub struct DrainHandle(CancellationToken);
 
-impl Link {
+impl DrainHandle {
     /// A connection that stays until this is cancelled, or it is told to leave.
     pub fn new(stopping: &CancellationToken) -> Self {
         Self(stopping.child_token())
     }
 
     /// Tells the client to go (GOAWAY). Calls that go on after a few seconds are cut off.
-    pub fn leave(&self) {
+    pub fn start_drain(&self) {
         self.0.cancel();
     }
 
     /// Whether it was told to leave.
-    pub fn is_leaving(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         self.0.is_cancelled()
     }
 
     /// Returns once the connection was told to leave, or the server stops.
-    pub async fn leaving(&self) {
+    pub async fn draining(&self) {
         self.0.cancelled().await;
     }
 }
@@ -68,8 +68,8 @@ impl Link {
 /// of each that has a certificate.
 pub async fn serve<S, B>(
     stage: &Stage,
-    mut connections: impl Stream<Item = io::Result<Connection>> + Unpin,
-    bounds: Http2,
+    mut connections: impl Stream<Item = io::Result<TlsConnection>> + Unpin,
+    limits: Http2Limits,
     quota: &Arc<Quota>,
     service: S,
 ) where
@@ -85,42 +85,45 @@ pub async fn serve<S, B>(
     let stopping = stage.stopping();
     while let Some(connection) = connections.next().await {
         let Ok(connection) = connection else { continue };
-        let link = Link::new(&stopping);
+        let drain = DrainHandle::new(&stopping);
         let (caller, service) = (connection.caller().clone(), service.clone());
-        let place = match &caller.leaf {
-            Some(leaf) => match quota.take(leaf.holder(), 1) {
-                Ok(place) => Some(place),
+        let permit = match &caller.leaf {
+            Some(leaf) => match quota.acquire(leaf.holder(), 1) {
+                Ok(permit) => Some(permit),
                 Err(_) => continue,
             },
             None => {
-                stage.task("stranger", see_off(link.clone(), bounds.strangers));
+                stage.spawn(
+                    "stranger",
+                    drain_after(drain.clone(), limits.anonymous_lifetime),
+                );
                 None
             }
         };
         let remote = caller.remote;
-        let told = link.clone();
+        let drain_signal = drain.clone();
         let call = move |request: http::Request<Incoming>| {
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(caller.clone());
-            request.extensions_mut().insert(link.clone());
+            request.extensions_mut().insert(drain.clone());
             service.clone().call(request)
         };
-        let driving = http2::Builder::new(Tasks(stage.clone()))
+        let serving = http2::Builder::new(StageExecutor(stage.clone()))
             .timer(TokioTimer::new())
-            .keep_alive_interval(bounds.keepalive)
-            .keep_alive_timeout(bounds.keepalive_timeout)
-            .max_concurrent_streams(bounds.streams)
+            .keep_alive_interval(limits.keepalive)
+            .keep_alive_timeout(limits.keepalive_timeout)
+            .max_concurrent_streams(limits.max_streams)
             .serve_connection(TokioIo::new(connection), service_fn(call));
         // In a box: the task's own state would have room for it twice, as what it begins with and as what it waits for.
-        let mut driving = Box::pin(driving);
-        stage.task("connection", async move {
-            let _place = place;
-            let ended = tokio::select! {
-                ended = &mut driving => ended,
-                () = told.leaving() => {
-                    driving.as_mut().graceful_shutdown();
-                    match tokio::time::timeout(LEAVE_LIMIT, driving).await {
-                        Ok(ended) => ended,
+        let mut serving = Box::pin(serving);
+        stage.spawn("connection", async move {
+            let _permit = permit;
+            let result = tokio::select! {
+                result = &mut serving => result,
+                () = drain_signal.draining() => {
+                    serving.as_mut().graceful_shutdown();
+                    match tokio::time::timeout(DRAIN_TIMEOUT, serving).await {
+                        Ok(result) => result,
                         Err(_) => {
                             debug!(?remote, "closing a connection that did not drain in time");
                             return;
@@ -128,7 +131,7 @@ pub async fn serve<S, B>(
                     }
                 }
             };
-            if let Err(failure) = ended {
+            if let Err(failure) = result {
                 debug!(?remote, %failure, "a connection closed with an error");
             }
         });
@@ -136,23 +139,23 @@ pub async fn serve<S, B>(
 }
 
 /// Tells a connection to leave after so long.
-async fn see_off(link: Link, after: Duration) {
+async fn drain_after(drain: DrainHandle, after: Duration) {
     tokio::select! {
-        () = link.leaving() => {}
-        () = tokio::time::sleep(after) => link.leave(),
+        () = drain.draining() => {}
+        () = tokio::time::sleep(after) => drain.start_drain(),
     }
 }
 
 /// Where hyper starts a connection's calls: under the stage, like every other task.
 #[derive(Debug, Clone)]
-struct Tasks(Stage);
+struct StageExecutor(Stage);
 
-impl<F> Executor<F> for Tasks
+impl<F> Executor<F> for StageExecutor
 where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, call: F) {
-        self.0.task("call", call);
+        self.0.spawn("call", call);
     }
 }
 
@@ -172,33 +175,33 @@ mod tests {
     use tonic::service::Routes;
 
     use super::*;
-    use crate::pki::Facts;
+    use crate::pki::CertificateInfo;
     use crate::supervise::Supervisor;
     use crate::tls::accept::tests::configs;
     use crate::tls::{AcceptLimits, accept};
 
-    const BOUNDS: Http2 = Http2 {
-        keepalive: LEAVE_LIMIT,
-        keepalive_timeout: LEAVE_LIMIT,
-        streams: 1,
-        strangers: Duration::from_millis(1),
+    const LIMITS: Http2Limits = Http2Limits {
+        keepalive: DRAIN_TIMEOUT,
+        keepalive_timeout: DRAIN_TIMEOUT,
+        max_streams: 1,
+        anonymous_lifetime: Duration::from_millis(1),
     };
 
     /// Connects, asks for nothing, and stays as long as it can.
-    async fn stay(address: SocketAddr, client: Arc<ClientConfig>) {
+    async fn hold_open(address: SocketAddr, client: Arc<ClientConfig>) {
         let socket = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("server").unwrap();
         let socket = TlsConnector::from(client).connect(name, socket).await;
         let socket = TokioIo::new(socket.unwrap());
-        let shaken = handshake::<_, _, Empty<Bytes>>(TokioExecutor::new(), socket).await;
+        let result = handshake::<_, _, Empty<Bytes>>(TokioExecutor::new(), socket).await;
         // While it can ask, the client does not end the connection.
-        if let Ok((_asking, connection)) = shaken {
+        if let Ok((_sender, connection)) = result {
             connection.await.ok();
         }
     }
 
     /// Two clients come, of whom each has this leaf, and there is room for one connection of each that has any. One must go.
-    async fn check(leaf: Option<Arc<Facts>>) {
+    async fn check(leaf: Option<Arc<CertificateInfo>>) {
         let (server, client) = configs();
         let mut supervisor = Supervisor::new();
         let stage = supervisor.stage("port");
@@ -210,32 +213,32 @@ mod tests {
             burst: 100,
         };
         let connections = accept(&stage, "test", listener, server, limits);
-        let certified = |mut connection: Connection| {
+        let with_leaf = |mut connection: TlsConnection| {
             connection.caller.leaf.clone_from(&leaf);
             connection
         };
-        let connections = connections.map(|accepted| accepted.map(certified));
+        let connections = connections.map(|accepted| accepted.map(with_leaf));
         let quota = Quota::new("connections", 1);
-        let calling = async {
+        let clients = async {
             tokio::select! {
-                () = stay(address, client.clone()) => {}
-                () = stay(address, client.clone()) => {}
+                () = hold_open(address, client.clone()) => {}
+                () = hold_open(address, client.clone()) => {}
             }
         };
         tokio::select! {
-            () = serve(&stage, connections, BOUNDS, &quota, Routes::default()) => panic!("it serves nobody"),
-            ended = tokio::time::timeout(LEAVE_LIMIT, calling) => ended.expect("both stay"),
+            () = serve(&stage, connections, LIMITS, &quota, Routes::default()) => panic!("it serves nobody"),
+            result = tokio::time::timeout(DRAIN_TIMEOUT, clients) => result.expect("both stay"),
         }
         supervisor.stop().await;
     }
 
     #[tokio::test]
-    async fn a_client_without_a_certificate_cannot_stay() {
+    async fn anonymous_client_is_disconnected() {
         check(None).await;
     }
 
     #[tokio::test]
-    async fn one_workload_cannot_have_all_connections() {
+    async fn one_workload_cannot_exceed_its_connection_quota() {
         check(Some(Arc::default())).await;
     }
 }

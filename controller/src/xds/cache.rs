@@ -10,87 +10,89 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
 
-use super::invalidation::{Names, Touched, Trace, Unit, touched};
-use super::names::ServicePort;
-use super::scope::{Client, Dialect, Scope};
-use super::translate::{Translated, looked_at, near_endpoints, routed, translate};
-use super::wildcard::{Roots, Shared};
+use super::invalidation::{ChangeSet, Invalidation, InvalidationKey, NamePattern, invalidate};
+use super::names::ServicePortRef;
+use super::scope::{ClientContext, Dialect, Scope};
+use super::translate::{
+    TranslatedResource, locality_endpoints, relevant_location, routing_service, translate,
+};
+use super::wildcard::{LazyWildcardSet, WildcardSet};
 use crate::model::{Mesh, State};
 
 /// Changes that a stream can catch up with one by one; a stream further behind looks at everything it holds. More than
 /// a stream misses in the longest pause of its client, at the pace at which states are published.
-const RECENT: usize = 1024;
+const MAX_RECENT_CHANGES: usize = 1024;
 /// What those may have touched together, but for the last one: a policy touches every workload of its namespace, and each costs some hundred bytes.
-const UNITS: usize = 1 << 18;
+const MAX_RECENT_KEYS: usize = 1 << 18;
 
 /// One state of the mesh as streams see it.
 #[derive(Debug, Clone)]
-pub(crate) struct Published {
+pub(crate) struct MeshSnapshot {
     /// Grows by one with each published state; what streams count by.
     pub(crate) sequence: u64,
     pub(crate) version: MeshVersion,
     pub(crate) mesh: Mesh,
-    recent: imbl::Vector<(u64, Arc<Trace>)>,
+    recent: imbl::Vector<(u64, Arc<ChangeSet>)>,
     /// How many units those have.
-    units: usize,
+    key_count: usize,
     /// As it is, and with what is rolled out.
-    roots: [Shared; 2],
+    wildcards: [LazyWildcardSet; 2],
 }
 
-impl Published {
-    fn first(state: &State) -> Self {
+impl MeshSnapshot {
+    fn initial(state: &State) -> Self {
         let mesh = state.mesh().clone();
         Self {
             sequence: 0,
             version: version(&mesh),
             mesh,
             recent: imbl::Vector::new(),
-            units: 0,
-            roots: Default::default(),
+            key_count: 0,
+            wildcards: Default::default(),
         }
     }
 
     /// The next one; `None` where the mesh is the same.
-    pub(crate) fn followed_by(&self, mesh: &Mesh) -> Option<Self> {
+    pub(crate) fn successor(&self, mesh: &Mesh) -> Option<Self> {
         if version(mesh) == self.version {
             return None;
         }
         let sequence = self.sequence + 1;
-        let (mut recent, mut units) = (self.recent.clone(), self.units);
-        while recent.len() == RECENT || units > UNITS {
+        let (mut recent, mut key_count) = (self.recent.clone(), self.key_count);
+        while recent.len() == MAX_RECENT_CHANGES || key_count > MAX_RECENT_KEYS {
             let oldest = recent.pop_front();
-            units -= oldest.map_or(units, |(_, trace)| trace.units());
+            key_count -= oldest.map_or(key_count, |(_, changes)| changes.key_count());
         }
-        let touched = touched(&self.mesh, mesh);
-        let roots = match touched.moves_roots(mesh) {
-            true => self.roots.each_ref().map(Shared::next),
-            false => self.roots.clone(),
+        let invalidated = invalidate(&self.mesh, mesh);
+        let wildcards = match invalidated.affects_wildcard(mesh) {
+            true => self.wildcards.each_ref().map(LazyWildcardSet::successor),
+            false => self.wildcards.clone(),
         };
-        let trace = Trace::new(touched);
-        units += trace.units();
-        recent.push_back((sequence, Arc::new(trace)));
+        let changes = ChangeSet::new(invalidated);
+        key_count += changes.key_count();
+        recent.push_back((sequence, Arc::new(changes)));
         Some(Self {
             sequence,
             version: version(mesh),
             mesh: mesh.clone(),
             recent,
-            units,
-            roots,
+            key_count,
+            wildcards,
         })
     }
 
     /// Whether it was made from this state.
-    pub(crate) fn is_of(&self, state: &State) -> bool {
+    pub(crate) fn matches_state(&self, state: &State) -> bool {
         self.version == version(state.mesh())
     }
 
     /// Where the view of every Envoy of a scope begins.
-    pub(crate) fn roots(&self, scope: Scope) -> Roots {
-        self.roots[usize::from(scope.ahead)].of(scope.mesh(&self.mesh))
+    pub(crate) fn wildcards(&self, scope: Scope) -> WildcardSet {
+        self.wildcards[usize::from(scope.in_rollout)].get_or_compute(scope.mesh(&self.mesh))
     }
 
     /// What was touched after the given sequence; `None` where that is too long ago to know.
-    pub(crate) fn since(&self, sequence: u64) -> Option<impl Iterator<Item = &Trace>> {
+    pub(crate) fn changes_since(&self, sequence: u64) -> Option<impl Iterator<Item = &ChangeSet>> {
         let oldest = self
             .recent
             .front()
@@ -99,8 +101,8 @@ impl Published {
             .recent
             .iter()
             .rev()
-            .take_while(move |(one, _)| *one > sequence);
-        (sequence + 1 >= oldest).then(|| later.map(|(_, trace)| &**trace))
+            .take_while(move |(entry, _)| *entry > sequence);
+        (sequence + 1 >= oldest).then(|| later.map(|(_, changes)| &**changes))
     }
 }
 
@@ -111,42 +113,42 @@ fn version(mesh: &Mesh) -> MeshVersion {
     }
 }
 
-type Table = BTreeMap<Arc<str>, Translated>;
+type ResourceMap = BTreeMap<Arc<str>, TranslatedResource>;
 /// Several resources of one name.
-type Variants = BTreeMap<Arc<str>, Table>;
+type Variants = BTreeMap<Arc<str>, ResourceMap>;
 
 /// What clients of one form of the mesh share.
 #[derive(Debug, Default)]
-struct Tables {
+struct ScopeCache {
     /// One table a type of resource.
-    shared: [Table; TypeUrl::ALL.len()],
+    shared: [ResourceMap; TypeUrl::ALL.len()],
     /// What routes decide on, by type and name, and by the namespace whose clients it is for.
     consumers: [Variants; TypeUrl::ALL.len()],
     /// Endpoints by name, and by the place of the clients that they are for.
-    near: Variants,
+    by_locality: Variants,
 }
 
 /// Every resource that was asked for and exists, by scope.
 #[derive(Debug)]
-pub(crate) struct Cache {
+pub(crate) struct ResourceCache {
     inner: RwLock<Inner>,
 }
 
 #[derive(Debug)]
 struct Inner {
-    published: Arc<Published>,
+    published: Arc<MeshSnapshot>,
     /// Only those that somebody is in or was.
-    scopes: BTreeMap<Scope, Tables>,
+    scopes: BTreeMap<Scope, ScopeCache>,
 }
 
-impl Cache {
+impl ResourceCache {
     /// A cache with nothing in it yet.
     pub(crate) fn new(state: &State) -> Self {
-        Self::at(Arc::new(Published::first(state)))
+        Self::with_snapshot(Arc::new(MeshSnapshot::initial(state)))
     }
 
     /// A cache of another state, with nothing in it yet.
-    pub(crate) fn at(published: Arc<Published>) -> Self {
+    pub(crate) fn with_snapshot(published: Arc<MeshSnapshot>) -> Self {
         Self {
             inner: RwLock::new(Inner {
                 published,
@@ -156,24 +158,24 @@ impl Cache {
     }
 
     /// The state that is served now.
-    pub(crate) fn published(&self) -> Arc<Published> {
+    pub(crate) fn published(&self) -> Arc<MeshSnapshot> {
         self.read().published.clone()
     }
 
     /// Takes a new state and forgets what it may have touched; `None` where the mesh is the same.
-    pub(crate) fn publish(&self, state: &State) -> Option<Arc<Published>> {
-        let published = Arc::new(self.published().followed_by(state.mesh())?);
-        let (_, trace) = published.recent.back()?;
+    pub(crate) fn publish(&self, state: &State) -> Option<Arc<MeshSnapshot>> {
+        let published = Arc::new(self.published().successor(state.mesh())?);
+        let (_, changes) = published.recent.back()?;
         let mut inner = self.write();
-        match trace.touched() {
-            Touched::Units(units) => {
+        match changes.invalidation() {
+            Invalidation::Keys(keys) => {
                 for (scope, tables) in &mut inner.scopes {
-                    let forget = |unit| forget(tables, scope.dialect, unit);
-                    units.iter().for_each(forget);
+                    let evict = |key| evict(tables, scope.dialect, key);
+                    keys.iter().for_each(evict);
                 }
             }
             // Another level, among others: it decides how resources are made.
-            Touched::All => inner.scopes.clear(),
+            Invalidation::All => inner.scopes.clear(),
         }
         inner.published = published.clone();
         Some(published)
@@ -183,103 +185,106 @@ impl Cache {
     pub(crate) fn get(
         &self,
         scope: Scope,
-        published: &Published,
+        published: &MeshSnapshot,
         kind: TypeUrl,
         name: &Arc<str>,
-    ) -> Option<Translated> {
-        let known = |tables: &Tables| tables.shared[kind.index()].get(name).cloned();
-        let known = self.read().scopes.get(&scope).and_then(known);
-        if known.is_some() {
-            return known;
+    ) -> Option<TranslatedResource> {
+        let cached = |tables: &ScopeCache| tables.shared[kind.index()].get(name).cloned();
+        let cached = self.read().scopes.get(&scope).and_then(cached);
+        if cached.is_some() {
+            return cached;
         }
-        let mesh = scope.worded(&published.mesh);
-        let made = translate(scope.dialect, &mesh, kind, name, None)?;
-        self.keep(scope, published, |tables| {
+        let mesh = scope.mesh_at_level(&published.mesh);
+        let built = translate(scope.dialect, &mesh, kind, name, None)?;
+        self.store(scope, published, |tables| {
             let table = &mut tables.shared[kind.index()];
-            table.insert(made.resource.name().clone(), made.clone());
+            table.insert(built.resource.name().clone(), built.clone());
         });
-        Some(made)
+        Some(built)
     }
 
     /// The same as one client sees it: where its namespace has routes of its own to a service, they hold for it; and what is near comes first, where
     /// the client does not see to that itself.
     pub(crate) fn get_for(
         &self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         scope: Scope,
-        published: &Published,
+        published: &MeshSnapshot,
         kind: TypeUrl,
         name: &Arc<str>,
-    ) -> Option<Translated> {
+    ) -> Option<TranslatedResource> {
         let mesh = scope.mesh(&published.mesh);
-        if routed(mesh, kind, name, Some(client.namespace)).is_some() {
-            return self.consumed(client.namespace, scope, published, kind, name);
+        if routing_service(mesh, kind, name, Some(client.namespace)).is_some() {
+            return self.get_for_consumer(client.namespace, scope, published, kind, name);
         }
-        let port = ServicePort::parse(name).filter(|_| kind == TypeUrl::Endpoints);
-        let near = port.and_then(|port| {
-            let here = looked_at(scope.dialect, mesh, &port, client.place);
-            (!here.is_empty()).then_some((here, port))
+        let port = ServicePortRef::parse(name).filter(|_| kind == TypeUrl::Endpoints);
+        let localized = port.and_then(|port| {
+            let locality = relevant_location(scope.dialect, mesh, &port, client.locality);
+            (!locality.is_empty()).then_some((locality, port))
         });
-        match near {
-            Some((here, port)) => self.near(here, scope, published, name, &port),
+        match localized {
+            Some((locality, port)) => {
+                self.get_for_locality(locality, scope, published, name, &port)
+            }
             None => self.get(scope, published, kind, name),
         }
     }
 
-    fn near(
+    fn get_for_locality(
         &self,
-        here: &str,
+        locality: &str,
         scope: Scope,
-        published: &Published,
+        published: &MeshSnapshot,
         name: &Arc<str>,
-        port: &ServicePort,
-    ) -> Option<Translated> {
-        let known = |tables: &Tables| tables.near.get(name)?.get(here).cloned();
-        let known = self.read().scopes.get(&scope).and_then(known);
-        if known.is_some() {
-            return known;
+        port: &ServicePortRef,
+    ) -> Option<TranslatedResource> {
+        let cached = |tables: &ScopeCache| tables.by_locality.get(name)?.get(locality).cloned();
+        let cached = self.read().scopes.get(&scope).and_then(cached);
+        if cached.is_some() {
+            return cached;
         }
         let shared = self.get(scope, published, TypeUrl::Endpoints, name)?;
-        let mesh = scope.worded(&published.mesh);
-        let made = near_endpoints(scope.dialect, &mesh, name.clone(), port, here);
+        let mesh = scope.mesh_at_level(&published.mesh);
+        let built = locality_endpoints(scope.dialect, &mesh, name.clone(), port, locality);
         // Mostly none of them is nearer than another.
-        let differs = |made: &Translated| made.resource.version() != shared.resource.version();
-        let made = made.filter(differs).unwrap_or(shared);
-        self.keep(scope, published, |tables| {
-            let by_place = tables.near.entry(made.resource.name().clone());
-            by_place.or_default().insert(here.into(), made.clone());
+        let differs =
+            |built: &TranslatedResource| built.resource.version() != shared.resource.version();
+        let built = built.filter(differs).unwrap_or(shared);
+        self.store(scope, published, |tables| {
+            let variants = tables.by_locality.entry(built.resource.name().clone());
+            variants.or_default().insert(locality.into(), built.clone());
         });
-        Some(made)
+        Some(built)
     }
 
-    fn consumed(
+    fn get_for_consumer(
         &self,
         client: &str,
         scope: Scope,
-        published: &Published,
+        published: &MeshSnapshot,
         kind: TypeUrl,
         name: &Arc<str>,
-    ) -> Option<Translated> {
-        let known = |tables: &Tables| {
+    ) -> Option<TranslatedResource> {
+        let cached = |tables: &ScopeCache| {
             let by_client = tables.consumers[kind.index()].get(name)?;
             by_client.get(client).cloned()
         };
-        let known = self.read().scopes.get(&scope).and_then(known);
-        if known.is_some() {
-            return known;
+        let cached = self.read().scopes.get(&scope).and_then(cached);
+        if cached.is_some() {
+            return cached;
         }
-        let mesh = scope.worded(&published.mesh);
-        let made = translate(scope.dialect, &mesh, kind, name, Some(client))?;
-        self.keep(scope, published, |tables| {
+        let mesh = scope.mesh_at_level(&published.mesh);
+        let built = translate(scope.dialect, &mesh, kind, name, Some(client))?;
+        self.store(scope, published, |tables| {
             let consumers = &mut tables.consumers[kind.index()];
-            let by_client = consumers.entry(made.resource.name().clone());
-            by_client.or_default().insert(client.into(), made.clone());
+            let by_client = consumers.entry(built.resource.name().clone());
+            by_client.or_default().insert(client.into(), built.clone());
         });
-        Some(made)
+        Some(built)
     }
 
     /// What was made from a state that is no longer served may be outdated already: it is used, but not kept.
-    fn keep(&self, scope: Scope, published: &Published, put: impl FnOnce(&mut Tables)) {
+    fn store(&self, scope: Scope, published: &MeshSnapshot, put: impl FnOnce(&mut ScopeCache)) {
         let mut inner = self.write();
         if inner.published.sequence == published.sequence {
             put(inner.scopes.entry(scope).or_default());
@@ -299,26 +304,26 @@ impl Cache {
     }
 }
 
-fn forget(tables: &mut Tables, dialect: Dialect, unit: &Unit) {
-    for (kind, names) in unit.names(dialect) {
-        drop_names(&mut tables.shared[kind.index()], &names);
-        drop_names(&mut tables.consumers[kind.index()], &names);
+fn evict(tables: &mut ScopeCache, dialect: Dialect, key: &InvalidationKey) {
+    for (kind, names) in key.names(dialect) {
+        remove_matching(&mut tables.shared[kind.index()], &names);
+        remove_matching(&mut tables.consumers[kind.index()], &names);
         if kind == TypeUrl::Endpoints {
-            drop_names(&mut tables.near, &names);
+            remove_matching(&mut tables.by_locality, &names);
         }
     }
 }
 
-fn drop_names<V>(table: &mut BTreeMap<Arc<str>, V>, names: &Names) {
+fn remove_matching<V>(table: &mut BTreeMap<Arc<str>, V>, names: &NamePattern) {
     match names {
-        Names::One(name) => {
+        NamePattern::Exact(name) => {
             table.remove(name.as_str());
         }
-        Names::Prefix(prefix) => {
-            let gone: Vec<Arc<str>> = with_prefix(table, prefix)
+        NamePattern::Prefix(prefix) => {
+            let matching: Vec<Arc<str>> = with_prefix(table, prefix)
                 .map(|(name, _)| name.clone())
                 .collect();
-            gone.iter().for_each(|name| drop(table.remove(name)));
+            matching.iter().for_each(|name| drop(table.remove(name)));
         }
     }
 }

@@ -11,25 +11,25 @@ use xds_api::maille::v1::Proxy;
 
 use super::session::Session;
 use crate::pki;
-use crate::tls::Link;
+use crate::tls::DrainHandle;
 
 /// A client that is not done with a change after this long is stuck, not slow.
-const SLOW: Duration = Duration::from_secs(30);
+const LAG_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// Numbers of streams that somebody should look at.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Troubled {
+pub struct UnhealthyStreams {
     /// The client takes a change in for too long.
-    pub behind: u64,
+    pub lagging: u64,
     /// It refuses something that it was sent.
-    pub refusing: u64,
+    pub rejecting: u64,
     /// It reads an earlier feature level than the mesh's.
-    pub older: u64,
+    pub outdated: u64,
 }
 
 /// What does not change while a stream lives.
 #[derive(Debug, Clone)]
-pub(crate) struct Client {
+pub(crate) struct ClientInfo {
     /// `<namespace>/<workload>`.
     pub(crate) node: String,
     pub(crate) agent: String,
@@ -41,42 +41,42 @@ pub(crate) struct Client {
 
 /// What does.
 #[derive(Debug)]
-struct Live {
+struct StreamProgress {
     clean_through: u64,
     answered_through: u64,
     refused_through: u64,
     /// Since when it has not got on: something is unacknowledged or rejected; `None` where nothing is.
-    behind_since: Option<Instant>,
+    lagging_since: Option<Instant>,
     nack: String,
     resources: u64,
     resource_bytes: u64,
-    older: Option<u32>,
+    older_level: Option<u32>,
     /// Since when the connection has had something to send and has not asked for more.
-    given_at: Option<Instant>,
+    sending_since: Option<Instant>,
     /// When the stream wants to be called, whatever happens until then.
-    call_at: Instant,
+    wake_at: Instant,
 }
 
 #[derive(Debug)]
-struct Record {
-    client: Client,
-    link: Link,
+struct StreamRecord {
+    client: ClientInfo,
+    drain: DrainHandle,
     connected_at: i64,
-    live: Mutex<Live>,
+    progress: Mutex<StreamProgress>,
     /// Whether the stream was called and has not looked yet, and how it is woken for that.
-    called: AtomicBool,
+    notified: AtomicBool,
     waker: AtomicWaker,
 }
 
-impl Record {
+impl StreamRecord {
     /// Has the stream look at what there is for all, or at the clock.
-    fn call(&self) {
-        self.called.store(true, Ordering::Release);
+    fn notify(&self) {
+        self.notified.store(true, Ordering::Release);
         self.waker.wake();
     }
 
-    fn live(&self) -> MutexGuard<'_, Live> {
-        self.live
+    fn progress(&self) -> MutexGuard<'_, StreamProgress> {
+        self.progress
             .lock()
             .expect("nobody panics while holding a stream's record")
     }
@@ -84,49 +84,53 @@ impl Record {
 
 /// All streams of this controller.
 #[derive(Debug)]
-pub(crate) struct Roster {
+pub(crate) struct ClientRegistry {
     controller: String,
-    next: AtomicU64,
-    records: Mutex<BTreeMap<u64, Arc<Record>>>,
+    next_id: AtomicU64,
+    records: Mutex<BTreeMap<u64, Arc<StreamRecord>>>,
 }
 
-impl Roster {
+impl ClientRegistry {
     pub(crate) fn new(controller: &str) -> Self {
         Self {
             controller: controller.to_owned(),
-            next: AtomicU64::new(0),
+            next_id: AtomicU64::new(0),
             records: Mutex::default(),
         }
     }
 
     /// Notes a stream until the returned value is dropped.
-    pub(crate) fn enter(self: &Arc<Self>, client: Client, link: Link) -> Entry {
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        client: ClientInfo,
+        drain: DrainHandle,
+    ) -> StreamHandle {
         let now = Instant::now();
-        let live = Live {
+        let progress = StreamProgress {
             clean_through: 0,
             answered_through: 0,
             refused_through: 0,
-            behind_since: Some(now),
+            lagging_since: Some(now),
             nack: String::new(),
             resources: 0,
             resource_bytes: 0,
-            older: None,
-            given_at: None,
-            call_at: now,
+            older_level: None,
+            sending_since: None,
+            wake_at: now,
         };
-        let record = Arc::new(Record {
+        let record = Arc::new(StreamRecord {
             client,
-            link,
+            drain,
             connected_at: pki::now(),
-            live: Mutex::new(live),
+            progress: Mutex::new(progress),
             // It has seen nothing yet.
-            called: AtomicBool::new(true),
+            notified: AtomicBool::new(true),
             waker: AtomicWaker::new(),
         });
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.records().insert(id, record.clone());
-        Entry {
-            roster: self.clone(),
+        StreamHandle {
+            registry: self.clone(),
             id,
             record,
         }
@@ -138,50 +142,54 @@ impl Roster {
     }
 
     /// How many need somebody.
-    pub(crate) fn troubled(&self) -> Troubled {
-        let mut troubled = Troubled::default();
+    pub(crate) fn unhealthy(&self) -> UnhealthyStreams {
+        let mut unhealthy = UnhealthyStreams::default();
         for record in self.records().values() {
-            let live = record.live();
-            let is_refusing = !live.nack.is_empty();
-            let is_slow = live
-                .behind_since
-                .is_some_and(|since| since.elapsed() > SLOW);
-            troubled.behind += u64::from(is_slow && !is_refusing);
-            troubled.refusing += u64::from(is_refusing);
-            troubled.older += u64::from(live.older.is_some());
+            let progress = record.progress();
+            let is_rejecting = !progress.nack.is_empty();
+            let is_slow = progress
+                .lagging_since
+                .is_some_and(|since| since.elapsed() > LAG_THRESHOLD);
+            unhealthy.lagging += u64::from(is_slow && !is_rejecting);
+            unhealthy.rejecting += u64::from(is_rejecting);
+            unhealthy.outdated += u64::from(progress.older_level.is_some());
         }
-        troubled
+        unhealthy
     }
 
     /// Tells the connections of so many streams to leave, of those first that have been here longest: who has come from another controller just
     /// now is not sent on. Answers how many there were.
-    pub(crate) fn send_away(&self, count: usize) -> usize {
-        let leaving: Vec<Arc<Record>> = self.records().values().take(count).cloned().collect();
-        for record in &leaving {
-            record.link.leave();
-            record.call();
+    pub(crate) fn shed(&self, count: usize) -> usize {
+        let shed_streams: Vec<Arc<StreamRecord>> =
+            self.records().values().take(count).cloned().collect();
+        for record in &shed_streams {
+            record.drain.start_drain();
+            record.notify();
         }
-        leaving.len()
+        shed_streams.len()
     }
 
     /// Calls every stream.
-    pub(crate) fn call_all(&self) {
-        self.all().iter().for_each(|record| record.call());
+    pub(crate) fn notify_all(&self) {
+        self.snapshot().iter().for_each(|record| record.notify());
     }
 
     /// Calls the streams that want it by now. Those whose connection has taken nothing for `patience` lose it; answers their nodes.
-    pub(crate) fn look(&self, now: Instant, patience: Duration) -> Vec<String> {
+    pub(crate) fn tick(&self, now: Instant, send_timeout: Duration) -> Vec<String> {
         let mut stuck = Vec::new();
-        for record in self.all() {
-            let mut live = record.live();
-            if live.given_at.is_some_and(|since| now > since + patience) {
-                live.given_at = None;
-                record.link.leave();
+        for record in self.snapshot() {
+            let mut progress = record.progress();
+            if progress
+                .sending_since
+                .is_some_and(|since| now > since + send_timeout)
+            {
+                progress.sending_since = None;
+                record.drain.start_drain();
                 stuck.push(record.client.node.clone());
             }
             // Its connection may have been told to leave for another stream's sake.
-            if now >= live.call_at || record.link.is_leaving() {
-                record.call();
+            if now >= progress.wake_at || record.drain.is_draining() {
+                record.notify();
             }
         }
         stuck
@@ -189,14 +197,14 @@ impl Roster {
 
     /// Every stream's client, by node.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
-        let all = self.all();
-        let mut proxies: Vec<Proxy> = all.iter().map(|record| self.proxy(record)).collect();
-        proxies.sort_by(|one, other| one.node.cmp(&other.node));
+        let records = self.snapshot();
+        let mut proxies: Vec<Proxy> = records.iter().map(|record| self.proxy(record)).collect();
+        proxies.sort_by(|a, b| a.node.cmp(&b.node));
         proxies
     }
 
-    fn proxy(&self, record: &Record) -> Proxy {
-        let live = record.live();
+    fn proxy(&self, record: &StreamRecord) -> Proxy {
+        let progress = record.progress();
         let client = &record.client;
         Proxy {
             node: client.node.clone(),
@@ -204,27 +212,27 @@ impl Roster {
             version: client.version.clone(),
             spiffe_id: client.spiffe_id.clone(),
             controller: self.controller.clone(),
-            clean_through: live.clean_through,
-            behind_seconds: live
-                .behind_since
+            clean_through: progress.clean_through,
+            behind_seconds: progress
+                .lagging_since
                 .map_or(0, |since| since.elapsed().as_secs()),
-            last_nack: live.nack.clone(),
+            last_nack: progress.nack.clone(),
             certificate_not_after: client.certificate_not_after,
-            resources: live.resources,
-            resource_bytes: live.resource_bytes,
+            resources: progress.resources,
+            resource_bytes: progress.resource_bytes,
             connected_at: record.connected_at,
-            answered_through: live.answered_through,
-            refused_through: live.refused_through,
-            older_level: live.older.unwrap_or(0),
+            answered_through: progress.answered_through,
+            refused_through: progress.refused_through,
+            older_level: progress.older_level.unwrap_or(0),
         }
     }
 
     /// Without keeping anybody waiting who comes or goes.
-    fn all(&self) -> Vec<Arc<Record>> {
+    fn snapshot(&self) -> Vec<Arc<StreamRecord>> {
         self.records().values().cloned().collect()
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Record>>> {
+    fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<StreamRecord>>> {
         self.records
             .lock()
             .expect("nobody panics while holding the roster")
@@ -233,13 +241,13 @@ impl Roster {
 
 /// One stream's place in the roster. Leaves it when dropped.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    roster: Arc<Roster>,
+pub(crate) struct StreamHandle {
+    registry: Arc<ClientRegistry>,
     id: u64,
-    record: Arc<Record>,
+    record: Arc<StreamRecord>,
 }
 
-impl Entry {
+impl StreamHandle {
     /// `<namespace>/<workload>`.
     pub(crate) fn node(&self) -> &str {
         &self.record.client.node
@@ -251,48 +259,48 @@ impl Entry {
     }
 
     /// Whether the stream was called since it last asked. Whoever calls it from now on wakes this task.
-    pub(crate) fn is_called(&self, task: &Waker) -> bool {
-        self.record.waker.register(task);
-        self.record.called.swap(false, Ordering::AcqRel)
+    pub(crate) fn take_notified(&self, waker: &Waker) -> bool {
+        self.record.waker.register(waker);
+        self.record.notified.swap(false, Ordering::AcqRel)
     }
 
     /// Takes over where the stream stands, once there is nothing more to say. It wants to be called at `call_at`.
-    pub(crate) fn update(&self, session: &Session, now: Instant, call_at: Instant) {
-        let (answers, nack) = (session.answers(), session.nack());
+    pub(crate) fn update(&self, session: &Session, now: Instant, wake_at: Instant) {
+        let (acks, nack) = (session.acks(), session.nack());
         let clean = session.is_idle() && nack.is_none();
-        let mut live = self.record.live();
-        let gets_on = answers.clean_through() > live.clean_through;
-        live.clean_through = answers.clean_through();
-        live.answered_through = answers.through();
-        live.refused_through = answers.refused_through();
-        live.behind_since = match live.behind_since {
+        let mut progress = self.record.progress();
+        let progressed = acks.acked_through() > progress.clean_through;
+        progress.clean_through = acks.acked_through();
+        progress.answered_through = acks.answered_through();
+        progress.refused_through = acks.nacked_through();
+        progress.lagging_since = match progress.lagging_since {
             _ if clean => None,
-            Some(since) if !gets_on => Some(since),
+            Some(since) if !progressed => Some(since),
             _ => Some(now),
         };
-        live.nack = nack.unwrap_or_default();
-        live.resources = session.held() as u64;
-        live.older = session.older();
-        live.given_at = None;
-        live.call_at = call_at;
+        progress.nack = nack.unwrap_or_default();
+        progress.resources = session.resource_count() as u64;
+        progress.older_level = session.older_level();
+        progress.sending_since = None;
+        progress.wake_at = wake_at;
     }
 
     /// Notes that the connection gets something to send.
-    pub(crate) fn gives(&self, now: Instant) {
-        let mut live = self.record.live();
-        live.given_at = Some(now);
-        live.behind_since.get_or_insert(now);
+    pub(crate) fn mark_sending(&self, now: Instant) {
+        let mut progress = self.record.progress();
+        progress.sending_since = Some(now);
+        progress.lagging_since.get_or_insert(now);
     }
 
     /// Counts bytes of resources that were sent.
-    pub(crate) fn sent(&self, bytes: u64) {
-        self.record.live().resource_bytes += bytes;
+    pub(crate) fn record_sent(&self, bytes: u64) {
+        self.record.progress().resource_bytes += bytes;
     }
 }
 
-impl Drop for Entry {
+impl Drop for StreamHandle {
     fn drop(&mut self) {
-        self.roster.records().remove(&self.id);
+        self.registry.records().remove(&self.id);
     }
 }
 
@@ -303,49 +311,49 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-    fn enter(roster: &Arc<Roster>) -> (Entry, Link) {
-        let link = Link::new(&CancellationToken::new());
-        let client = Client {
+    fn register(registry: &Arc<ClientRegistry>) -> (StreamHandle, DrainHandle) {
+        let drain = DrainHandle::new(&CancellationToken::new());
+        let client = ClientInfo {
             node: "shop/web-1".to_owned(),
             agent: String::new(),
             version: String::new(),
             spiffe_id: String::new(),
             certificate_not_after: 0,
         };
-        (roster.enter(client, link.clone()), link)
+        (registry.register(client, drain.clone()), drain)
     }
 
     #[test]
-    fn a_stream_looks_at_first_and_once_a_call() {
-        let roster = Arc::new(Roster::new("c1"));
-        let (entry, link) = enter(&roster);
-        let is_called = || entry.is_called(noop_waker_ref());
-        assert!(is_called());
-        assert!(!is_called());
-        roster.call_all();
-        roster.call_all();
-        assert!(is_called());
-        assert!(!is_called());
-        roster.look(Instant::now(), PATIENCE);
-        assert!(is_called(), "it is time");
-        assert_eq!(roster.send_away(1), 1);
-        assert!(is_called() && link.is_leaving());
+    fn stream_is_notified_initially_and_notifications_coalesce() {
+        let registry = Arc::new(ClientRegistry::new("c1"));
+        let (handle, drain) = register(&registry);
+        let take_notified = || handle.take_notified(noop_waker_ref());
+        assert!(take_notified());
+        assert!(!take_notified());
+        registry.notify_all();
+        registry.notify_all();
+        assert!(take_notified());
+        assert!(!take_notified());
+        registry.tick(Instant::now(), SEND_TIMEOUT);
+        assert!(take_notified(), "it is time");
+        assert_eq!(registry.shed(1), 1);
+        assert!(take_notified() && drain.is_draining());
     }
 
     #[test]
-    fn a_connection_that_takes_nothing_is_lost_once() {
-        let roster = Arc::new(Roster::new("c1"));
-        let (entry, link) = enter(&roster);
+    fn connection_that_stops_reading_is_drained_once() {
+        let registry = Arc::new(ClientRegistry::new("c1"));
+        let (handle, drain) = register(&registry);
         let now = Instant::now();
-        let look = |after: Duration| roster.look(now + after, PATIENCE);
-        assert!(look(PATIENCE * 2).is_empty(), "it has got nothing");
-        entry.gives(now);
-        assert!(look(PATIENCE).is_empty());
-        assert!(!link.is_leaving());
-        assert_eq!(look(PATIENCE * 2), ["shop/web-1"]);
-        assert!(link.is_leaving());
-        assert!(look(PATIENCE * 3).is_empty());
+        let tick = |after: Duration| registry.tick(now + after, SEND_TIMEOUT);
+        assert!(tick(SEND_TIMEOUT * 2).is_empty(), "it has got nothing");
+        handle.mark_sending(now);
+        assert!(tick(SEND_TIMEOUT).is_empty());
+        assert!(!drain.is_draining());
+        assert_eq!(tick(SEND_TIMEOUT * 2), ["shop/web-1"]);
+        assert!(drain.is_draining());
+        assert!(tick(SEND_TIMEOUT * 3).is_empty());
     }
 }

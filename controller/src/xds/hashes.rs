@@ -8,20 +8,23 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{Context, SHA256};
 use xds_api::type_url::TypeUrl;
 
-use super::cache::{Cache, Published};
-use super::names::{self, ListenerName, ServicePort};
-use super::scope::{Client, Dialect, Scope};
-use super::translate::{Link, envoy, looked_at, place, routed};
+use super::cache::{MeshSnapshot, ResourceCache};
+use super::names::{self, ListenerName, ServicePortRef};
+use super::scope::{ClientContext, Dialect, Scope};
+use super::translate::{ResourceRef, envoy, relevant_location, routing_service, workload_location};
 use crate::model::Mesh;
 
 /// SHA-256 over name and version of every resource, by type: those of the native dialect under the type's name, Envoy's under `envoy <type>`, those of
 /// gRPC programs under `grpc <type>`.
-pub(crate) fn resource_hashes(cache: &Cache, published: &Published) -> BTreeMap<String, String> {
+pub(crate) fn resource_hashes(
+    cache: &ResourceCache,
+    published: &MeshSnapshot,
+) -> BTreeMap<String, String> {
     let mesh = &published.mesh;
     let hash = |dialect, kind: TypeUrl, names: BTreeSet<Arc<str>>| {
-        let scope = Scope::settled(dialect);
-        let places = match kind {
-            TypeUrl::Endpoints => places(mesh, dialect),
+        let scope = Scope::stable(dialect);
+        let localities = match kind {
+            TypeUrl::Endpoints => client_localities(mesh, dialect),
             _ => BTreeSet::new(),
         };
         let mut hash = Context::new(&SHA256);
@@ -33,29 +36,34 @@ pub(crate) fn resource_hashes(cache: &Cache, published: &Published) -> BTreeMap<
                 hash.update(&[0]);
                 hash.update(version.as_bytes());
             }
-            let consumers = consumers(mesh, kind, &name).into_iter().map(|namespace| {
-                let client = Client {
-                    namespace,
-                    place: "",
-                };
-                (namespace, client)
-            });
-            let port = ServicePort::parse(&name);
-            let looked_at = |place| looked_at(dialect, mesh, port.as_ref()?, place).into();
-            let near: BTreeSet<&str> = places.iter().filter_map(|place| looked_at(place)).collect();
-            let near = near.into_iter().filter(|place| !place.is_empty());
-            let near = near.map(|place| {
-                let client = Client {
+            let consumers = consumer_namespaces(mesh, kind, &name)
+                .into_iter()
+                .map(|namespace| {
+                    let client = ClientContext {
+                        namespace,
+                        locality: "",
+                    };
+                    (namespace, client)
+                });
+            let port = ServicePortRef::parse(&name);
+            let looked_at = |place| relevant_location(dialect, mesh, port.as_ref()?, place).into();
+            let relevant: BTreeSet<&str> = localities
+                .iter()
+                .filter_map(|place| looked_at(place))
+                .collect();
+            let relevant = relevant.into_iter().filter(|place| !place.is_empty());
+            let relevant = relevant.map(|place| {
+                let client = ClientContext {
                     namespace: "",
-                    place,
+                    locality: place,
                 };
                 (place, client)
             });
-            for (what, client) in consumers.chain(near) {
+            for (variant, client) in consumers.chain(relevant) {
                 let found = cache.get_for(client, scope, published, kind, &name);
                 let version = found.map(|found| found.resource.version());
                 if let Some(version) = version.filter(|_| version != shared) {
-                    hash.update(what.as_bytes());
+                    hash.update(variant.as_bytes());
                     hash.update(&[0]);
                     hash.update(version.as_bytes());
                 }
@@ -67,7 +75,7 @@ pub(crate) fn resource_hashes(cache: &Cache, published: &Published) -> BTreeMap<
         let hash = hash(Dialect::Native, kind, all_names(mesh, kind));
         (kind.short().to_owned(), hash)
     });
-    let mut reached = reached_by_envoys(cache, published);
+    let mut reached = envoy_resources(cache, published);
     let envoy = TypeUrl::ALL.map(|kind| {
         let names = reached.remove(&kind).unwrap_or_default();
         let hash = hash(Dialect::Envoy, kind, names);
@@ -81,12 +89,12 @@ pub(crate) fn resource_hashes(cache: &Cache, published: &Published) -> BTreeMap<
 }
 
 /// The namespaces whose clients see routes of their own under this name.
-fn consumers<'a>(mesh: &'a Mesh, kind: TypeUrl, name: &str) -> BTreeSet<&'a str> {
-    let Some(service) = routed(mesh, kind, name, None) else {
+fn consumer_namespaces<'a>(mesh: &'a Mesh, kind: TypeUrl, name: &str) -> BTreeSet<&'a str> {
+    let Some(service) = routing_service(mesh, kind, name, None) else {
         return BTreeSet::new();
     };
     let namespaces = mesh
-        .attached(&service)
+        .attached_routes(&service)
         .map(|route| route.name.namespace.as_str());
     namespaces
         .filter(|namespace| *namespace != service.namespace)
@@ -94,10 +102,12 @@ fn consumers<'a>(mesh: &'a Mesh, kind: TypeUrl, name: &str) -> BTreeSet<&'a str>
 }
 
 /// Where the clients of a dialect are.
-fn places(mesh: &Mesh, dialect: Dialect) -> BTreeSet<Cow<'_, str>> {
+fn client_localities(mesh: &Mesh, dialect: Dialect) -> BTreeSet<Cow<'_, str>> {
     let registered = mesh.instances().iter();
-    let of_kind = registered.filter(|(_, entry)| entry.instance.mesh() == dialect.mode());
-    of_kind.map(|(name, _)| place(mesh, name)).collect()
+    let matching = registered.filter(|(_, entry)| entry.instance.mesh() == dialect.mode());
+    matching
+        .map(|(name, _)| workload_location(mesh, name))
+        .collect()
 }
 
 /// What gRPC programs can ask for; a server at one address for all that it may be bound to.
@@ -115,27 +125,29 @@ pub(crate) fn grpc_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
             ListenerName::Serving(name.clone(), at)
         })
     });
-    let all = targets.chain(serving);
-    all.map(|name| name.resource()).collect()
+    let names = targets.chain(serving);
+    names.map(|name| name.resource()).collect()
 }
 
 /// Everything that one Envoy or another is served, and what any would be.
-fn reached_by_envoys(
-    cache: &Cache,
-    published: &Published,
+fn envoy_resources(
+    cache: &ResourceCache,
+    published: &MeshSnapshot,
 ) -> BTreeMap<TypeUrl, BTreeSet<Arc<str>>> {
     let mesh = &published.mesh;
     let registered = mesh.instances().iter();
     let envoys = registered.filter(|(_, entry)| entry.instance.envoy.is_some());
-    let own = envoys.flat_map(|(name, _)| envoy::own_roots(mesh, name));
-    let scope = Scope::settled(Dialect::Envoy);
-    let mut open: Vec<Link> = own.chain(published.roots(scope).iter().cloned()).collect();
+    let per_workload = envoys.flat_map(|(name, _)| envoy::workload_listeners(mesh, name));
+    let scope = Scope::stable(Dialect::Envoy);
+    let mut pending: Vec<ResourceRef> = per_workload
+        .chain(published.wildcards(scope).iter().cloned())
+        .collect();
     let mut reached: BTreeMap<TypeUrl, BTreeSet<Arc<str>>> = BTreeMap::new();
-    while let Some((kind, name)) = open.pop() {
+    while let Some((kind, name)) = pending.pop() {
         if reached.entry(kind).or_default().insert(name.clone())
             && let Some(found) = cache.get(scope, published, kind, &name)
         {
-            open.extend(found.links.iter().cloned());
+            pending.extend(found.links.iter().cloned());
         }
     }
     reached
@@ -144,7 +156,7 @@ fn reached_by_envoys(
 pub(crate) fn all_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
     match kind {
         TypeUrl::Listener => listener_names(mesh),
-        TypeUrl::Secret => BTreeSet::from([names::roots(mesh.trust_domain())]),
+        TypeUrl::Secret => BTreeSet::from([names::roots_secret(mesh.trust_domain())]),
         TypeUrl::Extension => BTreeSet::new(),
         TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Route => {
             ports(mesh).map(|port| port.resource()).collect()
@@ -152,9 +164,9 @@ pub(crate) fn all_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
     }
 }
 
-fn ports(mesh: &Mesh) -> impl Iterator<Item = ServicePort> + '_ {
+fn ports(mesh: &Mesh) -> impl Iterator<Item = ServicePortRef> + '_ {
     mesh.services().iter().flat_map(|(name, entry)| {
-        let port = |port: u16| ServicePort {
+        let port = |port: u16| ServicePortRef {
             service: name.clone(),
             port,
         };
@@ -163,7 +175,7 @@ fn ports(mesh: &Mesh) -> impl Iterator<Item = ServicePort> + '_ {
             .spec
             .ports
             .iter()
-            .map(move |one| port(one.port))
+            .map(move |declared| port(declared.port))
     })
 }
 

@@ -8,11 +8,11 @@ use xds_api::type_url::TypeUrl;
 
 use super::names::{self, ListenerName};
 use super::scope::Dialect;
-use crate::model::{Change, Kind, Mesh, Name, ObjectKey, Rollout};
+use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey, Rollout};
 
 /// Resources that have their inputs in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Unit {
+pub(crate) enum InvalidationKey {
     /// A service's clusters, its `host/…` and its listeners by name.
     Service(Name),
     /// The listeners at a virtual address.
@@ -26,76 +26,76 @@ pub(crate) enum Unit {
     /// A workload's `in/…`, and what else is an Envoy's or a gRPC program's own.
     Workload(Name),
     /// The trust roots.
-    Roots,
+    TrustRoots,
 }
 
 /// How the names of a unit's resources of one type are found.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Names {
-    One(String),
+pub(crate) enum NamePattern {
+    Exact(String),
     Prefix(String),
 }
 
-impl Unit {
+impl InvalidationKey {
     /// The names of its resources in a dialect, by type.
-    pub(crate) fn names(&self, dialect: Dialect) -> Vec<(TypeUrl, Names)> {
+    pub(crate) fn names(&self, dialect: Dialect) -> Vec<(TypeUrl, NamePattern)> {
         match self {
             Self::Service(service) => {
                 let host = ListenerName::Host(service.clone()).resource();
                 vec![
                     (
                         TypeUrl::Cluster,
-                        Names::Prefix(names::service_prefix(service)),
+                        NamePattern::Prefix(names::service_prefix(service)),
                     ),
-                    (TypeUrl::Listener, Names::One(host.to_string())),
+                    (TypeUrl::Listener, NamePattern::Exact(host.to_string())),
                     (
                         TypeUrl::Listener,
-                        Names::Prefix(names::port_prefix(service)),
+                        NamePattern::Prefix(names::port_prefix(service)),
                     ),
                     (
                         TypeUrl::Listener,
-                        Names::Prefix(names::target_prefix(service)),
+                        NamePattern::Prefix(names::target_prefix(service)),
                     ),
                 ]
             }
             Self::Address(address) => {
                 vec![(
                     TypeUrl::Listener,
-                    Names::Prefix(names::address_prefix(*address)),
+                    NamePattern::Prefix(names::address_prefix(*address)),
                 )]
             }
             Self::Pod(namespace, address) => {
-                let own = || Names::Prefix(names::pod_prefix(namespace, *address));
+                let pod_names = || NamePattern::Prefix(names::pod_prefix(namespace, *address));
                 vec![
                     (
                         TypeUrl::Listener,
-                        Names::Prefix(names::address_prefix(*address)),
+                        NamePattern::Prefix(names::address_prefix(*address)),
                     ),
-                    (TypeUrl::Route, own()),
-                    (TypeUrl::Cluster, own()),
-                    (TypeUrl::Endpoints, own()),
+                    (TypeUrl::Route, pod_names()),
+                    (TypeUrl::Cluster, pod_names()),
+                    (TypeUrl::Endpoints, pod_names()),
                 ]
             }
             Self::Routes(service) => {
                 vec![
                     (
                         TypeUrl::Route,
-                        Names::Prefix(names::service_prefix(service)),
+                        NamePattern::Prefix(names::service_prefix(service)),
                     ),
                     (
                         TypeUrl::Extension,
-                        Names::Prefix(names::split_prefix(service)),
+                        NamePattern::Prefix(names::split_prefix(service)),
                     ),
                 ]
             }
             Self::Endpoints(service) => {
-                let ports = || Names::Prefix(names::service_prefix(service));
+                let ports = || NamePattern::Prefix(names::service_prefix(service));
                 let peers = match dialect {
                     // Whom to expect behind a service stands in its clusters.
                     Dialect::Grpc => (TypeUrl::Cluster, ports()),
                     _ => {
-                        let peers = names::peers(service);
-                        (TypeUrl::Secret, Names::One(peers.to_string()))
+                        let peers = names::peers_secret(service);
+                        (TypeUrl::Secret, NamePattern::Exact(peers.to_string()))
                     }
                 };
                 vec![(TypeUrl::Endpoints, ports()), peers]
@@ -104,28 +104,37 @@ impl Unit {
                 let inbound = ListenerName::Inbound(workload.clone()).resource();
                 let outbound = ListenerName::Outbound(workload.clone()).resource();
                 vec![
-                    (TypeUrl::Listener, Names::One(inbound.to_string())),
-                    (TypeUrl::Listener, Names::One(outbound.to_string())),
-                    (TypeUrl::Listener, Names::Prefix(format!("up/{workload}/"))),
+                    (TypeUrl::Listener, NamePattern::Exact(inbound.to_string())),
+                    (TypeUrl::Listener, NamePattern::Exact(outbound.to_string())),
                     (
                         TypeUrl::Listener,
-                        Names::Prefix(format!("serve/{workload}/")),
+                        NamePattern::Prefix(format!("up/{workload}/")),
                     ),
-                    (TypeUrl::Cluster, Names::Prefix(format!("app/{workload}:"))),
+                    (
+                        TypeUrl::Listener,
+                        NamePattern::Prefix(format!("serve/{workload}/")),
+                    ),
+                    (
+                        TypeUrl::Cluster,
+                        NamePattern::Prefix(format!("app/{workload}:")),
+                    ),
                     (
                         TypeUrl::Extension,
-                        Names::Prefix(format!("authz/{workload}:")),
+                        NamePattern::Prefix(format!("authz/{workload}:")),
                     ),
                     (
                         TypeUrl::Secret,
-                        Names::Prefix(format!("callers/{workload}:")),
+                        NamePattern::Prefix(format!("callers/{workload}:")),
                     ),
                 ]
             }
-            Self::Roots => vec![
-                (TypeUrl::Secret, Names::Prefix(names::roots("").to_string())),
-                (TypeUrl::Secret, Names::Prefix("peers/".to_owned())),
-                (TypeUrl::Secret, Names::Prefix("callers/".to_owned())),
+            Self::TrustRoots => vec![
+                (
+                    TypeUrl::Secret,
+                    NamePattern::Prefix(names::roots_secret("").to_string()),
+                ),
+                (TypeUrl::Secret, NamePattern::Prefix("peers/".to_owned())),
+                (TypeUrl::Secret, NamePattern::Prefix("callers/".to_owned())),
             ],
         }
     }
@@ -133,174 +142,191 @@ impl Unit {
 
 /// What may be touched.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Touched {
+pub(crate) enum Invalidation {
     /// Anything.
     All,
     /// Only this.
-    Units(BTreeSet<Unit>),
+    Keys(BTreeSet<InvalidationKey>),
 }
 
-impl Touched {
-    fn and(self, other: Self) -> Self {
+impl Invalidation {
+    fn merge(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Units(mut units), Self::Units(more)) => {
-                units.extend(more);
-                Self::Units(units)
+            (Self::Keys(mut keys), Self::Keys(more)) => {
+                keys.extend(more);
+                Self::Keys(keys)
             }
             _ => Self::All,
         }
     }
 
     /// Whether it may have moved where Envoys begin (`roots`): at services' addresses, and at those of the pods behind headless ones. `mesh` is the newer one.
-    pub(crate) fn moves_roots(&self, mesh: &Mesh) -> bool {
-        let Self::Units(units) = self else {
+    pub(crate) fn affects_wildcard(&self, mesh: &Mesh) -> bool {
+        let Self::Keys(keys) = self else {
             return true;
         };
         let is_headless = |service: &Name| {
-            [mesh, ahead(mesh)].iter().any(|mesh| {
+            [mesh, rollout_mesh(mesh)].iter().any(|mesh| {
                 let entry = mesh.services().get(service);
                 entry.is_some_and(|entry| mesh.is_headless(&service.namespace, &entry.object.spec))
             })
         };
-        units.iter().any(|unit| match unit {
-            Unit::Service(_) | Unit::Address(_) => true,
-            Unit::Endpoints(service) => is_headless(service),
-            Unit::Pod(..) | Unit::Routes(_) | Unit::Workload(_) | Unit::Roots => false,
+        keys.iter().any(|key| match key {
+            InvalidationKey::Service(_) | InvalidationKey::Address(_) => true,
+            InvalidationKey::Endpoints(service) => is_headless(service),
+            InvalidationKey::Pod(..)
+            | InvalidationKey::Routes(_)
+            | InvalidationKey::Workload(_)
+            | InvalidationKey::TrustRoots => false,
         })
     }
 }
 
 /// Names by type.
-type ByType = Vec<(TypeUrl, Names)>;
+type PatternsByType = Vec<(TypeUrl, NamePattern)>;
 
 /// What one change may have touched, as streams look for it: by name. Every stream asks for the same names, so they are made once.
 #[derive(Debug)]
-pub(crate) struct Trace {
-    touched: Touched,
-    names: [OnceLock<Concerns>; Dialect::ALL.len()],
+pub(crate) struct ChangeSet {
+    invalidation: Invalidation,
+    names: [OnceLock<AffectedIndex>; Dialect::ALL.len()],
 }
 
 /// Whom the names of a change concern.
 #[derive(Debug, Default)]
-struct Concerns {
-    everybody: ByType,
+struct AffectedIndex {
+    shared: PatternsByType,
     /// What is one workload's own is served nobody else: of ten thousand clients one has to look for it, and makes the names for itself.
-    own: BTreeSet<Name>,
+    workloads: BTreeSet<Name>,
 }
 
 /// What of a change may concern one client.
 #[derive(Debug)]
-pub(crate) struct Concern<'a> {
-    everybody: &'a [(TypeUrl, Names)],
-    own: ByType,
+pub(crate) struct AffectedNames<'a> {
+    shared: &'a [(TypeUrl, NamePattern)],
+    workload: PatternsByType,
 }
 
-impl Concern<'_> {
+impl AffectedNames<'_> {
     /// Whether it is about the client's own workload.
-    pub(crate) fn is_own(&self) -> bool {
-        !self.own.is_empty()
+    pub(crate) fn includes_workload(&self) -> bool {
+        !self.workload.is_empty()
     }
 
     /// The names, by type.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &(TypeUrl, Names)> {
-        self.everybody.iter().chain(&self.own)
+    pub(crate) fn names(&self) -> impl Iterator<Item = &(TypeUrl, NamePattern)> {
+        self.shared.iter().chain(&self.workload)
     }
 }
 
-impl Trace {
-    pub(crate) fn new(touched: Touched) -> Self {
+impl ChangeSet {
+    pub(crate) fn new(invalidation: Invalidation) -> Self {
         Self {
-            touched,
+            invalidation,
             names: Default::default(),
         }
     }
 
-    pub(crate) fn touched(&self) -> &Touched {
-        &self.touched
+    pub(crate) fn invalidation(&self) -> &Invalidation {
+        &self.invalidation
     }
 
     /// How much it has to remember.
-    pub(crate) fn units(&self) -> usize {
-        match &self.touched {
-            Touched::All => 0,
-            Touched::Units(units) => units.len(),
+    pub(crate) fn key_count(&self) -> usize {
+        match &self.invalidation {
+            Invalidation::All => 0,
+            Invalidation::Keys(keys) => keys.len(),
         }
     }
 
     /// What of it may concern the client that is this workload; `None`: it may be anything.
-    pub(crate) fn concern(&self, dialect: Dialect, workload: &Name) -> Option<Concern<'_>> {
-        let Touched::Units(units) = &self.touched else {
+    pub(crate) fn affected_names(
+        &self,
+        dialect: Dialect,
+        workload: &Name,
+    ) -> Option<AffectedNames<'_>> {
+        let Invalidation::Keys(keys) = &self.invalidation else {
             return None;
         };
-        let concerns = self.names[dialect as usize].get_or_init(|| {
-            let mut concerns = Concerns::default();
-            for unit in units {
-                match unit {
-                    Unit::Workload(owner) => drop(concerns.own.insert(owner.clone())),
-                    _ => concerns.everybody.extend(unit.names(dialect)),
+        let index = self.names[dialect as usize].get_or_init(|| {
+            let mut index = AffectedIndex::default();
+            for key in keys {
+                match key {
+                    InvalidationKey::Workload(owner) => drop(index.workloads.insert(owner.clone())),
+                    _ => index.shared.extend(key.names(dialect)),
                 }
             }
-            concerns
+            index
         });
-        let own = concerns.own.get(workload).cloned().map(Unit::Workload);
-        Some(Concern {
-            everybody: &concerns.everybody,
-            own: own.map(|own| own.names(dialect)).unwrap_or_default(),
+        let workload_key = index
+            .workloads
+            .get(workload)
+            .cloned()
+            .map(InvalidationKey::Workload);
+        Some(AffectedNames {
+            shared: &index.shared,
+            workload: workload_key
+                .map(|workload_key| workload_key.names(dialect))
+                .unwrap_or_default(),
         })
     }
 }
 
 /// What may differ between the resources of two states of the mesh, whoever looks: a client may also pass from what everybody sees to what is rolled
 /// out, or back.
-pub(crate) fn touched(older: &Mesh, newer: &Mesh) -> Touched {
-    let mut all = between(older, newer);
+pub(crate) fn invalidate(older: &Mesh, newer: &Mesh) -> Invalidation {
+    let mut result = diff_keys(older, newer);
     let (before, after) = (older.rollout(), newer.rollout());
     if before.is_some() || after.is_some() {
-        all = all.and(between(ahead(older), ahead(newer)));
+        result = result.merge(diff_keys(rollout_mesh(older), rollout_mesh(newer)));
     }
-    let stage = |rollout: &Rollout| (rollout.id(), rollout.through());
+    let stage = |rollout: &Rollout| (rollout.id(), rollout.max_bucket());
     if before.map(stage) != after.map(stage) {
-        all = all.and(between(older, ahead(older)));
-        all = all.and(between(newer, ahead(newer)));
+        result = result.merge(diff_keys(older, rollout_mesh(older)));
+        result = result.merge(diff_keys(newer, rollout_mesh(newer)));
     }
-    all
+    result
 }
 
-fn ahead(mesh: &Mesh) -> &Mesh {
+fn rollout_mesh(mesh: &Mesh) -> &Mesh {
     mesh.rollout().map_or(mesh, Rollout::mesh)
 }
 
-fn between(older: &Mesh, newer: &Mesh) -> Touched {
-    let mut units = BTreeSet::new();
+fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
+    let mut keys = BTreeSet::new();
     // What refers to services is looked for once all of them are known: each look goes through the whole mesh.
     let (mut changed, mut routed) = (BTreeSet::new(), BTreeSet::new());
     let meshes = [older, newer];
     for change in older.diff(newer) {
         match change {
-            Change::Incarnation | Change::Level => return Touched::All,
+            MeshChange::Incarnation | MeshChange::Level => return Invalidation::All,
             // It stands in the trust of all, in every Envoy's rules, and among endpoints.
-            Change::Revocations => return Touched::All,
-            Change::Object(key) if key.kind() == Kind::MeshSettings => return Touched::All,
-            Change::Roots => {
-                units.insert(Unit::Roots);
+            MeshChange::Revocations => return Invalidation::All,
+            MeshChange::Object(key) if key.kind() == Kind::MeshSettings => {
+                return Invalidation::All;
+            }
+            MeshChange::Roots => {
+                keys.insert(InvalidationKey::TrustRoots);
                 if older.trust_domain() != newer.trust_domain() {
-                    return Touched::All;
+                    return Invalidation::All;
                 }
             }
-            Change::Object(key) if key.kind() == Kind::Service => drop(changed.insert(key.name)),
-            Change::Object(key) if key.kind().is_route() => {
+            MeshChange::Object(key) if key.kind() == Kind::Service => {
+                changed.insert(key.name);
+            }
+            MeshChange::Object(key) if key.kind().is_route() => {
                 routed.extend(meshes.iter().flat_map(|mesh| mesh.services_routed_by(&key)));
             }
-            Change::Object(key) => object(&meshes, &key, &mut units),
-            Change::Instance(name) => workload(&meshes, &name, &mut units),
-            Change::Vip(service) => addressed(&meshes, &service, &mut units),
+            MeshChange::Object(key) => add_object(&meshes, &key, &mut keys),
+            MeshChange::Instance(name) => add_workload(&meshes, &name, &mut keys),
+            MeshChange::Vip(service) => add_service_addresses(&meshes, &service, &mut keys),
         }
     }
-    services(&meshes, changed, routed, &mut units);
-    Touched::Units(units)
+    add_services(&meshes, changed, routed, &mut keys);
+    Invalidation::Keys(keys)
 }
 
-fn object(meshes: &[&Mesh; 2], key: &ObjectKey, units: &mut BTreeSet<Unit>) {
+fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut BTreeSet<InvalidationKey>) {
     let name = &key.name;
     match key.kind() {
         Kind::TrafficPolicy => {
@@ -310,17 +336,17 @@ fn object(meshes: &[&Mesh; 2], key: &ObjectKey, units: &mut BTreeSet<Unit>) {
             for policy in policies {
                 let target = &policy.object.spec.target_ref.name;
                 let target = Name::new(name.namespace.as_str(), target.as_str());
-                units.extend([
-                    Unit::Service(target.clone()),
-                    Unit::Routes(target.clone()),
+                keys.extend([
+                    InvalidationKey::Service(target.clone()),
+                    InvalidationKey::Routes(target.clone()),
                     // Whether near ones come first depends on how it is balanced.
-                    Unit::Endpoints(target.clone()),
+                    InvalidationKey::Endpoints(target.clone()),
                 ]);
-                headless(meshes, &target, units);
+                add_headless_pods(meshes, &target, keys);
             }
         }
-        Kind::AuthorizationPolicy => namespace_workloads(meshes, &name.namespace, units),
-        Kind::Workload => workload(meshes, name, units),
+        Kind::AuthorizationPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
+        Kind::Workload => add_workload(meshes, name, keys),
         // `between` sees to the others.
         _ => {}
     }
@@ -328,16 +354,19 @@ fn object(meshes: &[&Mesh; 2], key: &ObjectKey, units: &mut BTreeSet<Unit>) {
 
 /// Services that have changed: all of their own, the routes that send to them, and the workloads behind them where they say something else
 /// of their ports. And those whose routes have: what these decide on.
-fn services(
+fn add_services(
     meshes: &[&Mesh; 2],
     changed: BTreeSet<Name>,
     mut routed: BTreeSet<Name>,
-    units: &mut BTreeSet<Unit>,
+    keys: &mut BTreeSet<InvalidationKey>,
 ) {
     for name in &changed {
-        headless(meshes, name, units);
-        behind(meshes, name, units);
-        units.extend([Unit::Routes(name.clone()), Unit::Endpoints(name.clone())]);
+        add_headless_pods(meshes, name, keys);
+        add_backends(meshes, name, keys);
+        keys.extend([
+            InvalidationKey::Routes(name.clone()),
+            InvalidationKey::Endpoints(name.clone()),
+        ]);
     }
     if !changed.is_empty() {
         for mesh in meshes {
@@ -349,66 +378,75 @@ fn services(
     // A TCPRoute or TLSRoute makes ports opaque for the workloads in its namespace.
     let namespaces: BTreeSet<&str> = changed
         .union(&routed)
-        .filter(|service| meshes.iter().any(|mesh| mesh.routes_connections(service)))
+        .filter(|service| meshes.iter().any(|mesh| mesh.has_l4_routes(service)))
         .map(|service| service.namespace.as_str())
         .collect();
     for namespace in namespaces {
-        namespace_workloads(meshes, namespace, units);
+        add_namespace_workloads(meshes, namespace, keys);
     }
     let mut listening = changed;
     // An Envoy's listeners have a filter for it, where it is asked for.
     let have_filters = |service: &&Name| {
-        let [before, after] = meshes.map(|mesh| mesh.telling_browsers(service));
-        before != after || meshes.iter().any(|mesh| mesh.routes_connections(service))
+        let [before, after] = meshes.map(|mesh| mesh.namespaces_with_cors(service));
+        before != after || meshes.iter().any(|mesh| mesh.has_l4_routes(service))
     };
     listening.extend(routed.iter().filter(have_filters).cloned());
-    listeners(meshes, &listening, units);
-    units.extend(routed.into_iter().map(Unit::Routes));
+    add_listeners(meshes, &listening, keys);
+    keys.extend(routed.into_iter().map(InvalidationKey::Routes));
 }
 
 /// Services' listeners, explicit ones too.
-fn listeners(meshes: &[&Mesh; 2], services: &BTreeSet<Name>, units: &mut BTreeSet<Unit>) {
+fn add_listeners(
+    meshes: &[&Mesh; 2],
+    services: &BTreeSet<Name>,
+    keys: &mut BTreeSet<InvalidationKey>,
+) {
     if services.is_empty() {
         return;
     }
     for service in services {
-        addressed(meshes, service, units);
+        add_service_addresses(meshes, service, keys);
     }
     for mesh in meshes {
         let callers = mesh.workloads().iter().filter(|(name, entry)| {
             let mut upstreams = entry.object.spec.upstreams.iter();
-            upstreams.any(|one| {
-                let namespace = one.service.namespace.as_ref();
+            upstreams.any(|upstream| {
+                let namespace = upstream.service.namespace.as_ref();
                 let namespace = namespace.unwrap_or(&name.namespace).as_str();
-                services.contains(&Name::new(namespace, one.service.name.as_str()))
+                services.contains(&Name::new(namespace, upstream.service.name.as_str()))
             })
         });
-        units.extend(callers.map(|(name, _)| Unit::Workload(name.clone())));
+        keys.extend(callers.map(|(name, _)| InvalidationKey::Workload(name.clone())));
     }
 }
 
-fn addressed(meshes: &[&Mesh; 2], service: &Name, units: &mut BTreeSet<Unit>) {
-    units.insert(Unit::Service(service.clone()));
+fn add_service_addresses(
+    meshes: &[&Mesh; 2],
+    service: &Name,
+    keys: &mut BTreeSet<InvalidationKey>,
+) {
+    keys.insert(InvalidationKey::Service(service.clone()));
     for mesh in meshes {
         let addresses = mesh.addresses_of(service).into_iter();
-        units.extend(
+        keys.extend(
             addresses
                 .chain(mesh.exposed_ips(service))
-                .map(Unit::Address),
+                .map(InvalidationKey::Address),
         );
     }
 }
 
 /// The pods of a headless service are called by their own addresses, and how is said by the service.
-fn headless(meshes: &[&Mesh; 2], service: &Name, units: &mut BTreeSet<Unit>) {
+fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     for mesh in meshes {
         let pods = mesh.headless_pods(service);
-        pods.iter().for_each(|pod| pod_addresses(mesh, pod, units));
+        pods.iter()
+            .for_each(|pod| add_pod_addresses(mesh, pod, keys));
     }
 }
 
 /// Whoever else was seen with an address has it now, or has it no more.
-fn pod_addresses(mesh: &Mesh, name: &Name, units: &mut BTreeSet<Unit>) {
+fn add_pod_addresses(mesh: &Mesh, name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     let entry = mesh.instances().get(name);
     let pod = entry.filter(|entry| entry.instance.source.is_some());
     let addresses = pod
@@ -416,25 +454,30 @@ fn pod_addresses(mesh: &Mesh, name: &Name, units: &mut BTreeSet<Unit>) {
         .flat_map(|entry| entry.instance.ip_addresses());
     for address in addresses {
         for pod in mesh.pods_at(&address) {
-            units.insert(Unit::Pod(pod.namespace.clone(), address));
+            keys.insert(InvalidationKey::Pod(pod.namespace.clone(), address));
             // A pod decides how an EndpointSlice endpoint at its address is called, and that
             // endpoint's Service can declare the protocol of the pod's port.
             if pod != name {
-                endpoints(mesh, pod, units);
-                units.insert(Unit::Workload(pod.clone()));
+                add_endpoints(mesh, pod, keys);
+                keys.insert(InvalidationKey::Workload(pod.clone()));
             }
         }
     }
 }
 
 /// Adds the endpoints of every Service that selects a workload, or lists it in an EndpointSlice.
-fn endpoints(mesh: &Mesh, name: &Name, units: &mut BTreeSet<Unit>) {
+fn add_endpoints(mesh: &Mesh, name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     let labels = mesh.merged_labels(name);
     let services = mesh.services_selecting(&name.namespace, &labels);
-    units.extend(services.into_iter().cloned().map(Unit::Endpoints));
+    keys.extend(
+        services
+            .into_iter()
+            .cloned()
+            .map(InvalidationKey::Endpoints),
+    );
     let entry = mesh.instances().get(name);
     let listing = entry.and_then(|entry| entry.instance.slice_service());
-    units.extend(listing.map(Unit::Endpoints));
+    keys.extend(listing.map(InvalidationKey::Endpoints));
 }
 
 fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
@@ -445,40 +488,44 @@ fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
 }
 
 /// The workloads behind a service are told what it declares of their ports, and what policies say that target it.
-fn behind(meshes: &[&Mesh; 2], service: &Name, units: &mut BTreeSet<Unit>) {
-    let said = meshes.map(|mesh| {
+fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<InvalidationKey>) {
+    let declared = meshes.map(|mesh| {
         let spec = &mesh.services().get(service)?.object.spec;
         Some((&spec.selector, &spec.ports))
     });
-    if said[0] == said[1] {
+    if declared[0] == declared[1] {
         return;
     }
-    for (mesh, said) in meshes.iter().zip(said) {
-        let behind = said.map(|(selector, _)| mesh.select(&service.namespace, selector));
-        let behind = behind.into_iter().flatten();
-        units.extend(
-            behind
+    for (mesh, declared) in meshes.iter().zip(declared) {
+        let backends = declared.map(|(selector, _)| mesh.select(&service.namespace, selector));
+        let backends = backends.into_iter().flatten();
+        keys.extend(
+            backends
                 .chain(mesh.pods_in_slices(service))
-                .map(Unit::Workload),
+                .map(InvalidationKey::Workload),
         );
     }
 }
 
 /// A workload or its sidecar: its own resource, and the endpoints of every service that did or does select it.
-fn workload(meshes: &[&Mesh; 2], name: &Name, units: &mut BTreeSet<Unit>) {
-    units.insert(Unit::Workload(name.clone()));
+fn add_workload(meshes: &[&Mesh; 2], name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
+    keys.insert(InvalidationKey::Workload(name.clone()));
     for mesh in meshes {
-        endpoints(mesh, name, units);
-        pod_addresses(mesh, name, units);
+        add_endpoints(mesh, name, keys);
+        add_pod_addresses(mesh, name, keys);
     }
     // A node's ports are known from its first pod to its last.
     let entries = meshes.iter().filter_map(|mesh| mesh.instances().get(name));
     let nodes = entries.flat_map(|entry| entry.instance.node_ips());
     let changed = nodes.filter(|ip| meshes[0].is_node(ip) != meshes[1].is_node(ip));
-    units.extend(changed.map(Unit::Address));
+    keys.extend(changed.map(InvalidationKey::Address));
 }
 
-fn namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, units: &mut BTreeSet<Unit>) {
+fn add_namespace_workloads(
+    meshes: &[&Mesh; 2],
+    namespace: &str,
+    keys: &mut BTreeSet<InvalidationKey>,
+) {
     let first = Name::new(namespace, "");
     for mesh in meshes {
         let workloads = mesh
@@ -491,6 +538,11 @@ fn namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, units: &mut BTreeSe
             .range(first.clone()..)
             .map(|(name, _)| name);
         let instances = instances.take_while(|name| name.namespace == namespace);
-        units.extend(workloads.chain(instances).cloned().map(Unit::Workload));
+        keys.extend(
+            workloads
+                .chain(instances)
+                .cloned()
+                .map(InvalidationKey::Workload),
+        );
     }
 }

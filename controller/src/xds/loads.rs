@@ -10,13 +10,13 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use service::LoadReports;
+pub use service::LoadReportService;
 
 use std::time::Duration;
 
 /// What was reported longer ago than this is forgotten: the widest window that can be asked for.
-const KEEP: Duration = Duration::from_secs(300);
+const RETENTION: Duration = Duration::from_secs(300);
 /// The narrowest: some reports at the usual interval.
-const NARROWEST: Duration = Duration::from_secs(10);
+const MIN_WINDOW: Duration = Duration::from_secs(10);
 /// The window where nobody names one.
-const WINDOW: Duration = Duration::from_secs(60);
+const DEFAULT_WINDOW: Duration = Duration::from_secs(60);

@@ -10,12 +10,12 @@ use crate::model::Name;
 
 /// One port of a service: what routes, clusters and endpoints are named after.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ServicePort {
+pub(crate) struct ServicePortRef {
     pub(crate) service: Name,
     pub(crate) port: u16,
 }
 
-impl ServicePort {
+impl ServicePortRef {
     pub(crate) fn new(namespace: &str, service: &str, port: u16) -> Self {
         Self {
             service: Name::new(namespace, service),
@@ -38,7 +38,7 @@ impl ServicePort {
     }
 }
 
-impl fmt::Display for ServicePort {
+impl fmt::Display for ServicePortRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.service, self.port)
     }
@@ -49,23 +49,23 @@ impl fmt::Display for ServicePort {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodPort {
     pub(crate) namespace: String,
-    pub(crate) at: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 impl PodPort {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (namespace, at) = text.split_once('/')?;
-        let read = Self {
+        let (namespace, address) = text.split_once('/')?;
+        let parsed = Self {
             namespace: namespace.to_owned(),
-            at: at.parse().ok()?,
+            address: address.parse().ok()?,
         };
-        (!namespace.is_empty() && read.to_string() == text).then_some(read)
+        (!namespace.is_empty() && parsed.to_string() == text).then_some(parsed)
     }
 }
 
 impl fmt::Display for PodPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.at)
+        write!(f, "{}/{}", self.namespace, self.address)
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) enum ListenerName {
     /// `out/<ip>:<port>`.
     Address(SocketAddr),
     /// `out/<service>.<namespace>:<port>`.
-    Port(ServicePort),
+    Port(ServicePortRef),
     /// `host/<service>.<namespace>`.
     Host(Name),
     /// `outbound/<namespace>/<workload>`: what an Envoy's redirected connections arrive at.
@@ -88,7 +88,7 @@ pub(crate) enum ListenerName {
     /// `up/<namespace>/<workload>/<ip>:<port>`: an explicit listener of an Envoy.
     Upstream(Name, SocketAddr),
     /// `<service>.<namespace>.mesh:<port>`: what a gRPC program calls.
-    Target(ServicePort),
+    Target(ServicePortRef),
     /// `serve/<namespace>/<workload>/<ip>:<port>`: what a gRPC server is bound to.
     Serving(Name, SocketAddr),
 }
@@ -96,11 +96,11 @@ pub(crate) enum ListenerName {
 impl ListenerName {
     /// Reads a listener's name; only the one spelling that is written here is one.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (form, rest) = text.split_once('/').unwrap_or(("", text));
-        let read = match form {
+        let (kind, rest) = text.split_once('/').unwrap_or(("", text));
+        let parsed = match kind {
             "" => {
                 let (host, port) = rest.rsplit_once(':')?;
-                Self::Target(ServicePort {
+                Self::Target(ServicePortRef {
                     service: parse_host(host.strip_suffix(MESH_DOMAIN)?)?,
                     port: parse_port(port)?,
                 })
@@ -118,7 +118,7 @@ impl ListenerName {
                 let (workload, listen) = rest.rsplit_once('/')?;
                 let (namespace, workload) = workload.split_once('/')?;
                 let (workload, listen) = (Name::new(namespace, workload), listen.parse().ok()?);
-                match form {
+                match kind {
                     "up" => Self::Upstream(workload, listen),
                     _ => Self::Serving(workload, listen),
                 }
@@ -127,7 +127,7 @@ impl ListenerName {
                 Ok(address) => Self::Address(address),
                 Err(_) => {
                     let (host, port) = rest.rsplit_once(':')?;
-                    Self::Port(ServicePort {
+                    Self::Port(ServicePortRef {
                         service: parse_host(host)?,
                         port: parse_port(port)?,
                     })
@@ -135,7 +135,7 @@ impl ListenerName {
             },
             _ => return None,
         };
-        (*read.resource() == *text).then_some(read)
+        (*parsed.resource() == *text).then_some(parsed)
     }
 
     /// The name.
@@ -143,13 +143,13 @@ impl ListenerName {
         match self {
             Self::Inbound(workload) => format!("in/{workload}"),
             Self::Address(address) => format!("out/{address}"),
-            Self::Port(ServicePort { service, port }) => {
+            Self::Port(ServicePortRef { service, port }) => {
                 format!("out/{}.{}:{port}", service.name, service.namespace)
             }
             Self::Host(service) => format!("host/{}.{}", service.name, service.namespace),
             Self::Outbound(workload) => format!("outbound/{workload}"),
             Self::Upstream(workload, listen) => format!("up/{workload}/{listen}"),
-            Self::Target(ServicePort { service, port }) => {
+            Self::Target(ServicePortRef { service, port }) => {
                 format!("{}.{}{MESH_DOMAIN}:{port}", service.name, service.namespace)
             }
             Self::Serving(workload, listen) => format!("serve/{workload}/{listen}"),
@@ -168,23 +168,23 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
             | ListenerName::Serving(workload, _) => Some(workload),
             _ => None,
         },
-        TypeUrl::Cluster => Application::parse(name).map(|application| application.workload),
-        TypeUrl::Extension => Some(Authorization::parse(name)?.workload),
-        TypeUrl::Secret => Callers::parse(name).map(|callers| callers.workload),
+        TypeUrl::Cluster => AppClusterName::parse(name).map(|application| application.workload),
+        TypeUrl::Extension => Some(AuthzName::parse(name)?.workload),
+        TypeUrl::Secret => AllowedPeersName::parse(name).map(|callers| callers.workload),
         TypeUrl::Endpoints | TypeUrl::Route => None,
     }
 }
 
 /// `app/<namespace>/<workload>:<port>`: the cluster of an Envoy's own application.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Application {
+pub(crate) struct AppClusterName {
     pub(crate) workload: Name,
     pub(crate) port: u16,
 }
 
-impl Application {
+impl AppClusterName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let port = ServicePort::parse(text.strip_prefix("app/")?)?;
+        let port = ServicePortRef::parse(text.strip_prefix("app/")?)?;
         Some(Self {
             workload: port.service,
             port: port.port,
@@ -192,7 +192,7 @@ impl Application {
     }
 }
 
-impl fmt::Display for Application {
+impl fmt::Display for AppClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "app/{}:{}", self.workload, self.port)
     }
@@ -200,19 +200,19 @@ impl fmt::Display for Application {
 
 /// `authz/<namespace>/<workload>:<port>/<http or tcp>/<deny or allow>`: half of the rules of an Envoy's port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Authorization {
+pub(crate) struct AuthzName {
     pub(crate) workload: Name,
     pub(crate) port: u16,
     pub(crate) is_http: bool,
-    pub(crate) denies: bool,
+    pub(crate) is_deny: bool,
 }
 
-impl Authorization {
+impl AuthzName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (port, form) = text.strip_prefix("authz/")?.split_once(':')?;
-        let (number, form) = form.split_once('/')?;
-        let port = ServicePort::parse(&format!("{port}:{number}"))?;
-        let (is_http, denies) = match form {
+        let (port, kind) = text.strip_prefix("authz/")?.split_once(':')?;
+        let (number, kind) = kind.split_once('/')?;
+        let port = ServicePortRef::parse(&format!("{port}:{number}"))?;
+        let (is_http, is_deny) = match kind {
             "http/deny" => (true, true),
             "http/allow" => (true, false),
             "tcp/deny" => (false, true),
@@ -223,28 +223,28 @@ impl Authorization {
             workload: port.service,
             port: port.port,
             is_http,
-            denies,
+            is_deny,
         })
     }
 }
 
-impl fmt::Display for Authorization {
+impl fmt::Display for AuthzName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let layer = if self.is_http { "http" } else { "tcp" };
-        let half = if self.denies { "deny" } else { "allow" };
-        write!(f, "authz/{}:{}/{layer}/{half}", self.workload, self.port)
+        let action = if self.is_deny { "deny" } else { "allow" };
+        write!(f, "authz/{}:{}/{layer}/{action}", self.workload, self.port)
     }
 }
 
 /// `split/<namespace>/<service>:<port>`: how an Envoy shares the connections to a port out; with `/<namespace>/<route>` after it, those that a `TLSRoute` is
 /// about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Split {
-    pub(crate) port: ServicePort,
+pub(crate) struct SplitName {
+    pub(crate) port: ServicePortRef,
     pub(crate) route: Option<Name>,
 }
 
-impl Split {
+impl SplitName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (namespace, rest) = text.strip_prefix("split/")?.split_once('/')?;
         let (service, route) = match rest.split_once('/') {
@@ -252,13 +252,13 @@ impl Split {
             None => (rest, None),
         };
         Some(Self {
-            port: ServicePort::parse(&format!("{namespace}/{service}"))?,
+            port: ServicePortRef::parse(&format!("{namespace}/{service}"))?,
             route: route.map(|(namespace, route)| Name::new(namespace, route)),
         })
     }
 }
 
-impl fmt::Display for Split {
+impl fmt::Display for SplitName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "split/{}", self.port)?;
         match &self.route {
@@ -270,14 +270,14 @@ impl fmt::Display for Split {
 
 /// `callers/<namespace>/<workload>:<port>`: whom an Envoy's port takes opaque connections from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Callers {
+pub(crate) struct AllowedPeersName {
     pub(crate) workload: Name,
     pub(crate) port: u16,
 }
 
-impl Callers {
+impl AllowedPeersName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let port = ServicePort::parse(text.strip_prefix("callers/")?)?;
+        let port = ServicePortRef::parse(text.strip_prefix("callers/")?)?;
         Some(Self {
             workload: port.service,
             port: port.port,
@@ -285,21 +285,21 @@ impl Callers {
     }
 }
 
-impl fmt::Display for Callers {
+impl fmt::Display for AllowedPeersName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "callers/{}:{}", self.workload, self.port)
     }
 }
 
 /// The name of the roots and the identities behind a service, for an Envoy that calls it.
-pub(crate) fn peers(service: &Name) -> Arc<str> {
+pub(crate) fn peers_secret(service: &Name) -> Arc<str> {
     format!("peers/{service}").into()
 }
 
 fn parse_host(text: &str) -> Option<Name> {
     let (service, namespace) = text.split_once('.')?;
-    let label = |part: &str| !part.is_empty() && !part.contains(['.', '/', ':']);
-    (label(service) && label(namespace)).then(|| Name::new(namespace, service))
+    let is_label = |part: &str| !part.is_empty() && !part.contains(['.', '/', ':']);
+    (is_label(service) && is_label(namespace)).then(|| Name::new(namespace, service))
 }
 
 fn parse_port(text: &str) -> Option<u16> {
@@ -308,7 +308,7 @@ fn parse_port(text: &str) -> Option<u16> {
 }
 
 /// The name under which the roots of a trust domain are served.
-pub(crate) fn roots(trust_domain: &str) -> Arc<str> {
+pub(crate) fn roots_secret(trust_domain: &str) -> Arc<str> {
     format!("roots/{trust_domain}").into()
 }
 
@@ -334,15 +334,15 @@ pub(crate) fn target_prefix(service: &Name) -> String {
 
 /// What the names of the listeners at an address begin with.
 pub(crate) fn address_prefix(address: IpAddr) -> String {
-    format!("out/{}", before_port(address))
+    format!("out/{}", host_prefix(address))
 }
 
 /// What the names of a pod's routes, clusters and endpoints begin with.
 pub(crate) fn pod_prefix(namespace: &str, address: IpAddr) -> String {
-    format!("{namespace}/{}", before_port(address))
+    format!("{namespace}/{}", host_prefix(address))
 }
 
-fn before_port(address: IpAddr) -> String {
+fn host_prefix(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{address}:"),
         IpAddr::V6(address) => format!("[{address}]:"),
@@ -356,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_is_read_as_it_is_written() {
+    fn resource_names_round_trip() {
         let check =
             |text: &str, expected| assert_eq!(ListenerName::parse(text), expected, "{text}");
         check(
@@ -367,7 +367,7 @@ mod tests {
             "host/web.shop",
             Some(ListenerName::Host(Name::new("shop", "web"))),
         );
-        let port = ServicePort::new("shop", "web", 80);
+        let port = ServicePortRef::new("shop", "web", 80);
         check("out/web.shop:80", Some(ListenerName::Port(port.clone())));
         check(
             "out/240.0.0.1:80",
@@ -378,11 +378,12 @@ mod tests {
             Some(ListenerName::Address("[fd00::1]:80".parse().unwrap())),
         );
         check("web.shop.mesh:80", Some(ListenerName::Target(port.clone())));
-        for at in ["0.0.0.0:8080", "[::]:8080"] {
-            let serving = ListenerName::Serving(Name::new("shop", "web-1"), at.parse().unwrap());
-            check(&format!("serve/shop/web-1/{at}"), Some(serving));
+        for address in ["0.0.0.0:8080", "[::]:8080"] {
+            let serving =
+                ListenerName::Serving(Name::new("shop", "web-1"), address.parse().unwrap());
+            check(&format!("serve/shop/web-1/{address}"), Some(serving));
         }
-        for wrong in [
+        for invalid in [
             "",
             "web.shop.mesh",
             "web.shop:80",
@@ -403,28 +404,28 @@ mod tests {
             "*",
             "x/y",
         ] {
-            check(wrong, None);
+            check(invalid, None);
         }
         for name in ["shop/10.0.0.7:80", "shop/[fd00::7]:80"] {
             let pod = PodPort::parse(name).unwrap();
             assert_eq!(pod.to_string(), name);
-            assert!(name.starts_with(&pod_prefix("shop", pod.at.ip())));
+            assert!(name.starts_with(&pod_prefix("shop", pod.address.ip())));
         }
-        for wrong in [
+        for invalid in [
             "shop/web:80",
             "/10.0.0.7:80",
             "shop/10.0.0.7",
             "shop/10.0.0.7:080",
         ] {
-            assert_eq!(PodPort::parse(wrong), None, "{wrong}");
+            assert_eq!(PodPort::parse(invalid), None, "{invalid}");
         }
         for name in ["split/shop/web:80", "split/shop/web:80/desk/own.tls"] {
-            let split = Split::parse(name).unwrap();
+            let split = SplitName::parse(name).unwrap();
             assert_eq!((split.to_string().as_str(), &split.port), (name, &port));
             assert!(name.starts_with(&split_prefix(&split.port.service)));
         }
-        assert_eq!(ServicePort::parse("shop/web:80"), Some(port));
-        for wrong in [
+        assert_eq!(ServicePortRef::parse("shop/web:80"), Some(port));
+        for invalid in [
             "",
             "web:80",
             "shop/web",
@@ -433,7 +434,7 @@ mod tests {
             "shop/:80",
             "a/b/c:80",
         ] {
-            assert_eq!(ServicePort::parse(wrong), None, "{wrong}");
+            assert_eq!(ServicePortRef::parse(invalid), None, "{invalid}");
         }
     }
 }

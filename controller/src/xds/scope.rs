@@ -10,33 +10,33 @@ use crate::model::{Mesh, Name, Rollout};
 pub(crate) struct Scope {
     pub(crate) dialect: Dialect,
     /// Whether what is being rolled out has reached the client.
-    pub(crate) ahead: bool,
+    pub(crate) in_rollout: bool,
     /// The feature level whose messages the client reads, where the mesh's is a later one.
-    pub(crate) older: Option<u32>,
+    pub(crate) older_level: Option<u32>,
 }
 
 impl Scope {
     /// Of the clients that see what everybody sees.
-    pub(crate) fn settled(dialect: Dialect) -> Self {
+    pub(crate) fn stable(dialect: Dialect) -> Self {
         Self {
             dialect,
-            ahead: false,
-            older: None,
+            in_rollout: false,
+            older_level: None,
         }
     }
 
     /// The mesh as its clients see it.
     pub(crate) fn mesh(self, mesh: &Mesh) -> &Mesh {
         match mesh.rollout() {
-            Some(rollout) if self.ahead => rollout.mesh(),
+            Some(rollout) if self.in_rollout => rollout.mesh(),
             _ => mesh,
         }
     }
 
     /// The same, to be said in words that they know.
-    pub(crate) fn worded(self, mesh: &Mesh) -> Cow<'_, Mesh> {
+    pub(crate) fn mesh_at_level(self, mesh: &Mesh) -> Cow<'_, Mesh> {
         let mesh = self.mesh(mesh);
-        match self.older {
+        match self.older_level {
             Some(level) => Cow::Owned(mesh.at_level(level)),
             None => Cow::Borrowed(mesh),
         }
@@ -45,22 +45,22 @@ impl Scope {
 
 /// What of a client decides on what it is served in place of what is everybody's.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Client<'a> {
+pub(crate) struct ClientContext<'a> {
     /// Whose routes hold for it.
     pub(crate) namespace: &'a str,
     /// Where it is (`translate/nearness`); empty where that is unknown.
-    pub(crate) place: &'a str,
+    pub(crate) locality: &'a str,
 }
 
 /// What is one client's own and nobody else's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Own {
+pub(crate) struct ClientIdentity {
     /// How the mesh is told to it.
     pub(crate) dialect: Dialect,
     /// The highest feature level whose messages it reads; `None`: it takes whatever the mesh's level says.
-    pub(crate) reads: Option<u32>,
+    pub(crate) max_level: Option<u32>,
     /// Whether it takes a listener with an access log. An Envoy of before 1.40 refuses the whole of it, and gets `envoy::unlogged`.
-    pub(crate) logs: bool,
+    pub(crate) supports_access_log: bool,
     /// The workload that the client says it is, checked against its certificate.
     pub(crate) workload: Name,
     /// The SPIFFE id that it proved.
@@ -69,19 +69,19 @@ pub(crate) struct Own {
     pub(crate) certificate: [u8; 32],
 }
 
-impl Own {
+impl ClientIdentity {
     /// The scope that the client is in.
     pub(crate) fn scope(&self, mesh: &Mesh) -> Scope {
-        let reached = |rollout: &Rollout| rollout.reaches(&self.workload);
+        let includes_client = |rollout: &Rollout| rollout.includes(&self.workload);
         Scope {
             dialect: self.dialect,
-            ahead: mesh.rollout().is_some_and(reached),
-            older: self.older(mesh),
+            in_rollout: mesh.rollout().is_some_and(includes_client),
+            older_level: self.older_level(mesh),
         }
     }
 
     /// The feature level in whose words the client is told everything, where the mesh's is a later one.
-    pub(crate) fn older(&self, mesh: &Mesh) -> Option<u32> {
-        self.reads.filter(|reads| *reads < mesh.level())
+    pub(crate) fn older_level(&self, mesh: &Mesh) -> Option<u32> {
+        self.max_level.filter(|level| *level < mesh.level())
     }
 }

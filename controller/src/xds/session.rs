@@ -10,29 +10,33 @@ use xds_api::mesh_version::MeshVersion;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::cache::{Cache, Published};
-use super::dependencies::{Links, Reach};
+use super::cache::{MeshSnapshot, ResourceCache};
+use super::dependencies::{DependencyGraph, LinkSource};
 use super::names;
-use super::scope::{Client, Dialect, Own, Scope};
-use super::translate::{Link, Translated, envoy, identity, place};
-use super::wildcard::Roots;
+use super::scope::{ClientContext, ClientIdentity, Dialect, Scope};
+use super::translate::{ResourceRef, TranslatedResource, envoy, identity, workload_location};
+use super::wildcard::WildcardSet;
 use crate::model::{Mesh, Name};
 
 /// The mesh as one client may see it.
-struct Sight<'a> {
-    cache: &'a Cache,
-    published: &'a Published,
-    own: &'a Own,
+struct ClientView<'a> {
+    cache: &'a ResourceCache,
+    published: &'a MeshSnapshot,
+    client: &'a ClientIdentity,
     scope: Scope,
 }
 
-impl<'a> Sight<'a> {
-    fn new(cache: &'a Cache, published: &'a Published, own: &'a Own) -> Self {
+impl<'a> ClientView<'a> {
+    fn new(
+        cache: &'a ResourceCache,
+        published: &'a MeshSnapshot,
+        client: &'a ClientIdentity,
+    ) -> Self {
         Self {
             cache,
             published,
-            own,
-            scope: own.scope(&published.mesh),
+            client,
+            scope: client.scope(&published.mesh),
         }
     }
 
@@ -42,43 +46,43 @@ impl<'a> Sight<'a> {
     }
 
     /// Where the client is.
-    fn place(&self) -> Cow<'_, str> {
-        place(self.mesh(), &self.own.workload)
+    fn locality(&self) -> Cow<'_, str> {
+        workload_location(self.mesh(), &self.client.workload)
     }
 
-    fn get(&self, kind: TypeUrl, name: &Arc<str>) -> Option<Translated> {
-        if names::owner(kind, name).is_some_and(|owner| !self.is_own(&owner)) {
+    fn get(&self, kind: TypeUrl, name: &Arc<str>) -> Option<TranslatedResource> {
+        if names::owner(kind, name).is_some_and(|owner| !self.is_owner(&owner)) {
             return None;
         }
         // Nobody else gets that listener, so it needs no place in the cache.
         if kind == TypeUrl::Listener
-            && !self.own.logs
-            && let Some(inbound) = envoy::unlogged(self.mesh(), name)
+            && !self.client.supports_access_log
+            && let Some(inbound) = envoy::legacy_inbound(self.mesh(), name)
         {
             return Some(inbound);
         }
-        let place = match kind {
-            TypeUrl::Endpoints => self.place(),
+        let locality = match kind {
+            TypeUrl::Endpoints => self.locality(),
             // It decides on nothing else.
             _ => Cow::default(),
         };
-        let client = Client {
-            namespace: &self.own.workload.namespace,
-            place: &place,
+        let context = ClientContext {
+            namespace: &self.client.workload.namespace,
+            locality: &locality,
         };
         self.cache
-            .get_for(client, self.scope, self.published, kind, name)
+            .get_for(context, self.scope, self.published, kind, name)
     }
 
     /// What is a workload's own is for the workload alone: for the certificate that it must have, under its own name.
-    fn is_own(&self, owner: &Name) -> bool {
-        let workload = &self.own.workload;
-        owner == workload && identity(self.mesh(), workload).as_ref() == Some(&self.own.identity)
+    fn is_owner(&self, owner: &Name) -> bool {
+        let workload = &self.client.workload;
+        owner == workload && identity(self.mesh(), workload).as_ref() == Some(&self.client.identity)
     }
 }
 
-impl Links for Sight<'_> {
-    fn links(&self, kind: TypeUrl, name: &Arc<str>) -> Arc<[Link]> {
+impl LinkSource for ClientView<'_> {
+    fn links(&self, kind: TypeUrl, name: &Arc<str>) -> Arc<[ResourceRef]> {
         match kind {
             TypeUrl::Endpoints | TypeUrl::Secret => Arc::default(),
             _ => self
@@ -90,38 +94,38 @@ impl Links for Sight<'_> {
 }
 
 /// What the conversation asks: names that exist and are reached.
-struct Reached<'a> {
-    sight: Sight<'a>,
-    reach: &'a Reach,
+struct SubscribedView<'a> {
+    view: ClientView<'a>,
+    graph: &'a DependencyGraph,
     listeners_open: bool,
     /// The client goes by routes that it has from an earlier stream.
     old_routes: bool,
 }
 
-impl Reached<'_> {
+impl SubscribedView<'_> {
     fn is_native(&self) -> bool {
-        self.sight.own.dialect == Dialect::Native
+        self.view.client.dialect == Dialect::Native
     }
 }
 
-impl View for Reached<'_> {
+impl View for SubscribedView<'_> {
     fn get(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>> {
-        self.sight
+        self.view
             .get(kind, &name.into())
             .map(|found| found.resource)
     }
 
     fn covers(&self, kind: TypeUrl, name: &str, wildcard: bool) -> bool {
         let implied = wildcard || (kind == TypeUrl::Listener && self.is_native());
-        implied && self.reach.contains(kind, name)
+        implied && self.graph.contains(kind, name)
     }
 
     fn wildcard(&self, kind: TypeUrl) -> Vec<Arc<str>> {
-        self.reach.names(kind).cloned().collect()
+        self.graph.names(kind).cloned().collect()
     }
 
     fn placeholder(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>> {
-        match self.sight.own.dialect {
+        match self.view.client.dialect {
             Dialect::Native | Dialect::Grpc => None,
             Dialect::Envoy => envoy::placeholder(kind, &name.into()),
         }
@@ -143,40 +147,44 @@ impl View for Reached<'_> {
 /// One stream.
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
-    own: Own,
+    client: ClientIdentity,
     server: Server,
-    reach: Reach,
+    graph: DependencyGraph,
     /// Where the reach begins without having been asked for: what `*` leads to. The client's own, and everybody's.
-    roots: [Roots; 2],
-    published: Arc<Published>,
-    answers: Answers,
+    wildcards: [WildcardSet; 2],
+    published: Arc<MeshSnapshot>,
+    acks: AckProgress,
     /// The client is a proxy that came with resources from an earlier stream.
-    returns: bool,
+    is_resuming: bool,
 }
 
 impl Session {
-    pub(crate) fn new(own: Own, cache: &Cache, published: Arc<Published>) -> Self {
+    pub(crate) fn new(
+        client: ClientIdentity,
+        cache: &ResourceCache,
+        published: Arc<MeshSnapshot>,
+    ) -> Self {
         let mut session = Self {
-            own,
+            client,
             server: Server::new(),
-            reach: Reach::default(),
-            roots: Default::default(),
+            graph: DependencyGraph::default(),
+            wildcards: Default::default(),
             published,
-            answers: Answers::default(),
-            returns: false,
+            acks: AckProgress::default(),
+            is_resuming: false,
         };
-        session.root(cache);
+        session.sync_wildcards(cache);
         session
     }
 
     /// Who the client is.
-    pub(crate) fn own(&self) -> &Own {
-        &self.own
+    pub(crate) fn client(&self) -> &ClientIdentity {
+        &self.client
     }
 
     /// How the mesh is told to the client.
     pub(crate) fn dialect(&self) -> Dialect {
-        self.own.dialect
+        self.client.dialect
     }
 
     /// The state of the mesh that responses are made from now.
@@ -185,29 +193,29 @@ impl Session {
     }
 
     /// How far the client has answered what it was sent.
-    pub(crate) fn answers(&self) -> &Answers {
-        &self.answers
+    pub(crate) fn acks(&self) -> &AckProgress {
+        &self.acks
     }
 
     /// What the client refuses of what it holds, in its words.
     pub(crate) fn nack(&self) -> Option<String> {
-        let (kind, name, words) = self.server.refusal()?;
-        Some(format!("{} {name}: {words}", kind.short()))
+        let (kind, name, message) = self.server.refusal()?;
+        Some(format!("{} {name}: {message}", kind.short()))
     }
 
     /// The feature level in whose words the client is told everything, where the mesh's is a later one.
-    pub(crate) fn older(&self) -> Option<u32> {
-        self.own.older(&self.published.mesh)
+    pub(crate) fn older_level(&self) -> Option<u32> {
+        self.client.older_level(&self.published.mesh)
     }
 
     /// How many resources the client holds.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn resource_count(&self) -> usize {
         self.server.held()
     }
 
     /// About how many bytes it takes to know what the client has asked for, and what that leads to.
     pub(crate) fn size(&self) -> usize {
-        self.server.size() + self.reach.size()
+        self.server.size() + self.graph.size()
     }
 
     /// Whether every response was answered and nothing is due.
@@ -218,114 +226,122 @@ impl Session {
     /// Takes a request.
     pub(crate) fn request(
         &mut self,
-        cache: &Cache,
+        cache: &ResourceCache,
         request: DeltaDiscoveryRequest,
     ) -> Result<Option<Verdict>, Refusal> {
-        let brings_any = !request.initial_resource_versions.is_empty();
-        self.returns |= brings_any && self.own.dialect == Dialect::Native;
-        let taken = self.server.request(request)?;
-        let Some(kind) = taken.kind else {
+        let has_prior_state = !request.initial_resource_versions.is_empty();
+        self.is_resuming |= has_prior_state && self.client.dialect == Dialect::Native;
+        let outcome = self.server.request(request)?;
+        let Some(kind) = outcome.kind else {
             return Ok(None);
         };
-        let sight = Sight::new(cache, &self.published, &self.own);
-        let mut moved = Vec::new();
-        for name in taken.subscribed {
-            self.reach.add(&(kind, name), &sight, &mut moved);
+        let view = ClientView::new(cache, &self.published, &self.client);
+        let mut affected = Vec::new();
+        for name in outcome.subscribed {
+            self.graph.add(&(kind, name), &view, &mut affected);
         }
-        for name in taken.unsubscribed {
-            self.reach.drop(&(kind, name), &mut moved);
+        for name in outcome.unsubscribed {
+            self.graph.release(&(kind, name), &mut affected);
         }
-        moved
+        affected
             .iter()
             .for_each(|(kind, name)| self.server.changed(*kind, name));
-        if let Some(verdict) = &taken.verdict {
-            self.answers.judged(kind, verdict);
+        if let Some(verdict) = &outcome.verdict {
+            self.acks.record_verdict(kind, verdict);
         }
-        Ok(taken.verdict)
+        Ok(outcome.verdict)
     }
 
     /// Moves on to a newer state of the mesh.
-    pub(crate) fn advance(&mut self, cache: &Cache, published: Arc<Published>) {
-        let older = std::mem::replace(&mut self.published, published);
-        let (dialect, workload) = (self.own.dialect, &self.own.workload);
-        let concerns = self.published.since(older.sequence).and_then(|traces| {
-            let concerns = traces.map(|trace| trace.concern(dialect, workload));
-            concerns.collect::<Option<Vec<_>>>()
-        });
-        let (links, may_move): (Vec<Link>, bool) = match concerns {
-            Some(concerns) => {
-                let names = concerns.iter().flat_map(|one| one.names());
-                let links = names.flat_map(|one| self.reach.of_names(one));
-                (links.collect(), concerns.iter().any(|one| one.is_own()))
+    pub(crate) fn advance(&mut self, cache: &ResourceCache, published: Arc<MeshSnapshot>) {
+        let previous = std::mem::replace(&mut self.published, published);
+        let (dialect, workload) = (self.client.dialect, &self.client.workload);
+        let changes = self
+            .published
+            .changes_since(previous.sequence)
+            .and_then(|sets| {
+                let changes = sets.map(|set| set.affected_names(dialect, workload));
+                changes.collect::<Option<Vec<_>>>()
+            });
+        let (links, may_relocate): (Vec<ResourceRef>, bool) = match changes {
+            Some(changes) => {
+                let names = changes.iter().flat_map(|item| item.names());
+                let links = names.flat_map(|item| self.graph.matching(item));
+                (
+                    links.collect(),
+                    changes.iter().any(|item| item.includes_workload()),
+                )
             }
-            None => (self.reach.all(), true),
+            None => (self.graph.all(), true),
         };
-        let sight = Sight::new(cache, &self.published, &self.own);
-        let mut moved = Vec::new();
+        let view = ClientView::new(cache, &self.published, &self.client);
+        let mut affected = Vec::new();
         links
             .iter()
-            .for_each(|link| self.reach.refresh(link, &sight, &mut moved));
-        for (kind, name) in links.iter().chain(&moved) {
+            .for_each(|link| self.graph.refresh(link, &view, &mut affected));
+        for (kind, name) in links.iter().chain(&affected) {
             self.server.changed(*kind, name);
         }
-        if may_move && sight.place() != Sight::new(cache, &older, &self.own).place() {
-            for name in self.reach.names(TypeUrl::Endpoints) {
+        if may_relocate
+            && view.locality() != ClientView::new(cache, &previous, &self.client).locality()
+        {
+            for name in self.graph.names(TypeUrl::Endpoints) {
                 self.server.changed(TypeUrl::Endpoints, name);
             }
         }
-        self.root(cache);
+        self.sync_wildcards(cache);
     }
 
     /// Begins the reach where the mesh says that it begins for this client.
-    fn root(&mut self, cache: &Cache) {
-        if self.own.dialect != Dialect::Envoy {
+    fn sync_wildcards(&mut self, cache: &ResourceCache) {
+        if self.client.dialect != Dialect::Envoy {
             return;
         }
-        let sight = Sight::new(cache, &self.published, &self.own);
-        let own = envoy::own_roots(sight.mesh(), &self.own.workload);
-        let new = [Arc::new(own), self.published.roots(sight.scope)];
-        let old = std::mem::replace(&mut self.roots, new);
-        let both = self.roots.iter().zip(&old);
-        let changed = both.filter(|(new, old)| !Arc::ptr_eq(new, old));
-        let mut moved = Vec::new();
-        for link in changed.clone().flat_map(|(new, old)| new.difference(old)) {
-            self.reach.add(link, &sight, &mut moved);
+        let view = ClientView::new(cache, &self.published, &self.client);
+        let own_roots = envoy::workload_listeners(view.mesh(), &self.client.workload);
+        let new = [Arc::new(own_roots), self.published.wildcards(view.scope)];
+        let old = std::mem::replace(&mut self.wildcards, new);
+        let both = self.wildcards.iter().zip(&old);
+        let differing = both.filter(|(new, old)| !Arc::ptr_eq(new, old));
+        let mut affected = Vec::new();
+        for link in differing.clone().flat_map(|(new, old)| new.difference(old)) {
+            self.graph.add(link, &view, &mut affected);
         }
-        for link in changed.flat_map(|(new, old)| old.difference(new)) {
-            self.reach.drop(link, &mut moved);
+        for link in differing.flat_map(|(new, old)| old.difference(new)) {
+            self.graph.release(link, &mut affected);
         }
-        for (kind, name) in &moved {
+        for (kind, name) in &affected {
             self.server.changed(*kind, name);
         }
     }
 
     /// The next response that may go out now.
-    pub(crate) fn next(&mut self, cache: &Cache) -> Option<Response> {
-        let sight = Sight::new(cache, &self.published, &self.own);
-        let view = Reached {
-            sight,
-            reach: &self.reach,
+    pub(crate) fn next(&mut self, cache: &ResourceCache) -> Option<Response> {
+        let client_view = ClientView::new(cache, &self.published, &self.client);
+        let subscribed = SubscribedView {
+            view: client_view,
+            graph: &self.graph,
             listeners_open: self.server.is_open(TypeUrl::Listener),
             // A proxy asks for routes last.
-            old_routes: self.returns && !self.server.is_open(TypeUrl::Route),
+            old_routes: self.is_resuming && !self.server.is_open(TypeUrl::Route),
         };
-        let response = self.server.next(&view);
-        self.follow(response.as_ref());
+        let response = self.server.next(&subscribed);
+        self.track_progress(response.as_ref());
         response
     }
 
     /// Notes what goes out, or that nothing does any more.
-    fn follow(&mut self, response: Option<&Response>) {
+    fn track_progress(&mut self, response: Option<&Response>) {
         let index = self.published.version.index;
         match response {
-            Some(response) => self.answers.sent(response, &self.server, index),
-            None => self.answers.waiting(&self.server, index),
+            Some(response) => self.acks.record_sent(response, &self.server, index),
+            None => self.acks.record_idle(&self.server, index),
         }
     }
 
     /// An empty listener response, where none is under way and the client knows what it means.
-    pub(crate) fn beat(&mut self) -> Option<Response> {
-        if self.own.dialect != Dialect::Native {
+    pub(crate) fn heartbeat(&mut self) -> Option<Response> {
+        if self.client.dialect != Dialect::Native {
             return None;
         }
         self.server.beat(TypeUrl::Listener)
@@ -337,8 +353,8 @@ mod preview;
 mod sotw;
 mod csds;
 
-pub(crate) use acks::Answers;
-pub(crate) use preview::{Moment, Sent};
+pub(crate) use acks::AckProgress;
+pub(crate) use preview::{CachedSnapshot, ResourceUpdate};
 
 #[cfg(test)]
 mod tests;

@@ -31,11 +31,11 @@ use std::sync::Arc;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::names::{ListenerName, ServicePort, Split};
+use super::names::{ListenerName, ServicePortRef, SplitName};
 use super::scope::Dialect;
 use crate::model::{Mesh, Name};
-pub(crate) use locality::{looked_at, place};
-pub(super) use pods::Called;
+pub(crate) use locality::{relevant_location, workload_location};
+pub(super) use pods::PodTarget;
 pub(crate) use policy::CONNECT_TIMEOUT;
 pub(crate) use workload::{identity, mtls_at};
 
@@ -47,7 +47,7 @@ pub(crate) fn translate(
     kind: TypeUrl,
     name: &Arc<str>,
     client: Option<&str>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     match dialect {
         Dialect::Native => native::translate(mesh, kind, name, client),
         Dialect::Envoy => envoy::translate(mesh, kind, name, client),
@@ -57,39 +57,44 @@ pub(crate) fn translate(
 
 /// The service whose routes decide on a resource. On listeners, and on what Envoy's say by ECDS, only those of connections do, and those that tell browsers
 /// of other sites. `client`: only where this namespace has routes of its own to the service.
-pub(crate) fn routed(mesh: &Mesh, kind: TypeUrl, name: &str, client: Option<&str>) -> Option<Name> {
+pub(crate) fn routing_service(
+    mesh: &Mesh,
+    kind: TypeUrl,
+    name: &str,
+    client: Option<&str>,
+) -> Option<Name> {
     let service = match kind {
-        TypeUrl::Route => ServicePort::parse(name)?.service,
+        TypeUrl::Route => ServicePortRef::parse(name)?.service,
         TypeUrl::Listener => match ListenerName::parse(name)? {
             ListenerName::Port(port) => port.service,
-            ListenerName::Address(at) => mesh.service_at(at)?.0.clone(),
+            ListenerName::Address(addr) => mesh.service_at(addr)?.0.clone(),
             _ => return None,
         },
-        TypeUrl::Extension => Split::parse(name)?.port.service,
+        TypeUrl::Extension => SplitName::parse(name)?.port.service,
         TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Secret => return None,
     };
     // First: every stream asks, and the rules of all routes are long to look through.
-    if client.is_some_and(|client| !mesh.consumes(client, &service)) {
+    if client.is_some_and(|client| !mesh.has_consumer_routes(client, &service)) {
         return None;
     }
-    let decide = kind == TypeUrl::Route
-        || mesh.routes_connections(&service)
-        || !mesh.telling_browsers(&service).is_empty();
-    decide.then_some(service)
+    let depends_on_routes = kind == TypeUrl::Route
+        || mesh.has_l4_routes(&service)
+        || !mesh.namespaces_with_cors(&service).is_empty();
+    depends_on_routes.then_some(service)
 }
 
 /// The endpoints of a port as clients of a place see them.
-pub(crate) fn near_endpoints(
+pub(crate) fn locality_endpoints(
     dialect: Dialect,
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
-    here: &str,
-) -> Option<Translated> {
+    port: &ServicePortRef,
+    client_locality: &str,
+) -> Option<TranslatedResource> {
     match dialect {
-        Dialect::Native => native::endpoints::translate(mesh, name, port, here),
-        Dialect::Envoy => envoy::endpoints::translate(mesh, name, port, here),
-        Dialect::Grpc => grpc::endpoints::translate(mesh, name, port, here),
+        Dialect::Native => native::endpoints::translate(mesh, name, port, client_locality),
+        Dialect::Envoy => envoy::endpoints::translate(mesh, name, port, client_locality),
+        Dialect::Grpc => grpc::endpoints::translate(mesh, name, port, client_locality),
     }
 }
 
@@ -97,17 +102,17 @@ pub(crate) fn near_endpoints(
 mod tests;
 
 /// A resource that another one makes the client need.
-pub(crate) type Link = (TypeUrl, Arc<str>);
+pub(crate) type ResourceRef = (TypeUrl, Arc<str>);
 
 /// A resource and what it refers to.
 #[derive(Debug, Clone)]
-pub(crate) struct Translated {
+pub(crate) struct TranslatedResource {
     pub(crate) resource: Arc<Resource>,
-    pub(crate) links: Arc<[Link]>,
+    pub(crate) links: Arc<[ResourceRef]>,
 }
 
-impl Translated {
-    pub(crate) fn new(resource: Resource, links: Vec<Link>) -> Self {
+impl TranslatedResource {
+    pub(crate) fn new(resource: Resource, links: Vec<ResourceRef>) -> Self {
         Self {
             resource: Arc::new(resource),
             links: links.into(),

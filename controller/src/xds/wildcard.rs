@@ -4,36 +4,39 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use super::translate::{Link, envoy};
+use super::translate::{ResourceRef, envoy};
 use crate::model::Mesh;
 
 /// Names that are reached without having been asked for.
-pub(super) type Roots = Arc<BTreeSet<Link>>;
+pub(super) type WildcardSet = Arc<BTreeSet<ResourceRef>>;
 
 /// The roots of one state, once somebody has asked for them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Shared {
-    found: OnceLock<Roots>,
+pub(super) struct LazyWildcardSet {
+    current: OnceLock<WildcardSet>,
     /// Of the last state before for which somebody asked.
-    before: Option<Roots>,
+    previous: Option<WildcardSet>,
 }
 
-impl Shared {
+impl LazyWildcardSet {
     /// Those of the next state.
-    pub(super) fn next(&self) -> Self {
+    pub(super) fn successor(&self) -> Self {
         Self {
-            found: OnceLock::new(),
-            before: self.found.get().or(self.before.as_ref()).cloned(),
+            current: OnceLock::new(),
+            previous: self.current.get().or(self.previous.as_ref()).cloned(),
         }
     }
 
     /// `mesh`: the state whose roots these are.
-    pub(super) fn of(&self, mesh: &Mesh) -> Roots {
-        let find = || {
-            let found = envoy::roots(mesh);
-            let before = self.before.as_ref().filter(|before| ***before == found);
-            before.cloned().unwrap_or_else(|| Arc::new(found))
+    pub(super) fn get_or_compute(&self, mesh: &Mesh) -> WildcardSet {
+        let compute = || {
+            let computed = envoy::wildcard_resources(mesh);
+            let previous = self
+                .previous
+                .as_ref()
+                .filter(|previous| ***previous == computed);
+            previous.cloned().unwrap_or_else(|| Arc::new(computed))
         };
-        self.found.get_or_init(find).clone()
+        self.current.get_or_init(compute).clone()
     }
 }

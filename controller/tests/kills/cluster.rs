@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use maille_controller::peer_ca::{AdminCertificate, Grant, init};
+use maille_controller::peer_ca::{AdminCertificateSpec, AdminGrant, init};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -18,17 +18,17 @@ use crate::variant::{self, Variant};
 
 const TRUST_DOMAIN: &str = "mesh.test";
 /// Founding takes about a second, an election less; other tests may hold both cores.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks at what is awaited.
-pub const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// What a controller logs for each snapshot that it took from a peer.
-const INSTALLED: &str = "installed a snapshot from a peer";
+const SNAPSHOT_INSTALLED: &str = "installed a snapshot from a peer";
 /// Of a log, what stands in an error.
-const QUOTED_LINES: usize = 20;
+const TAIL_LINES: usize = 20;
 
 /// What the controllers are given.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan {
+pub struct ClusterOptions {
     pub variant: Variant,
     /// The first controller's disk takes so much longer.
     pub delay: Duration,
@@ -42,7 +42,7 @@ pub struct Controller {
     pub name: String,
     pub client: Client,
     /// For answers that take their time.
-    pub patient: Client,
+    pub slow_client: Client,
     data: PathBuf,
     config: Value,
     delay: Duration,
@@ -53,22 +53,22 @@ pub struct Controller {
 #[derive(Debug)]
 pub struct Cluster {
     pub controllers: Vec<Controller>,
-    plan: Plan,
-    home: TempDir,
+    options: ClusterOptions,
+    temp_dir: TempDir,
 }
 
 impl Cluster {
     /// Founds a cluster of three.
-    pub async fn found(plan: Plan) -> anyhow::Result<Self> {
-        let home = tempfile::Builder::new().prefix("maille-kills-").tempdir()?;
-        let administrator = AdminCertificate {
-            grant: Grant::everything(),
+    pub async fn bootstrap(options: ClusterOptions) -> anyhow::Result<Self> {
+        let temp_dir = tempfile::Builder::new().prefix("maille-kills-").tempdir()?;
+        let administrator = AdminCertificateSpec {
+            grant: AdminGrant::full_access(),
             name: "ada".to_owned(),
-            directory: home.path().join("admin"),
+            directory: temp_dir.path().join("admin"),
             endpoints: vec!["localhost:4702".to_owned()],
         };
         init(
-            &home.path().join("secrets"),
+            &temp_dir.path().join("secrets"),
             TRUST_DOMAIN,
             &administrator,
             None,
@@ -84,25 +84,25 @@ impl Cluster {
         let mut controllers = Vec::new();
         for host in 1..=3 {
             let name = format!("c{host}");
-            let at = |port: u16| format!("{net}.{host}:{port}");
-            let data = home.path().join(&name);
+            let addr = |port: u16| format!("{net}.{host}:{port}");
+            let data = temp_dir.path().join(&name);
             let config = json!({
                 "name": name,
                 "dataDir": data,
-                "secrets": home.path().join("secrets"),
+                "secrets": temp_dir.path().join("secrets"),
                 "trustDomain": TRUST_DOMAIN,
-                "listen": {"xds": at(4700), "peers": at(4701), "admin": at(4702), "health": at(4704)},
+                "listen": {"xds": addr(4700), "peers": addr(4701), "admin": addr(4702), "health": addr(4704)},
                 "peers": peers,
                 "bootstrapExpect": 3,
-                "snapshotEvery": plan.snapshot_every,
-                "keepLog": plan.keep_log,
+                "snapshotEvery": options.snapshot_every,
+                "keepLog": options.keep_log,
                 "log": {"level": "info"},
             });
             controllers.push(Controller {
-                client: admin::client(&connector, &at(4702), admin::CALL_LIMIT)?,
-                patient: admin::client(&connector, &at(4702), admin::PATIENT_LIMIT)?,
+                client: admin::client(&connector, &addr(4702), admin::CALL_TIMEOUT)?,
+                slow_client: admin::client(&connector, &addr(4702), admin::SLOW_CALL_TIMEOUT)?,
                 delay: if host == 1 {
-                    plan.delay
+                    options.delay
                 } else {
                     Duration::ZERO
                 },
@@ -114,8 +114,8 @@ impl Cluster {
         }
         let mut cluster = Self {
             controllers,
-            plan,
-            home,
+            options,
+            temp_dir,
         };
         for index in 0..3 {
             cluster.start(index)?;
@@ -127,17 +127,17 @@ impl Cluster {
     /// Starts one that does not run.
     pub fn start(&mut self, index: usize) -> anyhow::Result<()> {
         let (file, log) = (self.file(index, "yaml"), self.file(index, "log"));
-        let one = &mut self.controllers[index];
-        fs::write(&file, format!("{:#}\n", one.config))?;
+        let node = &mut self.controllers[index];
+        fs::write(&file, format!("{:#}\n", node.config))?;
         let log = fs::File::options().create(true).append(true).open(log)?;
         let process = Command::new(std::env::current_exe()?)
-            .args(variant::arguments(&file, self.plan.variant, one.delay))
+            .args(variant::arguments(&file, self.options.variant, node.delay))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .kill_on_drop(true)
             .spawn()?;
-        one.process = Some(process);
+        node.process = Some(process);
         Ok(())
     }
 
@@ -151,11 +151,11 @@ impl Cluster {
     /// `kill -9` of all at once: each signal is sent before any end is waited for.
     pub async fn kill_all(&mut self) -> anyhow::Result<()> {
         self.check_alive()?;
-        for one in &mut self.controllers {
-            one.process.as_mut().context("it runs")?.start_kill()?;
+        for node in &mut self.controllers {
+            node.process.as_mut().context("it runs")?.start_kill()?;
         }
-        for one in &mut self.controllers {
-            one.process.take().context("it runs")?.wait().await?;
+        for node in &mut self.controllers {
+            node.process.take().context("it runs")?.wait().await?;
         }
         Ok(())
     }
@@ -182,14 +182,14 @@ impl Cluster {
         let removal = api::RemoveMemberRequest {
             member: name.clone(),
         };
-        let what = format!("{name} is removed");
-        self.ask_others(index, &what, async |mut client| {
+        let goal = format!("{name} is removed");
+        self.call_others(index, &goal, async |mut client| {
             match client.remove_member(removal.clone()).await {
                 // It was done when it was asked before, and the answer was lost.
                 Err(status) if status.code() == Code::NotFound => {
                     Ok(tonic::Response::new(api::RemoveMemberResponse::default()))
                 }
-                answer => answer,
+                response => response,
             }
         })
         .await?;
@@ -199,29 +199,29 @@ impl Cluster {
             sequence: 1,
             ..Default::default()
         };
-        let made = self
-            .ask_others(index, "a controller token is made", async |mut client| {
+        let created = self
+            .call_others(index, "a controller token is made", async |mut client| {
                 client.create_token(request.clone()).await
             })
             .await?;
         let token = self.file(index, "token");
-        fs::write(&token, made.token)?;
-        let one = &mut self.controllers[index];
-        fs::remove_dir_all(&one.data)?;
-        one.config["joinTokenFile"] = json!(token);
-        one.config["bootstrapExpect"] = json!(0);
+        fs::write(&token, created.token)?;
+        let node = &mut self.controllers[index];
+        fs::remove_dir_all(&node.data)?;
+        node.config["joinTokenFile"] = json!(token);
+        node.config["bootstrapExpect"] = json!(0);
         self.start(index)?;
-        let what = format!("the new {name} votes");
-        self.ask_others(index, &what, async |mut client| {
+        let goal = format!("the new {name} votes");
+        self.call_others(index, &goal, async |mut client| {
             let members = client
                 .members(api::MembersRequest {})
                 .await?
                 .into_inner()
                 .members;
-            let is_there = members
+            let is_voter = members
                 .iter()
-                .any(|one| one.name == name && one.voter && one.reachable);
-            match is_there {
+                .any(|node| node.name == name && node.voter && node.reachable);
+            match is_voter {
                 true => Ok(tonic::Response::new(())),
                 false => Err(tonic::Status::unavailable(format!("{members:?}"))),
             }
@@ -230,82 +230,82 @@ impl Cluster {
     }
 
     /// Asks the others in turn until one says yes.
-    async fn ask_others<T>(
+    async fn call_others<T>(
         &mut self,
-        but: usize,
-        what: &str,
-        ask: impl AsyncFn(Client) -> Result<tonic::Response<T>, tonic::Status>,
+        except: usize,
+        goal: &str,
+        call: impl AsyncFn(Client) -> Result<tonic::Response<T>, tonic::Status>,
     ) -> anyhow::Result<T> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let mut last = Vec::new();
-            for index in (0..self.controllers.len()).filter(|index| *index != but) {
-                match ask(self.controllers[index].client.clone()).await {
-                    Ok(answer) => return Ok(answer.into_inner()),
-                    Err(status) => last.push(status.message().to_owned()),
+            let mut errors = Vec::new();
+            for index in (0..self.controllers.len()).filter(|index| *index != except) {
+                match call(self.controllers[index].client.clone()).await {
+                    Ok(response) => return Ok(response.into_inner()),
+                    Err(status) => errors.push(status.message().to_owned()),
                 }
             }
             self.check_alive()?;
             ensure!(
                 Instant::now() < deadline,
-                "{what}: not within {LIMIT:?}; last heard: {last:?}"
+                "{goal}: not within {TIMEOUT:?}; last heard: {errors:?}"
             );
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits for a leader that all who run know; answers its index.
     pub async fn leader(&mut self) -> anyhow::Result<usize> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut leaders = Vec::new();
-            for one in self
+            for node in self
                 .controllers
                 .iter_mut()
-                .filter(|one| one.process.is_some())
+                .filter(|node| node.process.is_some())
             {
-                let answer = one.client.members(api::MembersRequest {}).await;
-                let members = answer
-                    .map(|answer| answer.into_inner().members)
+                let response = node.client.members(api::MembersRequest {}).await;
+                let members = response
+                    .map(|response| response.into_inner().members)
                     .unwrap_or_default();
                 let leader = members.into_iter().find(|member| member.leader);
                 leaders.push(leader.map(|member| member.name));
             }
             // A member that has not described itself yet has no name of ours.
-            let of_ours = |name: &Option<String>| {
+            let index_of = |name: &Option<String>| {
                 self.controllers
                     .iter()
-                    .position(|one| Some(&one.name) == name.as_ref())
+                    .position(|node| Some(&node.name) == name.as_ref())
             };
-            if let Some(index) = leaders.first().and_then(of_ours)
-                && leaders.iter().all(|leader| of_ours(leader) == Some(index))
+            if let Some(index) = leaders.first().and_then(index_of)
+                && leaders.iter().all(|leader| index_of(leader) == Some(index))
             {
                 return Ok(index);
             }
             self.check_alive()?;
             ensure!(
                 Instant::now() < deadline,
-                "no common leader within {LIMIT:?}: {leaders:?}"
+                "no common leader within {TIMEOUT:?}: {leaders:?}"
             );
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Has one lead.
-    pub async fn hand_over_to(&mut self, index: usize) -> anyhow::Result<()> {
+    pub async fn transfer_leadership(&mut self, index: usize) -> anyhow::Result<()> {
         let request = api::TransferLeadershipRequest {
             member: self.controllers[index].name.clone(),
         };
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         while self.leader().await? != index {
             // It may be refused while the one is behind; then it is asked again.
-            let answer = self.controllers[index]
+            let response = self.controllers[index]
                 .client
                 .transfer_leadership(request.clone())
                 .await;
             ensure!(
                 Instant::now() < deadline,
-                "{} does not come to lead: {answer:?}",
+                "{} does not come to lead: {response:?}",
                 request.member
             );
         }
@@ -317,7 +317,7 @@ impl Cluster {
         let mut count = 0;
         for index in 0..self.controllers.len() {
             let log = fs::read_to_string(self.file(index, "log"))?;
-            count += log.matches(INSTALLED).count();
+            count += log.matches(SNAPSHOT_INSTALLED).count();
         }
         Ok(count)
     }
@@ -327,11 +327,11 @@ impl Cluster {
         let log =
             fs::read_to_string(self.file(index, "log")).unwrap_or_else(|error| error.to_string());
         let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n")
+        lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
     fn file(&self, index: usize, extension: &str) -> PathBuf {
-        self.home
+        self.temp_dir
             .path()
             .join(format!("{}.{extension}", self.controllers[index].name))
     }

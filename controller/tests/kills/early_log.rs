@@ -5,17 +5,19 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use maille_controller::store::StoreError;
-use maille_controller::store::log::{Done, Entry, LogEngine, LogState, Position, SegmentLog, Vote};
+use maille_controller::store::log::{
+    Completion, Entry, LogEngine, LogState, Position, SegmentLog, Vote,
+};
 
 /// How long entries are held back that were reported as durable.
-const HELD_FOR: Duration = Duration::from_millis(200);
+const WRITE_DELAY: Duration = Duration::from_millis(200);
 
 /// The log.
 #[derive(Debug)]
-pub struct EarlyLog(Arc<Held>);
+pub struct EarlyLog(Arc<Shared>);
 
 #[derive(Debug)]
-struct Held {
+struct Shared {
     log: SegmentLog,
     /// Acknowledged, not yet given to the log; they follow what is in it.
     entries: Mutex<Vec<Entry>>,
@@ -24,35 +26,35 @@ struct Held {
 impl EarlyLog {
     /// Breaks the word of `log`.
     pub fn new(log: SegmentLog) -> Self {
-        let held = Arc::new(Held {
+        let shared = Arc::new(Shared {
             log,
             entries: Mutex::default(),
         });
-        let weak = Arc::downgrade(&held);
+        let weak = Arc::downgrade(&shared);
         std::thread::spawn(move || write_late(&weak));
-        Self(held)
+        Self(shared)
     }
 }
 
-fn write_late(held: &Weak<Held>) {
-    while let Some(held) = held.upgrade() {
-        if let Err(error) = held.give(&mut held.entries()) {
+fn write_late(shared: &Weak<Shared>) {
+    while let Some(shared) = shared.upgrade() {
+        if let Err(error) = shared.flush(&mut shared.entries()) {
             eprintln!("the late write failed: {error}");
             return;
         }
-        drop(held);
-        std::thread::sleep(HELD_FOR);
+        drop(shared);
+        std::thread::sleep(WRITE_DELAY);
     }
 }
 
-impl Held {
+impl Shared {
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
         self.entries
             .lock()
             .expect("no holder of the entries panics")
     }
 
-    fn give(&self, entries: &mut Vec<Entry>) -> Result<(), StoreError> {
+    fn flush(&self, entries: &mut Vec<Entry>) -> Result<(), StoreError> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -90,27 +92,27 @@ impl LogEngine for EarlyLog {
         Ok(found)
     }
 
-    fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), StoreError> {
+    fn append(&self, entries: Vec<Entry>, done: Completion) -> Result<(), StoreError> {
         self.0.entries().extend(entries);
         done(Ok(()));
         Ok(())
     }
 
-    fn save_vote(&self, vote: Vote, done: Done) {
+    fn save_vote(&self, vote: Vote, done: Completion) {
         self.0.log.save_vote(vote, done);
     }
 
-    fn truncate(&self, from: u64, done: Done) {
+    fn truncate(&self, from: u64, done: Completion) {
         let mut entries = self.0.entries();
-        match self.0.give(&mut entries) {
+        match self.0.flush(&mut entries) {
             Ok(()) => self.0.log.truncate(from, done),
             Err(error) => done(Err(error)),
         }
     }
 
-    fn purge(&self, position: Position, done: Done) {
+    fn purge(&self, position: Position, done: Completion) {
         let mut entries = self.0.entries();
-        match self.0.give(&mut entries) {
+        match self.0.flush(&mut entries) {
             Ok(()) => self.0.log.purge(position, done),
             Err(error) => done(Err(error)),
         }

@@ -9,48 +9,48 @@ use futures_util::future::{join_all, try_join_all};
 use xds_api::maille::v1 as api;
 
 use crate::admin::Client;
-use crate::cluster::{Cluster, LOOK_EVERY};
-use crate::writers::Counts;
+use crate::cluster::{Cluster, POLL_INTERVAL};
+use crate::writers::AckCounts;
 
 /// A controller that was just started has a whole log to apply, and makes every resource once to hash it.
-const SETTLE_LIMIT: Duration = Duration::from_secs(120);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Of what is missing, what is shown.
-const EXAMPLES: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 
 /// The outcome of a run.
 #[derive(Debug, Default)]
-pub struct Evidence {
+pub struct LossReport {
     /// By controller: acknowledged, and not there.
     pub missing: BTreeMap<String, Vec<(String, String)>>,
     /// The controllers' views at the same entry of the log, where they differ.
-    pub unequal: Vec<String>,
+    pub diverged: Vec<String>,
     /// The resources' types that were compared.
     pub types: usize,
 }
 
-impl Evidence {
+impl LossReport {
     /// Compares every controller's objects with what was acknowledged, and the controllers with each other.
-    pub async fn gather(cluster: &mut Cluster, counts: &Counts) -> anyhow::Result<Self> {
-        let statuses = settled(cluster).await?;
-        let mut evidence = Self::default();
-        let views: Vec<View> = statuses.iter().map(View::of).collect();
-        evidence.types = views[0].resources.len();
+    pub async fn collect(cluster: &mut Cluster, counts: &AckCounts) -> anyhow::Result<Self> {
+        let statuses = wait_for_convergence(cluster).await?;
+        let mut report = Self::default();
+        let views: Vec<StateDigest> = statuses.iter().map(StateDigest::from_status).collect();
+        report.types = views[0].resources.len();
         if views.iter().any(|view| *view != views[0]) {
-            evidence.unequal = views.iter().map(ToString::to_string).collect();
+            report.diverged = views.iter().map(ToString::to_string).collect();
         }
         // All at once: each is busy for seconds.
-        let asked = cluster.controllers.iter();
-        let found = try_join_all(asked.map(|one| objects(one.patient.clone()))).await?;
-        for (one, there) in cluster.controllers.iter().zip(found) {
+        let calls = cluster.controllers.iter();
+        let found = try_join_all(calls.map(|node| objects(node.slow_client.clone()))).await?;
+        for (node, present) in cluster.controllers.iter().zip(found) {
             let missing: Vec<_> = counts
                 .objects()
-                .filter(|object| !there.contains(object))
+                .filter(|object| !present.contains(object))
                 .collect();
             if !missing.is_empty() {
-                evidence.missing.insert(one.name.clone(), missing);
+                report.missing.insert(node.name.clone(), missing);
             }
         }
-        Ok(evidence)
+        Ok(report)
     }
 
     /// Acknowledged writes that at least one controller does not have.
@@ -64,35 +64,35 @@ impl Evidence {
 
     /// Whether nothing is lost and all are equal.
     pub fn is_clean(&self) -> bool {
-        self.missing.is_empty() && self.unequal.is_empty()
+        self.missing.is_empty() && self.diverged.is_empty()
     }
 }
 
-impl fmt::Display for Evidence {
+impl fmt::Display for LossReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} lost", self.lost())?;
         for (controller, missing) in &self.missing {
-            let examples = &missing[..missing.len().min(EXAMPLES)];
+            let examples = &missing[..missing.len().min(MAX_EXAMPLES)];
             write!(
                 f,
                 "; {controller} lacks {}, among them {examples:?}",
                 missing.len()
             )?;
         }
-        match self.unequal.as_slice() {
+        match self.diverged.as_slice() {
             [] => write!(
                 f,
                 "; all controllers equal, {} types of resources",
                 self.types
             ),
-            unequal => write!(f, "; unequal: {}", unequal.join(" | ")),
+            diverged => write!(f, "; unequal: {}", diverged.join(" | ")),
         }
     }
 }
 
 /// What must be equal.
 #[derive(Debug, PartialEq, Eq)]
-struct View {
+struct StateDigest {
     applied: u64,
     index: u64,
     incarnation: u64,
@@ -100,8 +100,8 @@ struct View {
     resources: BTreeMap<String, String>,
 }
 
-impl View {
-    fn of(status: &api::StatusResponse) -> Self {
+impl StateDigest {
+    fn from_status(status: &api::StatusResponse) -> Self {
         let state = status.state.clone().unwrap_or_default();
         Self {
             applied: status.applied,
@@ -113,7 +113,7 @@ impl View {
     }
 }
 
-impl fmt::Display for View {
+impl fmt::Display for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -129,8 +129,8 @@ impl fmt::Display for View {
 
 /// Has every controller apply what was acknowledged, as any reader has that asks for no old answer.
 async fn catch_up(cluster: &Cluster) {
-    let asked = cluster.controllers.iter().map(|one| {
-        let mut client = one.patient.clone();
+    let calls = cluster.controllers.iter().map(|node| {
+        let mut client = node.slow_client.clone();
         let request = api::GetRequest {
             kind: "MeshSettings".to_owned(),
             ..Default::default()
@@ -138,27 +138,27 @@ async fn catch_up(cluster: &Cluster) {
         async move { client.get(request).await }
     });
     // Where something was lost one may never come to that. What it has is seen all the same.
-    join_all(asked).await;
+    join_all(calls).await;
 }
 
 /// Waits until every controller has applied the same entry, the last that is committed.
-async fn settled(cluster: &mut Cluster) -> anyhow::Result<Vec<api::StatusResponse>> {
+async fn wait_for_convergence(cluster: &mut Cluster) -> anyhow::Result<Vec<api::StatusResponse>> {
     cluster.leader().await?;
     // Each look has every controller make hashes of its whole mesh: the first is to be the last.
     catch_up(cluster).await;
-    let deadline = Instant::now() + SETTLE_LIMIT;
+    let deadline = Instant::now() + CONVERGE_TIMEOUT;
     loop {
         cluster.check_alive()?;
-        let asked = cluster.controllers.iter().map(|one| {
-            let mut client = one.patient.clone();
+        let calls = cluster.controllers.iter().map(|node| {
+            let mut client = node.slow_client.clone();
             async move { client.status(api::StatusRequest {}).await }
         });
-        let answers = join_all(asked).await;
-        let heard: Vec<String> = answers
+        let responses = join_all(calls).await;
+        let descriptions: Vec<String> = responses
             .iter()
-            .map(|answer| format!("{answer:.200?}"))
+            .map(|response| format!("{response:.200?}"))
             .collect();
-        let statuses: Vec<_> = answers
+        let statuses: Vec<_> = responses
             .into_iter()
             .flatten()
             .map(tonic::Response::into_inner)
@@ -168,17 +168,17 @@ async fn settled(cluster: &mut Cluster) -> anyhow::Result<Vec<api::StatusRespons
             .map(|status| status.committed)
             .max()
             .unwrap_or_default();
-        let is_settled = statuses.len() == cluster.controllers.len()
+        let is_converged = statuses.len() == cluster.controllers.len()
             && statuses.iter().all(|status| status.applied == committed);
-        if is_settled {
+        if is_converged {
             return Ok(statuses);
         }
         ensure!(
             Instant::now() < deadline,
-            "not settled within {SETTLE_LIMIT:?}: {}",
-            heard.join("\n")
+            "not settled within {CONVERGE_TIMEOUT:?}: {}",
+            descriptions.join("\n")
         );
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -25,46 +25,52 @@ fn main() -> ExitCode {
         .first()
         .is_some_and(|first| first == variant::CONTROLLER)
     {
-        return variant::controller(&arguments[1..]);
+        return variant::run_controller(&arguments[1..]);
     }
     let is_listing = arguments.iter().any(|argument| argument == "--list");
-    let words: Vec<&String> = arguments
+    let filters: Vec<&String> = arguments
         .iter()
         .filter(|argument| !argument.starts_with('-'))
         .collect();
-    let is_wanted =
-        |case: &Case| words.is_empty() || words.iter().any(|word| case.name().contains(*word));
-    let wanted = Case::ALL.into_iter().filter(is_wanted);
+    let is_selected = |case: &Case| {
+        filters.is_empty() || filters.iter().any(|filter| case.name().contains(*filter))
+    };
+    let selected = Case::ALL.into_iter().filter(is_selected);
     if is_listing {
-        wanted.for_each(|case| println!("{}: test", case.name()));
+        selected.for_each(|case| println!("{}: test", case.name()));
         return ExitCode::SUCCESS;
     }
     // Those that must find a flaw have slow disks, and wait for most of their time: they do it at the same time. The long one takes the whole machine.
-    let (long, flaws): (Vec<Case>, Vec<Case>) = wanted.partition(|case| *case == Case::Nothing);
-    let passed = [long, flaws].map(at_once);
+    let (long, faulty): (Vec<Case>, Vec<Case>) = selected.partition(|case| *case == Case::NoLoss);
+    let passed = [long, faulty].map(run_concurrently);
     ExitCode::from(u8::from(passed.contains(&false)))
 }
 
 /// Runs cases at the same time, each on a thread of its own; answers whether all have passed.
-fn at_once(cases: Vec<Case>) -> bool {
+fn run_concurrently(cases: Vec<Case>) -> bool {
     std::thread::scope(|scope| {
         let running: Vec<_> = cases
             .into_iter()
-            .map(|case| scope.spawn(move || has_passed(case)))
+            .map(|case| scope.spawn(move || run_case(case)))
             .collect();
         // Behind one that has failed the scope waits for the others.
-        running.into_iter().all(|one| one.join().unwrap_or(false))
+        running
+            .into_iter()
+            .all(|thread| thread.join().unwrap_or(false))
     })
 }
 
 /// Runs a case, and prints what came of it.
-fn has_passed(case: Case) -> bool {
+fn run_case(case: Case) -> bool {
     let started = Instant::now();
     let outcome = case.run();
-    let took = started.elapsed().as_secs_f32();
+    let elapsed = started.elapsed().as_secs_f32();
     match &outcome {
-        Ok(figures) => println!("test {} ... ok ({took:.0} s): {figures}", case.name()),
-        Err(failure) => println!("test {} ... FAILED ({took:.0} s): {failure:#}", case.name()),
+        Ok(summary) => println!("test {} ... ok ({elapsed:.0} s): {summary}", case.name()),
+        Err(failure) => println!(
+            "test {} ... FAILED ({elapsed:.0} s): {failure:#}",
+            case.name()
+        ),
     }
     outcome.is_ok()
 }

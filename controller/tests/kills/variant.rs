@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maille_controller::app::{self, Engine};
+use maille_controller::app::{self, RaftOptions};
 use maille_controller::raft::{OpenLog, Timing};
-use maille_controller::store::file_system::{Disk, Media};
+use maille_controller::store::file_system::{Disk, FileSystem};
 use maille_controller::store::log::{LogEngine, LogOptions, SegmentLog};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
@@ -24,7 +24,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Variant {
     /// The product's.
-    Sound,
+    Correct,
     /// A restarted leader leads on without an election, which the product forbids.
     LeaderRestore,
     /// The log answers before it has written.
@@ -32,29 +32,29 @@ pub enum Variant {
 }
 
 impl Variant {
-    const ALL: [Self; 3] = [Self::Sound, Self::LeaderRestore, Self::EarlyFlush];
+    const ALL: [Self; 3] = [Self::Correct, Self::LeaderRestore, Self::EarlyFlush];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Sound => "sound",
+            Self::Correct => "sound",
             Self::LeaderRestore => "leader-restore",
             Self::EarlyFlush => "early-flush",
         }
     }
 
     /// The variant of this name.
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|variant| variant.name() == name)
     }
 
-    fn engine(self, disk: SlowDisk) -> Engine {
+    fn engine(self, disk: SlowDisk) -> RaftOptions {
         let timing = match self {
-            Self::Sound | Self::EarlyFlush => Timing::default(),
+            Self::Correct | Self::EarlyFlush => Timing::default(),
             // The restart must come before the election: on a busy machine a process takes its time to start.
             Self::LeaderRestore => Timing {
-                election_least: Duration::from_secs(5),
-                election_most: Duration::from_secs(8),
+                election_min: Duration::from_secs(5),
+                election_max: Duration::from_secs(8),
                 leader_restore: true,
                 ..Timing::default()
             },
@@ -62,18 +62,18 @@ impl Variant {
         let open = move |options: LogOptions| {
             let options = LogOptions {
                 segment_bytes: SEGMENT_BYTES,
-                media: Arc::new(disk),
+                fs: Arc::new(disk),
                 ..options
             };
             SegmentLog::create(&options)?;
             let log = SegmentLog::open(options)?;
             let engine: Arc<dyn LogEngine> = match self {
-                Self::Sound | Self::LeaderRestore => Arc::new(log),
+                Self::Correct | Self::LeaderRestore => Arc::new(log),
                 Self::EarlyFlush => Arc::new(EarlyLog::new(log)),
             };
             Ok(engine)
         };
-        Engine {
+        RaftOptions {
             timing,
             open_log: OpenLog(Arc::new(open)),
         }
@@ -86,7 +86,7 @@ struct SlowDisk {
     delay: Duration,
 }
 
-impl Media for SlowDisk {
+impl FileSystem for SlowDisk {
     fn sync_data(&self, file: &File) -> io::Result<()> {
         std::thread::sleep(self.delay);
         Disk.sync_data(file)
@@ -108,7 +108,7 @@ pub fn arguments(config: &Path, variant: Variant, delay: Duration) -> [String; 4
 }
 
 /// The life of a controller.
-pub fn controller(arguments: &[String]) -> ExitCode {
+pub fn run_controller(arguments: &[String]) -> ExitCode {
     // It must not outlive the test, however that ends.
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         eprintln!("cannot be tied to the test's life: {error}");
@@ -118,7 +118,7 @@ pub fn controller(arguments: &[String]) -> ExitCode {
         eprintln!("three arguments belong behind `{CONTROLLER}`");
         return ExitCode::FAILURE;
     };
-    let variant = Variant::of(variant);
+    let variant = Variant::from_name(variant);
     let (Some(variant), Ok(delay)) = (variant, delay.parse()) else {
         eprintln!("no such variant, or no number of milliseconds: {arguments:?}");
         return ExitCode::FAILURE;

@@ -10,28 +10,28 @@ use tonic::Code;
 use xds_api::maille::v1::{ApplyRequest, Document};
 
 use crate::admin::Client;
-use crate::cluster::LIMIT;
+use crate::cluster::TIMEOUT;
 
 /// One write in so many is a service, so that there are resources of every type.
 const SERVICE_EVERY: u64 = 50;
 /// After a controller that does not answer, before the next is asked.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The writers, at work.
 #[derive(Debug)]
 pub struct Writers {
-    counts: Arc<Counts>,
+    counts: Arc<AckCounts>,
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
 /// What was acknowledged: of each writer's objects the first so many.
 #[derive(Debug)]
-pub struct Counts {
+pub struct AckCounts {
     acknowledged: Vec<AtomicU64>,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl Counts {
+impl AckCounts {
     /// All together.
     pub fn total(&self) -> u64 {
         self.acknowledged
@@ -54,13 +54,13 @@ impl Counts {
 
 impl Writers {
     /// Sets so many to work.
-    pub fn start(many: usize, clients: &[Client]) -> Self {
-        let counts = Arc::new(Counts {
-            acknowledged: (0..many).map(|_| AtomicU64::new(0)).collect(),
-            is_over: AtomicBool::new(false),
+    pub fn start(count: usize, clients: &[Client]) -> Self {
+        let counts = Arc::new(AckCounts {
+            acknowledged: (0..count).map(|_| AtomicU64::new(0)).collect(),
+            is_stopped: AtomicBool::new(false),
         });
         let mut tasks = JoinSet::new();
-        for writer in 0..many {
+        for writer in 0..count {
             tasks.spawn(write(writer, clients.to_vec(), counts.clone()));
         }
         Self { counts, tasks }
@@ -72,40 +72,44 @@ impl Writers {
     }
 
     /// Waits until so many are acknowledged.
-    pub async fn reach(&mut self, total: u64) -> anyhow::Result<()> {
-        let mut seen = (self.total(), Instant::now());
+    pub async fn wait_for(&mut self, total: u64) -> anyhow::Result<()> {
+        let mut progress = (self.total(), Instant::now());
         while self.total() < total {
-            if let Some(ended) = self.tasks.try_join_next() {
-                ended??;
+            if let Some(result) = self.tasks.try_join_next() {
+                result??;
                 bail!("a writer has ended before its time");
             }
-            if self.total() > seen.0 {
-                seen = (self.total(), Instant::now());
+            if self.total() > progress.0 {
+                progress = (self.total(), Instant::now());
             }
             ensure!(
-                seen.1.elapsed() < LIMIT,
-                "no write was acknowledged for {LIMIT:?}"
+                progress.1.elapsed() < TIMEOUT,
+                "no write was acknowledged for {TIMEOUT:?}"
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 
     /// Lets each finish the write that it is at.
-    pub async fn end(mut self) -> anyhow::Result<Arc<Counts>> {
-        self.counts.is_over.store(true, Ordering::SeqCst);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended??;
+    pub async fn stop(mut self) -> anyhow::Result<Arc<AckCounts>> {
+        self.counts.is_stopped.store(true, Ordering::SeqCst);
+        while let Some(result) = self.tasks.join_next().await {
+            result??;
         }
         Ok(self.counts)
     }
 }
 
-async fn write(writer: usize, mut clients: Vec<Client>, counts: Arc<Counts>) -> anyhow::Result<()> {
+async fn write(
+    writer: usize,
+    mut clients: Vec<Client>,
+    counts: Arc<AckCounts>,
+) -> anyhow::Result<()> {
     let first = writer % clients.len();
     clients.rotate_left(first);
     for number in 0.. {
-        if counts.is_over.load(Ordering::SeqCst) {
+        if counts.is_stopped.load(Ordering::SeqCst) {
             break;
         }
         put(&mut clients, writer, number, &counts).await?;
@@ -118,7 +122,7 @@ async fn put(
     clients: &mut [Client],
     writer: usize,
     number: u64,
-    counts: &Counts,
+    counts: &AckCounts,
 ) -> anyhow::Result<()> {
     let document = Document {
         file: "-".to_owned(),
@@ -142,14 +146,14 @@ async fn put(
             Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition
         );
         ensure!(!is_final, "a good write was refused: {status:?}");
-        if counts.is_over.load(Ordering::SeqCst) {
+        if counts.is_stopped.load(Ordering::SeqCst) {
             return Ok(());
         }
         ensure!(
-            started.elapsed() < LIMIT,
-            "a write was not acknowledged for {LIMIT:?}: {status:?}"
+            started.elapsed() < TIMEOUT,
+            "a write was not acknowledged for {TIMEOUT:?}: {status:?}"
         );
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         clients.rotate_left(1);
     }
 }

@@ -35,6 +35,6 @@ pub fn snapshot(index: u64) -> Bytes {
 }
 
 fn bytes(number: u64, length: usize) -> Bytes {
-    let piece = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
-    piece.iter().copied().cycle().take(length).collect()
+    let pattern = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
+    pattern.iter().copied().cycle().take(length).collect()
 }

@@ -13,13 +13,13 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::expected::{Line, Promises};
-use crate::fault::Lie;
-use crate::image::{Mounted, Workshop};
+use crate::expected::{ExpectedState, WriterEvent};
+use crate::fault::SyncFault;
+use crate::image::{ImageDir, MountedImage};
 use crate::writer::{self, Store};
 
 /// Opening a store takes milliseconds; other tests may hold both cores.
-const FIRST_LIMIT: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it is written to before a cut.
 const RUN_MILLIS: std::ops::RangeInclusive<u64> = 20..=1200;
 
@@ -27,99 +27,99 @@ const RUN_MILLIS: std::ops::RangeInclusive<u64> = 20..=1200;
 #[derive(Debug)]
 pub enum Outcome {
     /// Every promise is kept; so many acknowledgements were made since the last cut.
-    Kept { promises: usize },
+    Intact { promises: usize },
     /// What is not.
-    Broken(Vec<String>),
+    Violated(Vec<String>),
 }
 
 /// One store from its making on.
 #[derive(Debug)]
-pub struct Life<'a> {
-    workshop: &'a Workshop,
-    lie: Lie,
-    disk: Option<Mounted>,
-    promises: Promises,
+pub struct StoreUnderTest<'a> {
+    images: &'a ImageDir,
+    fault: SyncFault,
+    disk: Option<MountedImage>,
+    expected: ExpectedState,
     cuts: usize,
 }
 
-impl<'a> Life<'a> {
+impl<'a> StoreUnderTest<'a> {
     /// A store on an empty disk.
-    pub fn begin(workshop: &'a Workshop, lie: Lie) -> anyhow::Result<Self> {
-        let disk = workshop
-            .fresh(&format!("life-{:08x}", rand::random::<u32>()))?
+    pub fn new(images: &'a ImageDir, fault: SyncFault) -> anyhow::Result<Self> {
+        let disk = images
+            .create(&format!("life-{:08x}", rand::random::<u32>()))?
             .mount()?;
         Ok(Self {
-            workshop,
-            lie,
+            images,
+            fault,
             disk: Some(disk),
-            promises: Promises::default(),
+            expected: ExpectedState::default(),
             cuts: 0,
         })
     }
 
     /// Writes for a while, cuts, and looks. The next cut goes on with what this one left.
-    pub fn cut(&mut self, random: &mut StdRng) -> anyhow::Result<Outcome> {
+    pub fn cut(&mut self, rng: &mut StdRng) -> anyhow::Result<Outcome> {
         self.cuts += 1;
-        let before = self.promises.made;
+        let before = self.expected.acknowledged;
         let disk = self.disk.take().context("a life has a disk")?;
-        let mut writer = Writer::start(&disk.data(), self.lie)?;
-        self.promises.note(writer.first_line()?);
-        std::thread::sleep(Duration::from_millis(random.random_range(RUN_MILLIS)));
+        let mut writer = WriterProcess::start(&disk.data(), self.fault)?;
+        self.expected.record(writer.first_line()?);
+        std::thread::sleep(Duration::from_millis(rng.random_range(RUN_MILLIS)));
         writer.freeze()?;
         let cut = self
-            .workshop
+            .images
             .cut(&disk, &format!("cut-{:08x}", rand::random::<u32>()))?;
-        for line in writer.last_lines()? {
-            self.promises.note(line);
+        for line in writer.kill_and_drain()? {
+            self.expected.record(line);
         }
         drop(disk);
         let disk = cut.mount()?;
-        let findings = self.findings(&disk.data());
+        let violations = self.verify(&disk.data());
         self.disk = Some(disk);
-        Ok(match findings.is_empty() {
-            true => Outcome::Kept {
-                promises: self.promises.made - before,
+        Ok(match violations.is_empty() {
+            true => Outcome::Intact {
+                promises: self.expected.acknowledged - before,
             },
-            false => Outcome::Broken(findings),
+            false => Outcome::Violated(violations),
         })
     }
 
-    fn findings(&self, data: &Path) -> Vec<String> {
+    fn verify(&self, data: &Path) -> Vec<String> {
         let store = match Store::open(data, Arc::new(Disk)) {
             Ok(store) => store,
             Err(error) => return vec![format!("it cannot be opened: {}", error.full_text())],
         };
-        match self.promises.broken_by(&store) {
-            Ok(findings) => findings,
+        match self.expected.verify(&store) {
+            Ok(violations) => violations,
             Err(error) => vec![format!("it cannot be read: {error:#}")],
         }
     }
 }
 
 /// The child; killed when dropped.
-struct Writer {
+struct WriterProcess {
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Writer {
-    fn start(data: &Path, lie: Lie) -> anyhow::Result<Self> {
+impl WriterProcess {
+    fn start(data: &Path, fault: SyncFault) -> anyhow::Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(writer::WRITER)
             .arg(data)
-            .arg(lie.name())
+            .arg(fault.name())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()?;
         let out = child.stdout.take().context("its output is piped")?;
         Ok(Self {
             child,
-            lines: read(out),
+            lines: read_lines(out),
         })
     }
 
-    fn first_line(&mut self) -> anyhow::Result<Line> {
-        match self.lines.recv_timeout(FIRST_LIMIT) {
+    fn first_line(&mut self) -> anyhow::Result<WriterEvent> {
+        match self.lines.recv_timeout(STARTUP_TIMEOUT) {
             Ok(line) => line.parse(),
             Err(_) => bail!(
                 "the writer says nothing; its end: {:?}",
@@ -142,14 +142,14 @@ impl Writer {
     }
 
     /// Kills it; answers all that it had said.
-    fn last_lines(mut self) -> anyhow::Result<Vec<Line>> {
+    fn kill_and_drain(mut self) -> anyhow::Result<Vec<WriterEvent>> {
         self.child.kill()?;
         self.child.wait()?;
         self.lines.iter().map(|line| line.parse()).collect()
     }
 }
 
-impl Drop for Writer {
+impl Drop for WriterProcess {
     fn drop(&mut self) {
         // It may be dead already; then there is nothing to do.
         let _ = self.child.kill();
@@ -158,16 +158,16 @@ impl Drop for Writer {
 }
 
 /// The lines of the writer. A last one that was cut off by its death has no end and is left out.
-fn read(out: ChildStdout) -> Receiver<String> {
-    let (send, lines) = channel();
+fn read_lines(out: ChildStdout) -> Receiver<String> {
+    let (sender, lines) = channel();
     std::thread::spawn(move || {
         let mut out = BufReader::new(out);
         let mut line = String::new();
         while out.read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
-            let Some(whole) = line.strip_suffix('\n') else {
+            let Some(complete) = line.strip_suffix('\n') else {
                 return;
             };
-            if send.send(whole.to_owned()).is_err() {
+            if sender.send(complete.to_owned()).is_err() {
                 return;
             }
             line.clear();

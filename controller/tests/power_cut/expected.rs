@@ -11,19 +11,19 @@ use crate::content;
 use crate::writer::Store;
 
 /// Of what is broken, what is shown.
-const EXAMPLES: usize = 3;
+const MAX_EXAMPLES: usize = 3;
 
 /// One line of the writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Line {
+pub enum WriterEvent {
     /// Acknowledged: this entry.
     Entry { term: u64, index: u64 },
     /// Acknowledged: the vote of this term.
     Voted(u64),
     /// Begun: entries from here on may be gone, of terms before this one.
-    TakingBack { from: u64, term: u64 },
+    Truncating { from: u64, term: u64 },
     /// Acknowledged: they are.
-    TookBack(u64),
+    Truncated(u64),
     /// Begun: entries up to here may be gone.
     Purging(u64),
     /// Acknowledged: they are.
@@ -34,13 +34,13 @@ pub enum Line {
     Row(u64),
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for WriterEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Entry { term, index } => write!(f, "entry {term} {index}"),
             Self::Voted(term) => write!(f, "voted {term}"),
-            Self::TakingBack { from, term } => write!(f, "taking-back {from} {term}"),
-            Self::TookBack(from) => write!(f, "took-back {from}"),
+            Self::Truncating { from, term } => write!(f, "taking-back {from} {term}"),
+            Self::Truncated(from) => write!(f, "took-back {from}"),
             Self::Purging(upto) => write!(f, "purging {upto}"),
             Self::Purged(upto) => write!(f, "purged {upto}"),
             Self::Snapshot(index) => write!(f, "snapshot {index}"),
@@ -49,7 +49,7 @@ impl fmt::Display for Line {
     }
 }
 
-impl FromStr for Line {
+impl FromStr for WriterEvent {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
@@ -60,11 +60,11 @@ impl FromStr for Line {
                 index: index.parse()?,
             },
             ["voted", term] => Self::Voted(term.parse()?),
-            ["taking-back", from, term] => Self::TakingBack {
+            ["taking-back", from, term] => Self::Truncating {
                 from: from.parse()?,
                 term: term.parse()?,
             },
-            ["took-back", from] => Self::TookBack(from.parse()?),
+            ["took-back", from] => Self::Truncated(from.parse()?),
             ["purging", upto] => Self::Purging(upto.parse()?),
             ["purged", upto] => Self::Purged(upto.parse()?),
             ["snapshot", index] => Self::Snapshot(index.parse()?),
@@ -76,47 +76,50 @@ impl FromStr for Line {
 
 /// All that a store owes.
 #[derive(Debug, Default)]
-pub struct Promises {
+pub struct ExpectedState {
     /// Index and term of entries that must be there.
     entries: BTreeMap<u64, u64>,
     /// The last truncation: from which index, before which term.
-    taking_back: (u64, u64),
+    truncation: (u64, u64),
     vote: u64,
     purged: u64,
     snapshot: u64,
     /// Rows below this number must be there.
     rows: u64,
     /// Acknowledgements, all in all.
-    pub made: usize,
+    pub acknowledged: usize,
 }
 
-impl Promises {
+impl ExpectedState {
     /// Takes down one line.
-    pub fn note(&mut self, line: Line) {
-        self.made += usize::from(!matches!(line, Line::TakingBack { .. } | Line::Purging(_)));
-        match line {
+    pub fn record(&mut self, event: WriterEvent) {
+        self.acknowledged += usize::from(!matches!(
+            event,
+            WriterEvent::Truncating { .. } | WriterEvent::Purging(_)
+        ));
+        match event {
             // Acknowledged on its way out: it may be gone by now.
-            Line::Entry { term, index }
-                if index >= self.taking_back.0 && term < self.taking_back.1 => {}
-            Line::Entry { term, index } => drop(self.entries.insert(index, term)),
-            Line::Voted(term) => self.vote = self.vote.max(term),
-            Line::TakingBack { from, term } => {
-                self.taking_back = (from, term);
+            WriterEvent::Entry { term, index }
+                if index >= self.truncation.0 && term < self.truncation.1 => {}
+            WriterEvent::Entry { term, index } => drop(self.entries.insert(index, term)),
+            WriterEvent::Voted(term) => self.vote = self.vote.max(term),
+            WriterEvent::Truncating { from, term } => {
+                self.truncation = (from, term);
                 drop(self.entries.split_off(&from));
             }
-            Line::Purging(upto) => self.entries = self.entries.split_off(&(upto + 1)),
-            Line::TookBack(_) => {}
-            Line::Purged(upto) => self.purged = self.purged.max(upto),
-            Line::Snapshot(index) => self.snapshot = self.snapshot.max(index),
-            Line::Row(number) => self.rows = self.rows.max(number + 1),
+            WriterEvent::Purging(upto) => self.entries = self.entries.split_off(&(upto + 1)),
+            WriterEvent::Truncated(_) => {}
+            WriterEvent::Purged(upto) => self.purged = self.purged.max(upto),
+            WriterEvent::Snapshot(index) => self.snapshot = self.snapshot.max(index),
+            WriterEvent::Row(number) => self.rows = self.rows.max(number + 1),
         }
     }
 
     /// Everything that a store does not keep.
-    pub fn broken_by(&self, store: &Store) -> anyhow::Result<Vec<String>> {
-        let mut findings = Vec::new();
+    pub fn verify(&self, store: &Store) -> anyhow::Result<Vec<String>> {
+        let mut violations = Vec::new();
         let found = store.log.read(0..u64::MAX, usize::MAX)?;
-        let there: BTreeMap<u64, _> = found
+        let by_index: BTreeMap<u64, _> = found
             .iter()
             .map(|entry| (entry.position.index, entry))
             .collect();
@@ -124,32 +127,34 @@ impl Promises {
             .entries
             .iter()
             .filter(|(index, term)| {
-                there
+                by_index
                     .get(*index)
                     .is_none_or(|entry| **entry != content::entry(**term, **index))
             })
             .collect();
         if !lost.is_empty() {
-            let examples = &lost[..lost.len().min(EXAMPLES)];
-            findings.push(format!(
+            let examples = &lost[..lost.len().min(MAX_EXAMPLES)];
+            violations.push(format!(
                 "{} entries are lost or changed, among them (index, term) {examples:?}",
                 lost.len()
             ));
         }
         let state = store.log.state();
-        let at_least = |findings: &mut Vec<String>, what: &str, found: u64, owed: u64| {
-            if found < owed {
-                findings.push(format!("{what} is {found}, and {owed} was acknowledged"));
+        let at_least = |violations: &mut Vec<String>, what: &str, found: u64, expected: u64| {
+            if found < expected {
+                violations.push(format!(
+                    "{what} is {found}, and {expected} was acknowledged"
+                ));
             }
         };
         at_least(
-            &mut findings,
+            &mut violations,
             "the vote",
             state.vote.map_or(0, |vote| vote.term),
             self.vote,
         );
         at_least(
-            &mut findings,
+            &mut violations,
             "the purge",
             state.purged.map_or(0, |purged| purged.index),
             self.purged,
@@ -157,24 +162,24 @@ impl Promises {
         let snapshot = store.snapshots.current();
         let index = snapshot
             .as_ref()
-            .and_then(|one| one.header().position)
+            .and_then(|snapshot| snapshot.header().position)
             .map_or(0, |position| position.index);
-        at_least(&mut findings, "the snapshot", index, self.snapshot);
+        at_least(&mut violations, "the snapshot", index, self.snapshot);
         if let Some(snapshot) = snapshot
             && snapshot.chunks()?.concat() != content::snapshot(index)
         {
-            findings.push(format!("the snapshot at {index} has another content"));
+            violations.push(format!("the snapshot at {index} has another content"));
         }
         let rows = store.tables.scan(Table::Issuance, &[], usize::MAX)?;
-        let good = (0u64..).zip(&rows).take_while(|(number, (key, value))| {
+        let valid = (0u64..).zip(&rows).take_while(|(number, (key, value))| {
             **key == number.to_be_bytes() && *value == content::row(*number)
         });
         at_least(
-            &mut findings,
+            &mut violations,
             "the number of good rows",
-            good.count() as u64,
+            valid.count() as u64,
             self.rows,
         );
-        Ok(findings)
+        Ok(violations)
     }
 }

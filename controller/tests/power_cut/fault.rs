@@ -5,11 +5,11 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use maille_controller::store::file_system::{Disk, Media};
+use maille_controller::store::file_system::{Disk, FileSystem};
 
 /// Of what a sync is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
+pub enum SyncFault {
     /// Of nothing: the product.
     None,
     /// The segments of the log.
@@ -18,7 +18,7 @@ pub enum Lie {
     Tables,
 }
 
-impl Lie {
+impl SyncFault {
     const ALL: [Self; 3] = [Self::None, Self::Log, Self::Tables];
 
     /// Its name on the command line.
@@ -31,11 +31,11 @@ impl Lie {
     }
 
     /// The lie of this name.
-    pub fn of(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|lie| lie.name() == name)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|fault| fault.name() == name)
     }
 
-    fn is_about(self, path: &Path) -> bool {
+    fn affects(self, path: &Path) -> bool {
         match self {
             Self::None => false,
             Self::Log => path.extension().is_some_and(|extension| extension == "log"),
@@ -44,9 +44,9 @@ impl Lie {
     }
 }
 
-impl Media for Lie {
+impl FileSystem for SyncFault {
     fn sync_data(&self, file: &File) -> io::Result<()> {
-        match self.is_about(&path_of(file)?) {
+        match self.affects(&path_of(file)?) {
             true => Ok(()),
             false => Disk.sync_data(file),
         }

@@ -12,8 +12,8 @@ const IMAGE_BYTES: u64 = 96 << 20;
 
 /// Where images are made. Its directory goes last.
 #[derive(Debug)]
-pub struct Workshop {
-    home: TempDir,
+pub struct ImageDir {
+    temp_dir: TempDir,
 }
 
 /// An image that is not mounted.
@@ -24,47 +24,47 @@ pub struct Image {
 
 /// A mounted image; unmounted when dropped, and its loop device with it.
 #[derive(Debug)]
-pub struct Mounted {
+pub struct MountedImage {
     point: PathBuf,
     image: PathBuf,
 }
 
-impl Workshop {
+impl ImageDir {
     /// Makes the first image and mounts it, to see that this works here.
     ///
     /// # Errors
     /// It does not: no right to mount, no loop device, no `mkfs.ext4`.
     pub fn open() -> anyhow::Result<Self> {
         // On the disk, not in a tmpfs: beside the test's own program.
-        let own = std::env::current_exe()?;
-        let beside = own.parent().context("a program lies in a directory")?;
-        let home = tempfile::Builder::new()
+        let exe = std::env::current_exe()?;
+        let exe_dir = exe.parent().context("a program lies in a directory")?;
+        let temp_dir = tempfile::Builder::new()
             .prefix("power-cut-")
-            .tempdir_in(beside)?;
-        let workshop = Self { home };
-        let template = workshop.template();
+            .tempdir_in(exe_dir)?;
+        let images = Self { temp_dir };
+        let template = images.template();
         File::create(&template)?.set_len(IMAGE_BYTES)?;
         run("mkfs.ext4", &["-q", "-F", &template.to_string_lossy()])?;
-        drop(workshop.fresh("probe")?.mount()?);
-        Ok(workshop)
+        drop(images.create("probe")?.mount()?);
+        Ok(images)
     }
 
     fn template(&self) -> PathBuf {
-        self.home.path().join("template.img")
+        self.temp_dir.path().join("template.img")
     }
 
     /// An empty file system.
-    pub fn fresh(&self, name: &str) -> anyhow::Result<Image> {
+    pub fn create(&self, name: &str) -> anyhow::Result<Image> {
         self.copy(&self.template(), name)
     }
 
     /// The block device under a mounted file system, as it is now.
-    pub fn cut(&self, mounted: &Mounted, name: &str) -> anyhow::Result<Image> {
+    pub fn cut(&self, mounted: &MountedImage, name: &str) -> anyhow::Result<Image> {
         self.copy(&mounted.image, name)
     }
 
     fn copy(&self, from: &Path, name: &str) -> anyhow::Result<Image> {
-        let path = self.home.path().join(format!("{name}.img"));
+        let path = self.temp_dir.path().join(format!("{name}.img"));
         run(
             "cp",
             &[
@@ -79,31 +79,31 @@ impl Workshop {
 
 impl Image {
     /// Mounts it; ext4 replays its journal.
-    pub fn mount(self) -> anyhow::Result<Mounted> {
+    pub fn mount(self) -> anyhow::Result<MountedImage> {
         let point = self.path.with_extension("mount");
         fs::create_dir_all(&point)?;
-        let (image, at) = (self.path.to_string_lossy(), point.to_string_lossy());
+        let (image, mount_point) = (self.path.to_string_lossy(), point.to_string_lossy());
         // The loop device is taken down by the kernel at the unmounting.
-        run("mount", &["-t", "ext4", "-o", "loop", &image, &at])?;
-        Ok(Mounted {
+        run("mount", &["-t", "ext4", "-o", "loop", &image, &mount_point])?;
+        Ok(MountedImage {
             point,
             image: self.path.clone(),
         })
     }
 }
 
-impl Mounted {
+impl MountedImage {
     /// The data directory in it.
     pub fn data(&self) -> PathBuf {
         self.point.join("data")
     }
 }
 
-impl Drop for Mounted {
+impl Drop for MountedImage {
     fn drop(&mut self) {
         let point = self.point.to_string_lossy().into_owned();
-        let done = run("umount", &[&point]).or_else(|_| run("umount", &["--lazy", &point]));
-        if let Err(error) = done {
+        let result = run("umount", &[&point]).or_else(|_| run("umount", &["--lazy", &point]));
+        if let Err(error) = result {
             eprintln!("{point} could not be unmounted: {error:#}");
             return;
         }

@@ -22,22 +22,28 @@ use anyhow::{bail, ensure};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use cut::{Life, Outcome};
-use fault::Lie;
-use image::Workshop;
+use cut::{Outcome, StoreUnderTest};
+use fault::SyncFault;
+use image::ImageDir;
 
 /// Cuts that the product must stand, in lives of a few: a store that was cut must stand the next cut too.
-const LIVES: usize = 10;
-const CUTS_PER_LIFE: usize = 3;
+const STORES: usize = 10;
+const CUTS_PER_STORE: usize = 3;
 /// Cuts after which a missing sync must have been found.
-const FLAW_CUTS: usize = 8;
+const FAULT_CUTS: usize = 8;
 
-const CASES: [(&str, Lie); 3] = [
-    ("nothing_acknowledged_is_lost_by_power_cuts", Lie::None),
-    ("a_log_without_its_sync_is_found_to_lose_entries", Lie::Log),
+const CASES: [(&str, SyncFault); 3] = [
+    (
+        "nothing_acknowledged_is_lost_by_power_cuts",
+        SyncFault::None,
+    ),
+    (
+        "a_log_without_its_sync_is_found_to_lose_entries",
+        SyncFault::Log,
+    ),
     (
         "tables_without_the_sync_after_the_flush_are_found_to_lose_rows",
-        Lie::Tables,
+        SyncFault::Tables,
     ),
 ];
 
@@ -50,13 +56,13 @@ fn main() -> ExitCode {
         return writer::run(&arguments[1..]);
     }
     let is_listing = arguments.iter().any(|argument| argument == "--list");
-    let words: Vec<&String> = arguments
+    let filters: Vec<&String> = arguments
         .iter()
         .filter(|argument| !argument.starts_with('-'))
         .collect();
     let mut failed = 0;
-    for (name, lie) in CASES {
-        if !words.is_empty() && !words.iter().any(|word| name.contains(*word)) {
+    for (name, fault) in CASES {
+        if !filters.is_empty() && !filters.iter().any(|filter| name.contains(*filter)) {
             continue;
         }
         if is_listing {
@@ -64,12 +70,12 @@ fn main() -> ExitCode {
             continue;
         }
         let started = Instant::now();
-        let outcome = run(lie);
-        let took = started.elapsed().as_secs_f32();
+        let outcome = run(fault);
+        let elapsed = started.elapsed().as_secs_f32();
         match outcome {
-            Ok(figures) => println!("test {name} ... ok ({took:.0} s): {figures}"),
+            Ok(summary) => println!("test {name} ... ok ({elapsed:.0} s): {summary}"),
             Err(failure) => {
-                println!("test {name} ... FAILED ({took:.0} s): {failure:#}");
+                println!("test {name} ... FAILED ({elapsed:.0} s): {failure:#}");
                 failed += 1;
             }
         }
@@ -77,9 +83,9 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-fn run(lie: Lie) -> anyhow::Result<String> {
-    let workshop = match Workshop::open() {
-        Ok(workshop) => workshop,
+fn run(fault: SyncFault) -> anyhow::Result<String> {
+    let images = match ImageDir::open() {
+        Ok(images) => images,
         Err(reason) => {
             ensure!(
                 std::env::var("CI").as_deref() != Ok("true"),
@@ -93,23 +99,23 @@ fn run(lie: Lie) -> anyhow::Result<String> {
         .and_then(|text| text.parse().ok());
     let seed = seed.unwrap_or_else(rand::random);
     eprintln!("POWER_CUT_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
-    match lie {
-        Lie::None => sound(&workshop, &mut random),
-        Lie::Log | Lie::Tables => flawed(&workshop, &mut random, lie),
+    let mut rng = StdRng::seed_from_u64(seed);
+    match fault {
+        SyncFault::None => check_durability(&images, &mut rng),
+        SyncFault::Log | SyncFault::Tables => detect_fault(&images, &mut rng, fault),
     }
 }
 
-fn sound(workshop: &Workshop, random: &mut StdRng) -> anyhow::Result<String> {
+fn check_durability(images: &ImageDir, rng: &mut StdRng) -> anyhow::Result<String> {
     let (mut cuts, mut acknowledged) = (0, 0);
-    for _ in 0..LIVES {
-        let mut life = Life::begin(workshop, Lie::None)?;
-        for _ in 0..CUTS_PER_LIFE {
-            let outcome = life.cut(random)?;
+    for _ in 0..STORES {
+        let mut store = StoreUnderTest::new(images, SyncFault::None)?;
+        for _ in 0..CUTS_PER_STORE {
+            let outcome = store.cut(rng)?;
             cuts += 1;
             match outcome {
-                Outcome::Kept { promises } => acknowledged += promises,
-                Outcome::Broken(findings) => bail!("cut {cuts}: {}", findings.join("; ")),
+                Outcome::Intact { promises } => acknowledged += promises,
+                Outcome::Violated(violations) => bail!("cut {cuts}: {}", violations.join("; ")),
             }
         }
     }
@@ -118,12 +124,12 @@ fn sound(workshop: &Workshop, random: &mut StdRng) -> anyhow::Result<String> {
     ))
 }
 
-fn flawed(workshop: &Workshop, random: &mut StdRng, lie: Lie) -> anyhow::Result<String> {
-    for cut in 1..=FLAW_CUTS {
-        let outcome = Life::begin(workshop, lie)?.cut(random)?;
-        if let Outcome::Broken(findings) = outcome {
-            return Ok(format!("found at cut {cut}: {}", findings.join("; ")));
+fn detect_fault(images: &ImageDir, rng: &mut StdRng, fault: SyncFault) -> anyhow::Result<String> {
+    for cut in 1..=FAULT_CUTS {
+        let outcome = StoreUnderTest::new(images, fault)?.cut(rng)?;
+        if let Outcome::Violated(violations) = outcome {
+            return Ok(format!("found at cut {cut}: {}", violations.join("; ")));
         }
     }
-    bail!("{FLAW_CUTS} cuts, and nothing was found")
+    bail!("{FAULT_CUTS} cuts, and nothing was found")
 }

@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use maille_controller::store::StoreError;
-use maille_controller::store::directory::Directory;
-use maille_controller::store::file_system::Media;
+use maille_controller::store::directory::DataDirectory;
+use maille_controller::store::file_system::FileSystem;
 use maille_controller::store::log::{
-    Done, LogEngine, LogOptions, OnFailure, SegmentLog, Vote, path_in,
+    Completion, LogEngine, LogOptions, OnFailure, SegmentLog, Vote, log_dir,
 };
-use maille_controller::store::snapshot::{Header, Snapshots};
+use maille_controller::store::snapshot::{SnapshotHeader, SnapshotStore};
 use maille_controller::store::table::{Row, Table, Tables};
 
 use crate::content;
-use crate::expected::Line;
-use crate::fault::Lie;
+use crate::expected::WriterEvent;
+use crate::fault::SyncFault;
 
 /// The word that makes this program a writer.
 pub const WRITER: &str = "writer";
@@ -29,35 +29,35 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 const IN_FLIGHT: usize = 32;
 /// Entries between two truncations; as many as it takes back …
 const TRUNCATE_EVERY: u64 = 700;
-const TAKEN_BACK: u64 = 5;
+const TRUNCATED_ENTRIES: u64 = 5;
 /// … between two votes, and left behind a snapshot.
 const VOTE_EVERY: u64 = 150;
-const KEPT: u64 = 300;
+const RETAINED_ENTRIES: u64 = 300;
 /// Between two snapshots.
 const SNAPSHOT_EVERY: Duration = Duration::from_millis(100);
 
 /// The store of a data directory.
 #[derive(Debug)]
 pub struct Store {
-    _directory: Directory,
+    _directory: DataDirectory,
     pub log: SegmentLog,
     pub tables: Tables,
-    pub snapshots: Snapshots,
+    pub snapshots: SnapshotStore,
 }
 
 impl Store {
     /// Opens or makes it, as `raft` does.
-    pub fn open(path: &Path, media: Arc<dyn Media>) -> Result<Self, StoreError> {
-        let directory = Directory::open(path, media.clone())?;
+    pub fn open(path: &Path, media: Arc<dyn FileSystem>) -> Result<Self, StoreError> {
+        let directory = DataDirectory::open(path, media.clone())?;
         let on_failure = OnFailure(Arc::new(|error| {
             eprintln!("the store failed: {}", error.full_text());
             std::process::exit(1);
         }));
-        let snapshots = Snapshots::open(&path.join("snapshots"), media.clone())?;
+        let snapshots = SnapshotStore::open(&path.join("snapshots"), media.clone())?;
         let tables = Tables::open(&path.join("tables"), media.clone(), on_failure.clone())?;
         let options = LogOptions {
             segment_bytes: SEGMENT_BYTES,
-            ..LogOptions::new(path_in(path), directory.id(), media, on_failure)
+            ..LogOptions::new(log_dir(path), directory.id(), media, on_failure)
         };
         SegmentLog::create(&options)?;
         Ok(Self {
@@ -71,13 +71,13 @@ impl Store {
 
 /// Says each line in one write, so that a cut leaves none in part.
 #[derive(Debug, Clone, Default)]
-struct Report(Arc<Mutex<()>>);
+struct Reporter(Arc<Mutex<()>>);
 
-impl Report {
-    fn say(&self, line: &Line) {
-        let _whole = self.0.lock().expect("no speaker panics");
-        let said = std::io::stdout().write_all(format!("{line}\n").as_bytes());
-        if said.is_err() {
+impl Reporter {
+    fn emit(&self, line: &WriterEvent) {
+        let _guard = self.0.lock().expect("no speaker panics");
+        let result = std::io::stdout().write_all(format!("{line}\n").as_bytes());
+        if result.is_err() {
             std::process::exit(1);
         }
     }
@@ -91,25 +91,29 @@ pub fn run(arguments: &[String]) -> ExitCode {
         eprintln!("cannot be tied to the test's life: {error}");
         return ExitCode::FAILURE;
     }
-    let [path, lie] = arguments else {
+    let [path, fault] = arguments else {
         eprintln!("two arguments belong behind `{WRITER}`");
         return ExitCode::FAILURE;
     };
-    let lie = Lie::of(lie).expect("the parent names a lie");
-    let store = match Store::open(Path::new(path), Arc::new(lie)) {
+    let fault = SyncFault::from_name(fault).expect("the parent names a lie");
+    let store = match Store::open(Path::new(path), Arc::new(fault)) {
         Ok(store) => Arc::new(store),
         Err(error) => {
             eprintln!("{}", error.full_text());
             return ExitCode::FAILURE;
         }
     };
-    let report = Report::default();
+    let report = Reporter::default();
     let durable = Arc::new(AtomicU64::new(0));
     let mut threads = Vec::new();
-    let (one, say, upto) = (store.clone(), report.clone(), durable.clone());
-    threads.push(std::thread::spawn(move || write_log(&one, &say, &upto)));
-    let (one, say) = (store.clone(), report.clone());
-    threads.push(std::thread::spawn(move || write_rows(&one, &say)));
+    let (thread_store, thread_report, upto) = (store.clone(), report.clone(), durable.clone());
+    threads.push(std::thread::spawn(move || {
+        write_log(&thread_store, &thread_report, &upto)
+    }));
+    let (thread_store, thread_report) = (store.clone(), report.clone());
+    threads.push(std::thread::spawn(move || {
+        write_rows(&thread_store, &thread_report)
+    }));
     threads.push(std::thread::spawn(move || {
         write_snapshots(&store, &report, &durable)
     }));
@@ -123,16 +127,16 @@ pub fn run(arguments: &[String]) -> ExitCode {
 
 /// An answer that says `line` and lets the next write begin.
 fn acknowledge(
-    report: &Report,
-    line: Line,
-    room: &SyncSender<()>,
+    report: &Reporter,
+    line: WriterEvent,
+    slots: &SyncSender<()>,
     after: impl FnOnce() + Send + 'static,
-) -> Done {
-    let (report, room) = (report.clone(), room.clone());
-    room.send(()).expect("the room outlives its writer");
+) -> Completion {
+    let (report, slots) = (report.clone(), slots.clone());
+    slots.send(()).expect("the room outlives its writer");
     Box::new(move |result: Result<(), StoreError>| {
         match result {
-            Ok(()) => report.say(&line),
+            Ok(()) => report.emit(&line),
             Err(error) => eprintln!("not acknowledged: {}", error.full_text()),
         }
         after();
@@ -140,20 +144,20 @@ fn acknowledge(
 }
 
 /// One write fewer is on its way.
-fn make_room(taken: &Mutex<Receiver<()>>) {
-    let taken = taken.lock().expect("no holder panics").try_recv();
-    taken.expect("each answer is of a write that took its room");
+fn release_slot(used: &Mutex<Receiver<()>>) {
+    let used = used.lock().expect("no holder panics").try_recv();
+    used.expect("each answer is of a write that took its room");
 }
 
-fn write_log(store: &Store, report: &Report, durable: &Arc<AtomicU64>) {
+fn write_log(store: &Store, report: &Reporter, durable: &Arc<AtomicU64>) {
     let state = store.log.state();
     let mut next = state.last.map_or(1, |last| last.index + 1);
     let mut term = state.vote.map_or(0, |vote| vote.term) + 1;
-    let (room, taken) = sync_channel(IN_FLIGHT);
-    let taken = Arc::new(Mutex::new(taken));
+    let (slots, used) = sync_channel(IN_FLIGHT);
+    let used = Arc::new(Mutex::new(used));
     let release = || {
-        let taken = taken.clone();
-        move || make_room(&taken)
+        let used = used.clone();
+        move || release_slot(&used)
     };
     let vote = |term: u64| {
         let vote = Vote {
@@ -161,7 +165,7 @@ fn write_log(store: &Store, report: &Report, durable: &Arc<AtomicU64>) {
             node: 1,
             committed: true,
         };
-        let done = acknowledge(report, Line::Voted(term), &room, release());
+        let done = acknowledge(report, WriterEvent::Voted(term), &slots, release());
         store.log.save_vote(vote, done);
     };
     vote(term);
@@ -174,24 +178,24 @@ fn write_log(store: &Store, report: &Report, durable: &Arc<AtomicU64>) {
             // What follows is of a later term, as after a change of leaders.
             term += 1;
             vote(term);
-            next -= TAKEN_BACK;
-            report.say(&Line::TakingBack { from: next, term });
-            let done = acknowledge(report, Line::TookBack(next), &room, release());
+            next -= TRUNCATED_ENTRIES;
+            report.emit(&WriterEvent::Truncating { from: next, term });
+            let done = acknowledge(report, WriterEvent::Truncated(next), &slots, release());
             store.log.truncate(next, done);
-            for index in next..=next + TAKEN_BACK {
-                append(store, report, &room, release(), (term, index), durable);
+            for index in next..=next + TRUNCATED_ENTRIES {
+                append(store, report, &slots, release(), (term, index), durable);
             }
-            next += TAKEN_BACK + 1;
+            next += TRUNCATED_ENTRIES + 1;
         }
-        append(store, report, &room, release(), (term, next), durable);
+        append(store, report, &slots, release(), (term, next), durable);
         next += 1;
     }
 }
 
 fn append(
     store: &Store,
-    report: &Report,
-    room: &SyncSender<()>,
+    report: &Reporter,
+    slots: &SyncSender<()>,
     release: impl FnOnce() + Send + 'static,
     (term, index): (u64, u64),
     durable: &Arc<AtomicU64>,
@@ -201,17 +205,17 @@ fn append(
         durable.store(term << 32 | index, Ordering::SeqCst);
         release();
     };
-    let done = acknowledge(report, Line::Entry { term, index }, room, after);
+    let done = acknowledge(report, WriterEvent::Entry { term, index }, slots, after);
     if let Err(error) = store.log.append(vec![content::entry(term, index)], done) {
         eprintln!("{}", error.full_text());
         std::process::exit(1);
     }
 }
 
-fn write_rows(store: &Store, report: &Report) {
-    let (room, taken) = sync_channel(IN_FLIGHT);
-    let taken = Arc::new(Mutex::new(taken));
-    let many = |number: u64| Row {
+fn write_rows(store: &Store, report: &Reporter) {
+    let (slots, used) = sync_channel(IN_FLIGHT);
+    let used = Arc::new(Mutex::new(used));
+    let issuance_row = |number: u64| Row {
         table: Table::Issuance,
         key: number.to_be_bytes().to_vec().into(),
         value: Some(content::row(number)),
@@ -224,23 +228,23 @@ fn write_rows(store: &Store, report: &Report) {
             key: b"committed".as_slice().into(),
             value: Some(number.to_be_bytes().to_vec().into()),
         };
-        store.tables.note(vec![hint]);
-        let taken = taken.clone();
-        let after = move || make_room(&taken);
-        let done = acknowledge(report, Line::Row(number), &room, after);
-        store.tables.write(vec![many(number)], done);
+        store.tables.write_deferred(vec![hint]);
+        let used = used.clone();
+        let after = move || release_slot(&used);
+        let done = acknowledge(report, WriterEvent::Row(number), &slots, after);
+        store.tables.write(vec![issuance_row(number)], done);
     }
 }
 
-fn write_snapshots(store: &Store, report: &Report, durable: &AtomicU64) {
+fn write_snapshots(store: &Store, report: &Reporter, durable: &AtomicU64) {
     let mut last = 0;
     loop {
         std::thread::sleep(SNAPSHOT_EVERY);
-        let now = durable.load(Ordering::SeqCst);
+        let latest = durable.load(Ordering::SeqCst);
         // Entries that may yet be taken back are not committed.
         let (term, index) = (
-            now >> 32,
-            (now & 0xffff_ffff).saturating_sub(2 * TAKEN_BACK),
+            latest >> 32,
+            (latest & 0xffff_ffff).saturating_sub(2 * TRUNCATED_ENTRIES),
         );
         if index <= last {
             continue;
@@ -253,7 +257,7 @@ fn write_snapshots(store: &Store, report: &Report, durable: &AtomicU64) {
             continue;
         };
         debug_assert!(position.term <= term);
-        let header = Header {
+        let header = SnapshotHeader {
             cluster: "cluster".to_owned(),
             level: 1,
             position: Some(position),
@@ -267,9 +271,9 @@ fn write_snapshots(store: &Store, report: &Report, durable: &AtomicU64) {
             eprintln!("{}", error.full_text());
             std::process::exit(1);
         }
-        report.say(&Line::Snapshot(index));
+        report.emit(&WriterEvent::Snapshot(index));
         last = index;
-        let upto = index.saturating_sub(KEPT);
+        let upto = index.saturating_sub(RETAINED_ENTRIES);
         let Some(upto) = store
             .log
             .read(upto..upto + 1, usize::MAX)
@@ -278,13 +282,13 @@ fn write_snapshots(store: &Store, report: &Report, durable: &AtomicU64) {
         else {
             continue;
         };
-        report.say(&Line::Purging(upto.position.index));
-        let (report, line) = (report.clone(), Line::Purged(upto.position.index));
+        report.emit(&WriterEvent::Purging(upto.position.index));
+        let (report, line) = (report.clone(), WriterEvent::Purged(upto.position.index));
         store.log.purge(
             upto.position,
             Box::new(move |result| {
                 if result.is_ok() {
-                    report.say(&line)
+                    report.emit(&line)
                 }
             }),
         );

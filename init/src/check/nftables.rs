@@ -9,7 +9,7 @@ pub fn differences(plan: &Plan, installed: &Ruleset) -> Vec<Difference> {
     let mut differences = Vec::new();
     for chain in &planned.chains {
         let Some(found) = installed.chain(&chain.name) else {
-            differences.push(Difference::NoChain(chain.name.clone()));
+            differences.push(Difference::MissingChain(chain.name.clone()));
             continue;
         };
         if found.hook != chain.hook {

@@ -12,43 +12,43 @@ pub(super) const PLUGIN: &str = "maille-cni";
 
 /// The list with the plugin, which comes in at the end: by then the pod has its addresses. Others who want to be last may stand behind it, or both would write
 /// for ever. None where the text is no list of plugins.
-pub(super) fn with(list: &str) -> Option<String> {
-    let own = format!(r#"{{"type": "{PLUGIN}", "capabilities": {{"{ANNOTATIONS}": true}}}}"#);
-    let read = |plugin: &str| serde_json::from_str::<Value>(plugin).ok();
-    let mut followers = plugins(list)?.into_iter().skip(1);
-    if followers.any(|place| read(&list[place]) == read(&own)) {
+pub(super) fn add_plugin(list: &str) -> Option<String> {
+    let entry = format!(r#"{{"type": "{PLUGIN}", "capabilities": {{"{ANNOTATIONS}": true}}}}"#);
+    let parse = |plugin: &str| serde_json::from_str::<Value>(plugin).ok();
+    let mut chained = plugin_spans(list)?.into_iter().skip(1);
+    if chained.any(|span| parse(&list[span]) == parse(&entry)) {
         return Some(list.to_owned());
     }
-    let list = without(list)?;
-    let end = plugins(&list)?.last()?.end;
-    Some(format!("{}, {own}{}", &list[..end], &list[end..]))
+    let list = remove_plugin(list)?;
+    let end = plugin_spans(&list)?.last()?.end;
+    Some(format!("{}, {entry}{}", &list[..end], &list[end..]))
 }
 
 /// What the runtime calls first.
-pub(super) fn first(list: &str) -> Option<String> {
+pub(super) fn first_plugin_type(list: &str) -> Option<String> {
     let list: Value = serde_json::from_str(list).ok()?;
     let first = list["plugins"][0]["type"].as_str()?;
     Some(first.to_owned())
 }
 
 /// The list without it.
-pub(super) fn without(list: &str) -> Option<String> {
-    let plugins = plugins(list)?;
-    let is_own = |place: &Range<usize>| {
-        let plugin = serde_json::from_str::<Value>(&list[place.clone()]);
+pub(super) fn remove_plugin(list: &str) -> Option<String> {
+    let plugins = plugin_spans(list)?;
+    let is_maille = |span: &Range<usize>| {
+        let plugin = serde_json::from_str::<Value>(&list[span.clone()]);
         plugin.is_ok_and(|plugin| plugin["type"] == PLUGIN)
     };
-    let own = plugins.windows(2).find(|pair| is_own(&pair[1]));
-    Some(match own {
+    let entry = plugins.windows(2).find(|pair| is_maille(&pair[1]));
+    Some(match entry {
         Some(pair) => format!("{}{}", &list[..pair[0].end], &list[pair[1].end..]),
         None => list.to_owned(),
     })
 }
 
 /// The list that runtimes make of a plugin that is configured alone. None where it is none.
-pub(super) fn of_one(plugin: &str) -> Option<String> {
-    let read: Value = serde_json::from_str(plugin).ok()?;
-    let fields = ["type", "cniVersion", "name"].map(|field| &read[field]);
+pub(super) fn wrap_in_list(plugin: &str) -> Option<String> {
+    let config: Value = serde_json::from_str(plugin).ok()?;
+    let fields = ["type", "cniVersion", "name"].map(|field| &config[field]);
     let [_, version, name] = fields;
     let plugin = plugin.trim();
     let list = format!(r#"{{"cniVersion": {version}, "name": {name}, "plugins": [{plugin}]}}"#);
@@ -56,28 +56,28 @@ pub(super) fn of_one(plugin: &str) -> Option<String> {
 }
 
 /// Where each plugin stands in a list's text.
-fn plugins(list: &str) -> Option<Vec<Range<usize>>> {
+fn plugin_spans(list: &str) -> Option<Vec<Range<usize>>> {
     serde_json::from_str::<IgnoredAny>(list).ok()?;
-    let fields = items(list, list.find('{')?);
+    let fields = item_spans(list, list.find('{')?);
     let mut fields = fields.chunks_exact(2);
     let found = fields.find(|field| &list[field[0].clone()] == r#""plugins""#)?;
-    Some(items(list, found[1].start))
+    Some(item_spans(list, found[1].start))
 }
 
 /// Where the items stand of a list or a map that begins at `at`; a map's keys are items, too.
-fn items(text: &str, at: usize) -> Vec<Range<usize>> {
-    let is_between = |sign: char| sign.is_whitespace() || sign == ',' || sign == ':';
-    let (mut found, mut at) = (Vec::new(), at + 1);
+fn item_spans(text: &str, offset: usize) -> Vec<Range<usize>> {
+    let is_separator = |c: char| c.is_whitespace() || c == ',' || c == ':';
+    let (mut found, mut offset) = (Vec::new(), offset + 1);
     loop {
-        let rest = text[at..].trim_start_matches(is_between);
+        let rest = text[offset..].trim_start_matches(is_separator);
         let start = text.len() - rest.len();
         let mut values = Deserializer::from_str(rest).into_iter::<IgnoredAny>();
         // The end of the list is no value.
         let Some(Ok(_)) = values.next() else {
             return found;
         };
-        at = start + values.byte_offset();
-        found.push(start..at);
+        offset = start + values.byte_offset();
+        found.push(start..offset);
     }
 }
 
@@ -87,44 +87,45 @@ mod tests {
     use super::*;
 
     /// As people and other tools write it; `ours` stands at the end of the plugins.
-    fn network(ours: &str) -> String {
+    fn network(suffix: &str) -> String {
         format!(
-            "{{\n\t\"name\" : \"a \\\"plugins\\\" ]\",\"cniVersion\":\"1.0.0\",\n  \"plugins\": [\n    {{\"type\": \"calico\", \"mtu\": 18446744073709551616, \"ipam\": {{\"plugins\": [1]}}}},\n    {{\"type\": \"portmap\", \"snat\": true}}{ours}\n  ],\n  \"disableCheck\": false\n}}\n"
+            "{{\n\t\"name\" : \"a \\\"plugins\\\" ]\",\"cniVersion\":\"1.0.0\",\n  \"plugins\": [\n    {{\"type\": \"calico\", \"mtu\": 18446744073709551616, \"ipam\": {{\"plugins\": [1]}}}},\n    {{\"type\": \"portmap\", \"snat\": true}}{suffix}\n  ],\n  \"disableCheck\": false\n}}\n"
         )
     }
 
     #[test]
-    fn the_plugin_comes_and_goes_and_all_else_stays_to_the_byte() {
+    fn adding_and_removing_the_plugin_preserves_all_other_bytes() {
         let before = network("");
-        let after = with(&before).unwrap();
+        let after = add_plugin(&before).unwrap();
         assert_eq!(
             after,
             network(
                 r#", {"type": "maille-cni", "capabilities": {"io.kubernetes.cri.pod-annotations": true}}"#
             )
         );
-        assert_eq!(with(&after).unwrap(), after);
-        assert_eq!(without(&after).unwrap(), before);
-        assert_eq!(without(&before).unwrap(), before);
+        assert_eq!(add_plugin(&after).unwrap(), after);
+        assert_eq!(remove_plugin(&after).unwrap(), before);
+        assert_eq!(remove_plugin(&before).unwrap(), before);
         // One of another version, which somebody has set in lines of its own.
         let old = network(",\n    {\n      \"type\": \"maille-cni\"\n    }");
-        assert_eq!(with(&old).unwrap(), after);
-        assert_eq!(without(&old).unwrap(), before);
+        assert_eq!(add_plugin(&old).unwrap(), after);
+        assert_eq!(remove_plugin(&old).unwrap(), before);
     }
 
     #[test]
-    fn whoever_wants_to_be_last_too_may_stand_behind_the_plugin() {
-        let ours = r#"{"capabilities": {"io.kubernetes.cri.pod-annotations": true}, "type": "maille-cni"}"#;
-        let list = network(&format!(",\n    {ours},\n    {{\"type\": \"other\"}}"));
-        assert_eq!(with(&list).unwrap(), list);
+    fn another_plugin_can_stay_last() {
+        let suffix = r#"{"capabilities": {"io.kubernetes.cri.pod-annotations": true}, "type": "maille-cni"}"#;
+        let list = network(&format!(",\n    {suffix},\n    {{\"type\": \"other\"}}"));
+        assert_eq!(add_plugin(&list).unwrap(), list);
         let other = network(",\n    {\"type\": \"other\"}");
-        assert_eq!(without(&list).unwrap(), other);
+        assert_eq!(remove_plugin(&list).unwrap(), other);
     }
 
     #[test]
-    fn a_lone_plugin_becomes_a_list() {
-        let lone = r#"{"cniVersion": "0.3.1", "name": "multus", "type": "multus-shim", "x": [1]}"#;
-        let list = with(&of_one(lone).unwrap()).unwrap();
+    fn a_single_plugin_is_wrapped_in_a_list() {
+        let single =
+            r#"{"cniVersion": "0.3.1", "name": "multus", "type": "multus-shim", "x": [1]}"#;
+        let list = add_plugin(&wrap_in_list(single).unwrap()).unwrap();
         let list: Value = serde_json::from_str(&list).unwrap();
         assert_eq!(
             (&list["cniVersion"], &list["name"]),
@@ -135,18 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_network_is_left_alone() {
-        let half = &network("")[..60];
+    fn invalid_configurations_are_skipped() {
+        let truncated = &network("")[..60];
         for text in [
             "",
             "[]",
             "{}",
             r#"{"plugins": []}"#,
             r#"{"plugins": 1}"#,
-            half,
+            truncated,
         ] {
-            assert_eq!(with(text), None, "{text}");
-            assert_eq!(of_one(text), None, "{text}");
+            assert_eq!(add_plugin(text), None, "{text}");
+            assert_eq!(wrap_in_list(text), None, "{text}");
         }
     }
 }

@@ -38,17 +38,17 @@ pub(super) fn enter(path: &Path) -> io::Result<()> {
     move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
     if let Some(owner) = foreign_owner(&network)? {
         move_into_link_name_space(owner.as_fd(), Some(LinkNameSpaceType::User))?;
-        pass_on_capabilities()?;
+        set_ambient_capabilities()?;
     }
     Ok(())
 }
 
 /// Opens the user namespace that owns `network`, unless this process is already in it.
 fn foreign_owner(network: &File) -> io::Result<Option<File>> {
-    let own = match fs::metadata("/proc/self/ns/user") {
+    let current = match fs::metadata("/proc/self/ns/user") {
         // The kernel was built without user namespaces.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        own => own?,
+        current => current?,
     };
     let owner = match owner(network) {
         // The kernel is older than Linux 4.9, and therefore too old for such pods.
@@ -56,12 +56,12 @@ fn foreign_owner(network: &File) -> io::Result<Option<File>> {
         owner => owner?,
     };
     let found = owner.metadata()?;
-    Ok(((found.dev(), found.ino()) != (own.dev(), own.ino())).then_some(owner))
+    Ok(((found.dev(), found.ino()) != (current.dev(), current.ino())).then_some(owner))
 }
 
 /// The process keeps the node's user ID, so that it can still use the node's xtables lock. That ID
 /// is not root in the pod, so child processes get only the ambient capabilities.
-fn pass_on_capabilities() -> io::Result<()> {
+fn set_ambient_capabilities() -> io::Result<()> {
     let mut sets = capabilities(None)?;
     sets.inheritable = TOOL_CAPABILITIES.into_iter().collect();
     set_capabilities(None, sets)?;

@@ -7,80 +7,80 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{Args, DnsMode},
-    error::Failure,
+    error::InitError,
 };
 
 /// The versions of the specification that know chained plugins.
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 /// Where the pod's network is.
-const NETWORK: &str = "CNI_NETNS";
+const NETNS_VAR: &str = "CNI_NETNS";
 /// Under this name runtimes pass a pod's annotations on: containerd from 1.5 on, CRI-O from 1.29 on.
 pub(super) const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
 /// The annotation with the arguments of `maille-init`. The injector writes it.
 const REDIRECTION: &str = "maille.dev/redirection";
 
 /// Bytes of it: thousands of ports and networks. Each becomes a rule, which takes memory of the node's and not of the pod's.
-const LONGEST: usize = 64 * 1_024;
+const MAX_ANNOTATION_BYTES: usize = 64 * 1_024;
 /// Virtual ranges. The mesh has one in each family, and each starts a program on the node.
-const MOST_RANGES: usize = 8;
+const MAX_RANGES: usize = 8;
 
 /// The specification's numbers for what is wrong. From 100 on they are a plugin's own.
-const VARIABLE: u32 = 4;
-const UNREAD: u32 = 5;
-const UNREADABLE: u32 = 6;
-const CONFIGURATION: u32 = 7;
-const OWN: u32 = 100;
+const ERR_INVALID_ENV: u32 = 4;
+const ERR_IO: u32 = 5;
+const ERR_DECODE: u32 = 6;
+const ERR_INVALID_CONFIG: u32 = 7;
+const ERR_PLUGIN: u32 = 100;
 
 /// What is to be done, and then to be said.
 #[derive(Debug, Default)]
-pub(super) struct Request {
+pub(super) struct CniRequest {
     /// None: nothing is done.
     pub(super) pod: Option<Pod>,
     /// None: nothing is said.
-    pub(super) answer: Option<Value>,
+    pub(super) response: Option<Value>,
 }
 
 /// One whose traffic is to be redirected.
 #[derive(Debug)]
 pub(super) struct Pod {
     /// It was redirected before, and shall still be.
-    pub(super) is_there: bool,
+    pub(super) is_check: bool,
     pub(super) network: PathBuf,
     pub(super) args: Args,
 }
 
 /// Why it is not done.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(super) struct CniError {
     code: u32,
-    text: String,
+    message: String,
     details: String,
 }
 
-impl Request {
+impl CniRequest {
     /// Reads what the runtime says in its environment and in the network's configuration.
     ///
     /// The configuration's version does not matter: what others have found is passed on as it came. So a plugin that was left behind stands in nobody's way.
-    pub(super) fn read(
+    pub(super) fn parse(
         command: &str,
-        variable: impl Fn(&str) -> Option<String>,
+        env_var: impl Fn(&str) -> Option<String>,
         network: &str,
-    ) -> Result<Request, Refusal> {
+    ) -> Result<CniRequest, CniError> {
         // The rules are gone with the pod's network, and nothing is kept elsewhere.
         if matches!(command, "DEL" | "GC" | "STATUS") {
-            return Ok(Request::default());
+            return Ok(CniRequest::default());
         }
         let network: Value = serde_json::from_str(network).map_err(|error| {
-            Refusal::new(
-                UNREADABLE,
+            CniError::new(
+                ERR_DECODE,
                 format!("the network configuration is not valid JSON: {error}"),
             )
         })?;
-        let pod = || Pod::of(&network, command, &variable);
+        let pod = || Pod::from_config(&network, command, &env_var);
         match command {
-            "VERSION" => Ok(Request {
+            "VERSION" => Ok(CniRequest {
                 pod: None,
-                answer: Some(
+                response: Some(
                     json!({"cniVersion": version(&network), "supportedVersions": VERSIONS}),
                 ),
             }),
@@ -88,20 +88,20 @@ impl Request {
                 Value::Null => {
                     let text =
                         "prevResult is missing: this plugin must be chained after another plugin";
-                    Err(Refusal::new(CONFIGURATION, text))
+                    Err(CniError::new(ERR_INVALID_CONFIG, text))
                 }
-                result => Ok(Request {
+                result => Ok(CniRequest {
                     pod: pod()?,
-                    answer: Some(result.clone()),
+                    response: Some(result.clone()),
                 }),
             },
-            "CHECK" => Ok(Request {
+            "CHECK" => Ok(CniRequest {
                 pod: pod()?,
-                answer: None,
+                response: None,
             }),
             other => {
                 let text = format!("unknown {} `{other}`", super::COMMAND);
-                Err(Refusal::new(VARIABLE, text))
+                Err(CniError::new(ERR_INVALID_ENV, text))
             }
         }
     }
@@ -109,32 +109,36 @@ impl Request {
 
 impl Pod {
     /// None where the pod is not in the mesh.
-    fn of(
+    fn from_config(
         network: &Value,
         command: &str,
-        variable: impl Fn(&str) -> Option<String>,
-    ) -> Result<Option<Pod>, Refusal> {
-        let Some(said) = network["runtimeConfig"][ANNOTATIONS][REDIRECTION].as_str() else {
+        env_var: impl Fn(&str) -> Option<String>,
+    ) -> Result<Option<Pod>, CniError> {
+        let Some(annotation) = network["runtimeConfig"][ANNOTATIONS][REDIRECTION].as_str() else {
             return Ok(None);
         };
-        let wrong =
-            |text: &str| Refusal::new(OWN, format!("invalid annotation {REDIRECTION}: {text}"));
-        if said.len() > LONGEST {
-            return Err(wrong(&format!("more than {LONGEST} bytes")));
+        let invalid = |text: &str| {
+            CniError::new(
+                ERR_PLUGIN,
+                format!("invalid annotation {REDIRECTION}: {text}"),
+            )
+        };
+        if annotation.len() > MAX_ANNOTATION_BYTES {
+            return Err(invalid(&format!("more than {MAX_ANNOTATION_BYTES} bytes")));
         }
-        let words = iter::once("maille-init").chain(said.split_whitespace());
+        let words = iter::once("maille-init").chain(annotation.split_whitespace());
         let args = Args::try_parse_from(words).map_err(|error| {
             let error = error.to_string();
-            wrong(error.lines().next().unwrap_or_default())
+            invalid(error.lines().next().unwrap_or_default())
         })?;
-        if args.virtual_range.len() > MOST_RANGES {
-            return Err(wrong(&format!("more than {MOST_RANGES} virtual ranges")));
+        if args.virtual_range.len() > MAX_RANGES {
+            return Err(invalid(&format!("more than {MAX_RANGES} virtual ranges")));
         }
-        let network = variable(NETWORK).filter(|path| !path.is_empty());
-        let network =
-            network.ok_or_else(|| Refusal::new(VARIABLE, format!("{NETWORK} is not set")))?;
+        let network = env_var(NETNS_VAR).filter(|path| !path.is_empty());
+        let network = network
+            .ok_or_else(|| CniError::new(ERR_INVALID_ENV, format!("{NETNS_VAR} is not set")))?;
         Ok(Some(Pod {
-            is_there: command == "CHECK",
+            is_check: command == "CHECK",
             network: network.into(),
             args: Args {
                 // Whoever makes a pod says how it is redirected, and nothing else.
@@ -153,42 +157,42 @@ impl Pod {
     }
 }
 
-impl Refusal {
-    fn new(code: u32, text: impl Into<String>) -> Refusal {
-        Refusal {
+impl CniError {
+    fn new(code: u32, text: impl Into<String>) -> CniError {
+        CniError {
             code,
-            text: text.into(),
+            message: text.into(),
             details: String::new(),
         }
     }
 
     /// The configuration does not come.
-    pub(super) fn unread(error: io::Error) -> Refusal {
-        Refusal::new(
-            UNREAD,
+    pub(super) fn read_failed(error: io::Error) -> CniError {
+        CniError::new(
+            ERR_IO,
             format!("cannot read the network configuration: {error}"),
         )
     }
 
     /// Somebody has taken the rules away.
-    pub(super) fn undone() -> Refusal {
-        Refusal::new(OWN, "the pod's traffic is no longer redirected")
+    pub(super) fn not_redirected() -> CniError {
+        CniError::new(ERR_PLUGIN, "the pod's traffic is no longer redirected")
     }
 
     /// As the runtime wants to read it, in the version of its configuration.
-    pub(super) fn written(&self, network: &str) -> Value {
+    pub(super) fn to_json(&self, network: &str) -> Value {
         let network = serde_json::from_str(network).unwrap_or_default();
-        let text = format!("maille-cni: {}", self.text);
+        let text = format!("maille-cni: {}", self.message);
         json!({"cniVersion": version(&network), "code": self.code, "msg": text, "details": self.details})
     }
 }
 
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Refusal {
-        Refusal {
-            code: OWN,
-            text: failure.to_string(),
-            details: failure.remedy(),
+impl From<InitError> for CniError {
+    fn from(failure: InitError) -> CniError {
+        CniError {
+            code: ERR_PLUGIN,
+            message: failure.to_string(),
+            details: failure.hint(),
         }
     }
 }
@@ -207,45 +211,46 @@ mod tests {
     const RESULT: &str = r#"{"cniVersion": "1.0.0", "ips": [{"address": "10.1.2.3/24"}]}"#;
 
     /// The request of a pod with these annotations.
-    fn ask(command: &str, annotations: Value) -> Result<Request, Refusal> {
+    fn parse_request(command: &str, annotations: Value) -> Result<CniRequest, CniError> {
         let result: Value = serde_json::from_str(RESULT).unwrap();
         let network = json!({
             "cniVersion": "1.0.0", "name": "pods", "type": "maille-cni",
             "prevResult": result, "runtimeConfig": {ANNOTATIONS: annotations},
         });
-        let variable = |name: &str| (name == NETWORK).then(|| "/run/netns/pod".to_owned());
-        Request::read(command, variable, &network.to_string())
+        let env_var = |name: &str| (name == NETNS_VAR).then(|| "/run/netns/pod".to_owned());
+        CniRequest::parse(command, env_var, &network.to_string())
     }
 
-    fn meshed(said: &str) -> Value {
-        json!({REDIRECTION: said, "maille.dev/injected": "native"})
+    fn meshed(annotation: &str) -> Value {
+        json!({REDIRECTION: annotation, "maille.dev/injected": "native"})
     }
 
     #[test]
-    fn a_pod_outside_of_the_mesh_passes_untouched() {
+    fn a_pod_outside_the_mesh_is_skipped() {
         let result: Value = serde_json::from_str(RESULT).unwrap();
         for annotations in [
             Value::Null,
             json!({}),
             json!({"maille.dev/inject": "disabled"}),
         ] {
-            let request = ask("ADD", annotations).unwrap();
+            let request = parse_request("ADD", annotations).unwrap();
             assert!(request.pod.is_none());
-            assert_eq!(request.answer.as_ref(), Some(&result));
+            assert_eq!(request.response.as_ref(), Some(&result));
         }
     }
 
     #[test]
-    fn a_pods_annotation_says_how_it_is_redirected_and_nothing_else() {
-        let said = "--mode=pod --proxy-uid=7 --skip-inbound-ports=22,80-90 --dns=servers --remove";
-        let request = ask("ADD", meshed(said)).unwrap();
-        assert!(request.answer.is_some());
+    fn the_annotation_configures_only_the_redirection() {
+        let annotation =
+            "--mode=pod --proxy-uid=7 --skip-inbound-ports=22,80-90 --dns=servers --remove";
+        let request = parse_request("ADD", meshed(annotation)).unwrap();
+        assert!(request.response.is_some());
         let Pod {
-            is_there,
+            is_check,
             network,
             args,
         } = request.pod.unwrap();
-        assert!(!is_there);
+        assert!(!is_check);
         assert_eq!(network, PathBuf::from("/run/netns/pod"));
         assert_eq!(
             (args.proxy_uid, args.skip_inbound_ports.len()),
@@ -253,45 +258,50 @@ mod tests {
         );
         assert_eq!((args.dns, args.remove), (DnsMode::All, false));
 
-        let request = ask("CHECK", meshed("--mode=pod")).unwrap();
-        assert!(request.pod.unwrap().is_there && request.answer.is_none());
+        let request = parse_request("CHECK", meshed("--mode=pod")).unwrap();
+        assert!(request.pod.unwrap().is_check && request.response.is_none());
 
         // Whoever makes pods must not keep their node busy.
         let networks = format!("--skip-sources={}", ["10.0.0.0/8"; 6_000].join(","));
         let ranges = format!("--virtual-range={}", ["240.0.0.0/4"; 9].join(","));
-        for said in ["cni --bin-dir=/usr/bin", "--uid=7", &networks, &ranges] {
-            let refusal = ask("ADD", meshed(said)).unwrap_err();
-            assert_eq!(refusal.code, OWN);
-            assert!(refusal.text.contains(REDIRECTION), "{}", refusal.text);
+        for annotation in ["cni --bin-dir=/usr/bin", "--uid=7", &networks, &ranges] {
+            let error = parse_request("ADD", meshed(annotation)).unwrap_err();
+            assert_eq!(error.code, ERR_PLUGIN);
+            assert!(error.message.contains(REDIRECTION), "{}", error.message);
         }
     }
 
     #[test]
-    fn every_command_is_answered_as_the_specification_says() {
+    fn every_command_follows_the_specification() {
         for command in ["DEL", "GC", "STATUS"] {
             // Whatever there is.
-            let request = Request::read(command, |_| None, "").unwrap();
-            assert!(request.pod.is_none() && request.answer.is_none());
+            let request = CniRequest::parse(command, |_| None, "").unwrap();
+            assert!(request.pod.is_none() && request.response.is_none());
         }
-        let versions = Request::read("VERSION", |_| None, r#"{"cniVersion": "0.4.0"}"#).unwrap();
-        let versions = versions.answer.unwrap();
+        let versions =
+            CniRequest::parse("VERSION", |_| None, r#"{"cniVersion": "0.4.0"}"#).unwrap();
+        let versions = versions.response.unwrap();
         assert_eq!(versions["cniVersion"], "0.4.0");
         assert_eq!(versions["supportedVersions"][4], "1.1.0");
 
-        let alone = r#"{"cniVersion": "0.4.0", "runtimeConfig": {"io.kubernetes.cri.pod-annotations": {"maille.dev/redirection": ""}}}"#;
+        let unchained = r#"{"cniVersion": "0.4.0", "runtimeConfig": {"io.kubernetes.cri.pod-annotations": {"maille.dev/redirection": ""}}}"#;
         for (command, network, code, expected) in [
-            ("ADD", alone, 7, "prevResult is missing"),
-            ("CHECK", alone, 4, "CNI_NETNS is not set"),
+            ("ADD", unchained, 7, "prevResult is missing"),
+            ("CHECK", unchained, 4, "CNI_NETNS is not set"),
             ("ADD", "{", 6, "is not valid JSON"),
             ("EAT", "{}", 4, "unknown CNI_COMMAND `EAT`"),
         ] {
-            let refusal = Request::read(command, |_| None, network).unwrap_err();
-            let written = refusal.written(network);
-            let text = written["msg"].as_str().unwrap();
-            assert_eq!(written["code"], code, "{text}");
+            let error = CniRequest::parse(command, |_| None, network).unwrap_err();
+            let output = error.to_json(network);
+            let text = output["msg"].as_str().unwrap();
+            assert_eq!(output["code"], code, "{text}");
             assert!(text.contains(expected), "{text}");
-            let version = if network == alone { "0.4.0" } else { "1.1.0" };
-            assert_eq!(written["cniVersion"], version);
+            let version = if network == unchained {
+                "0.4.0"
+            } else {
+                "1.1.0"
+            };
+            assert_eq!(output["cniVersion"], version);
         }
     }
 }

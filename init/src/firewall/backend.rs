@@ -3,28 +3,28 @@
 use super::iptables::Iptables;
 use crate::{
     check::{self, Difference},
-    error::Failure,
+    error::InitError,
     nftables::{self, Ruleset},
     plan::{Family, Plan},
-    render::{self, Table},
+    render::{self, SavedTables},
     system::run,
 };
 
 /// A backend whose programs work here.
 #[derive(Debug)]
 pub(super) enum Firewall {
-    Iptables(Iptables, Table),
+    Iptables(Iptables, SavedTables),
     /// The ruleset is `None` if Maille's table does not exist.
     Nftables(Family, Option<Ruleset>),
 }
 
 impl Firewall {
-    pub(super) fn read_iptables(programs: Iptables) -> Result<Self, Failure> {
+    pub(super) fn read_iptables(programs: Iptables) -> Result<Self, InitError> {
         let table = programs.read()?;
         Ok(Self::Iptables(programs, table))
     }
 
-    pub(super) fn read_nftables(family: Family) -> Result<Self, Failure> {
+    pub(super) fn read_nftables(family: Family) -> Result<Self, InitError> {
         let table = nftables::table(family);
         let tables = run("nft", &["list", "tables"], None)?;
         if !tables.lines().any(|line| line == table) {
@@ -46,7 +46,7 @@ impl Firewall {
     /// Returns whether the backend held any of Maille's rules.
     pub(super) fn has_rules(&self) -> bool {
         match self {
-            Self::Iptables(_, table) => table.is_ours(),
+            Self::Iptables(_, table) => table.has_managed_chains(),
             Self::Nftables(_, ruleset) => ruleset.is_some(),
         }
     }
@@ -60,7 +60,7 @@ impl Firewall {
     }
 
     /// Installs a plan, or with `test_only` just checks that the backend accepts it.
-    pub(super) fn install(&self, plan: &Plan, test_only: bool) -> Result<(), Failure> {
+    pub(super) fn install(&self, plan: &Plan, test_only: bool) -> Result<(), InitError> {
         match self {
             Self::Iptables(programs, table) => {
                 programs.restore(&render::transaction(plan, table), test_only)
@@ -70,7 +70,7 @@ impl Firewall {
     }
 
     /// Removes Maille's rules.
-    pub(super) fn remove(&self) -> Result<(), Failure> {
+    pub(super) fn remove(&self) -> Result<(), InitError> {
         match self {
             // Read again: a failed installation may have committed some of its tables.
             Self::Iptables(programs, _) => match render::removal(&programs.read()?) {
@@ -83,7 +83,7 @@ impl Firewall {
     }
 }
 
-fn load(ruleset: &Ruleset, family: Family, test_only: bool) -> Result<(), Failure> {
+fn load(ruleset: &Ruleset, family: Family, test_only: bool) -> Result<(), InitError> {
     let mut arguments = vec!["--file", "-"];
     arguments.extend(test_only.then_some("--check"));
     run("nft", &arguments, Some(&ruleset.transaction(family))).map(drop)

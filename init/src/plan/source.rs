@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::{Chain, Family, Mode, PortRange, Rule, Settings, Target};
+use super::{Chain, Family, Mode, PortRange, RedirectSettings, Rule, Target};
 
 /// The chain that marks the proxy's transparent connections and their packets.
 pub const SOURCE_CHAIN: &str = "MAILLE_SOURCE";
@@ -36,7 +36,7 @@ pub enum PolicyRule {
 }
 
 /// Plans the firewall chains.
-pub(super) fn chains(settings: &Settings) -> Vec<Chain> {
+pub(super) fn chains(settings: &RedirectSettings) -> Vec<Chain> {
     if settings.preserve_source {
         vec![zone_chain(), source_chain(settings)]
     } else {
@@ -61,10 +61,10 @@ fn zone_chain() -> Chain {
     }
 }
 
-fn source_chain(settings: &Settings) -> Chain {
+fn source_chain(settings: &RedirectSettings) -> Chain {
     let opens = |purpose| Rule {
         loopback: true,
-        opening: true,
+        syn: true,
         foreign_source: true,
         ..Rule::tcp(purpose, Target::MarkConnection(MARK))
     };
@@ -89,7 +89,7 @@ fn source_chain(settings: &Settings) -> Chain {
 }
 
 /// Plans the routing policy rules.
-pub(super) fn policy_rules(settings: &Settings, family: Family) -> Vec<PolicyRule> {
+pub(super) fn policy_rules(settings: &RedirectSettings, family: Family) -> Vec<PolicyRule> {
     let mut rules = Vec::new();
     if settings.preserve_source {
         rules.push(PolicyRule::Marked(MARK));
@@ -105,7 +105,7 @@ pub(super) fn policy_rules(settings: &Settings, family: Family) -> Vec<PolicyRul
 ///
 /// On a host, other software may rely on `route_localnet` to send from these addresses. There, the
 /// rules therefore match only the application's ports.
-fn loopback_rules(settings: &Settings) -> Vec<PolicyRule> {
+fn loopback_rules(settings: &RedirectSettings) -> Vec<PolicyRule> {
     let from = |ports| PolicyRule::From {
         network: LOOPBACK,
         ports,

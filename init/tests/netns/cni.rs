@@ -6,27 +6,27 @@ use serde_json::{Value, json};
 
 use super::{
     backend::{Backend, on_each_backend},
-    fixture::{APP, PROXY, World, check},
+    fixture::{APP, PROXY, TestNetwork, check},
 };
 
 on_each_backend!(
-    a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights,
+    the_annotation_is_applied_and_verifiable_without_privileges,
     a_pod_with_its_own_user_namespace_is_redirected,
 );
 
 /// Calls the plugin as a runtime does for a pod with these annotations; answers the exit code and what it said.
-fn call(world: &World, command: &str, annotations: Value) -> (i32, Value) {
+fn call(net: &TestNetwork, command: &str, annotations: Value) -> (i32, Value) {
     let network = json!({
-        "cniVersion": "0.4.0", "name": "pods", "type": "maille-cni", "prevResult": result(),
+        "cniVersion": "0.4.0", "name": "pods", "type": "maille-cni", "prevResult": prev_result(),
         "runtimeConfig": {"io.kubernetes.cri.pod-annotations": annotations},
     });
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), network.to_string()).unwrap();
-    let output = Command::new(world.copy("maille-init"))
+    let output = Command::new(net.binary("maille-init"))
         .env("CNI_COMMAND", command)
         .env("CNI_CONTAINERID", "a")
         .env("CNI_IFNAME", "wire")
-        .env("CNI_NETNS", world.network())
+        .env("CNI_NETNS", net.netns_path())
         .stdin(File::open(file.path()).unwrap())
         .output()
         .unwrap();
@@ -35,53 +35,55 @@ fn call(world: &World, command: &str, annotations: Value) -> (i32, Value) {
 }
 
 /// What the plugin before it has said.
-fn result() -> Value {
+fn prev_result() -> Value {
     json!({"cniVersion": "0.4.0", "ips": [{"version": "4", "address": "10.27.0.1/24"}]})
 }
 
-fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights(backend: Backend) {
-    let Some(world) = World::new() else { return };
-    let verify = || {
-        let (code, _, said) = world.init_by(&world.as_user(APP), "--verify");
-        (code, said)
+fn the_annotation_is_applied_and_verifiable_without_privileges(backend: Backend) {
+    let Some(net) = TestNetwork::new() else {
+        return;
     };
-    assert_eq!(call(&world, "ADD", Value::Null), (0, result()));
-    assert_eq!(world.backends_in_use(), []);
-    let (code, said) = verify();
-    assert_eq!(code, 1, "{said}");
+    let verify = || {
+        let (code, _, output) = net.init_with(&net.as_user(APP), "--verify");
+        (code, output)
+    };
+    assert_eq!(call(&net, "ADD", Value::Null), (0, prev_result()));
+    assert_eq!(net.backends_in_use(), []);
+    let (code, output) = verify();
+    assert_eq!(code, 1, "{output}");
     assert!(
-        said.contains("is not redirected") && said.contains("delete the pod"),
-        "{said}"
+        output.contains("is not redirected") && output.contains("delete the pod"),
+        "{output}"
     );
 
     // As it is where the loopback interface's own plugin comes later.
-    world.here("ip link set lo down");
+    net.exec("ip link set lo down");
     let options = format!("--mode=pod --skip-inbound-ports=22 {}", backend.option());
     let meshed = json!({"maille.dev/redirection": options});
-    assert_eq!(call(&world, "ADD", meshed.clone()), (0, result()));
-    let (code, differs, _) = world.init(&format!("{options} --check"));
-    assert_eq!((code, differs.as_str()), (0, ""));
-    let (code, said) = verify();
-    assert_eq!(code, 0, "{said}");
+    assert_eq!(call(&net, "ADD", meshed.clone()), (0, prev_result()));
+    let (code, differences, _) = net.init(&format!("{options} --check"));
+    assert_eq!((code, differences.as_str()), (0, ""));
+    let (code, output) = verify();
+    assert_eq!(code, 0, "{output}");
 
-    assert_eq!(call(&world, "CHECK", meshed.clone()), (0, Value::Null));
-    world.here(match backend {
+    assert_eq!(call(&net, "CHECK", meshed.clone()), (0, Value::Null));
+    net.exec(match backend {
         Backend::IptablesNft => "ip6tables-nft -t nat -F MAILLE_OUTBOUND",
         Backend::IptablesLegacy => "ip6tables-legacy -t nat -F MAILLE_OUTBOUND",
         Backend::Nftables => "nft flush chain ip6 maille MAILLE_OUTBOUND",
     });
-    let (code, said) = verify();
-    assert_eq!(code, 1, "IPv6 is not looked at: {said}");
-    world.set("--remove");
-    let (code, said) = call(&world, "CHECK", meshed);
-    assert_eq!((code, &said["code"]), (6, &json!(100)));
-    let text = said["msg"].as_str().unwrap();
+    let (code, output) = verify();
+    assert_eq!(code, 1, "IPv6 is not looked at: {output}");
+    net.install("--remove");
+    let (code, output) = call(&net, "CHECK", meshed);
+    assert_eq!((code, &output["code"]), (6, &json!(100)));
+    let text = output["msg"].as_str().unwrap();
     assert!(text.contains("no longer redirected"), "{text}");
 }
 
 fn a_pod_with_its_own_user_namespace_is_redirected(backend: Backend) {
     for owner in ["uid", "gid"] {
-        let Some(mut world) = World::with_user_namespace() else {
+        let Some(mut net) = TestNetwork::with_user_namespace() else {
             return;
         };
         let options = format!(
@@ -89,20 +91,20 @@ fn a_pod_with_its_own_user_namespace_is_redirected(backend: Backend) {
             backend.option()
         );
         let meshed = json!({"maille.dev/redirection": options});
-        assert_eq!(call(&world, "ADD", meshed.clone()), (0, result()));
-        assert_eq!(call(&world, "CHECK", meshed), (0, Value::Null));
-        assert_eq!(world.backends_in_use(), [backend]);
-        let (code, _, log) = world.init_by(&world.as_user(APP), "--verify");
+        assert_eq!(call(&net, "ADD", meshed.clone()), (0, prev_result()));
+        assert_eq!(call(&net, "CHECK", meshed), (0, Value::Null));
+        assert_eq!(net.backends_in_use(), [backend]);
+        let (code, _, log) = net.init_with(&net.as_user(APP), "--verify");
         assert_eq!(code, 0, "{log}");
 
-        world.listen_here("127.0.0.1:4740 [::1]:4740 0.0.0.0:4743 0.0.0.0:8080");
-        world.listen_there("10.27.0.2:80 [fd27::2]:80");
+        net.listen_local("127.0.0.1:4740 [::1]:4740 0.0.0.0:4743 0.0.0.0:8080");
+        net.listen_remote("10.27.0.2:80 [fd27::2]:80");
         check(
             &[
                 ("tcp 10.27.0.2:80", "at 4740"),
                 ("tcp [fd27::2]:80", "at 4740"),
             ],
-            |what| world.ask_here(APP, what),
+            |target| net.probe_local(APP, target),
         );
         check(
             &[
@@ -110,10 +112,10 @@ fn a_pod_with_its_own_user_namespace_is_redirected(backend: Backend) {
                 ("tcp [fd27::2]:80", "at 80 "),
                 ("transparent 10.27.0.1:8080 10.27.0.2", "at 8080"),
             ],
-            |what| world.ask_here(PROXY, what),
+            |target| net.probe_local(PROXY, target),
         );
-        check(&[("tcp 10.27.0.1:8080", "at 4743")], |what| {
-            world.ask_there(what)
+        check(&[("tcp 10.27.0.1:8080", "at 4743")], |target| {
+            net.probe_remote(target)
         });
     }
 }

@@ -19,30 +19,30 @@ const ID_MAP: &str = "0 500000 65536";
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-pub(crate) struct World {
-    here: String,
-    there: String,
+pub(crate) struct TestNetwork {
+    local: String,
+    remote: String,
     children: Vec<Child>,
     /// A process in the user namespace that owns `here`, if that is not the test's own.
     user_namespace: Option<u32>,
     // The binaries may lie in a directory that only root may enter, and the programs run as other users.
-    copies: tempfile::TempDir,
+    binaries: tempfile::TempDir,
 }
 
-impl World {
+impl TestNetwork {
     /// Two namespaces joined by a veth pair: 10.27.0.1 and fd27::1 here, 10.27.0.2, 10.27.0.3 and fd27::2 there. No default routes.
     /// `None` where namespaces cannot be made; that is a failure where CI=true.
-    pub(crate) fn new() -> Option<World> {
-        World::create(false)
+    pub(crate) fn new() -> Option<TestNetwork> {
+        TestNetwork::create(false)
     }
 
     /// Creates a world in which `here` belongs to a new user namespace, and its helpers run there.
-    pub(crate) fn with_user_namespace() -> Option<World> {
-        World::create(true)
+    pub(crate) fn with_user_namespace() -> Option<TestNetwork> {
+        TestNetwork::create(true)
     }
 
-    fn create(has_user_namespace: bool) -> Option<World> {
-        if let Err(reason) = possible() {
+    fn create(has_user_namespace: bool) -> Option<TestNetwork> {
+        if let Err(reason) = check_prerequisites() {
             assert!(
                 std::env::var("CI").as_deref() != Ok("true"),
                 "needed in CI: {reason}"
@@ -52,29 +52,29 @@ impl World {
             return None;
         }
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = |end: &str| format!("mi{}-{number}{end}", std::process::id());
-        let mut world = World {
-            here: name("h"),
-            there: name("t"),
+        let name = |suffix: &str| format!("mi{}-{number}{suffix}", std::process::id());
+        let mut net = TestNetwork {
+            local: name("h"),
+            remote: name("t"),
             children: Vec::new(),
             user_namespace: None,
-            copies: copies(),
+            binaries: copy_binaries(),
         };
         if has_user_namespace {
-            let pid = world.create_user_namespace();
-            must("ip", &["netns", "attach", &world.here, &pid.to_string()]);
+            let pid = net.create_user_namespace();
+            run_checked("ip", &["netns", "attach", &net.local, &pid.to_string()]);
         } else {
-            must("ip", &["netns", "add", &world.here]);
+            run_checked("ip", &["netns", "add", &net.local]);
         }
-        must("ip", &["netns", "add", &world.there]);
-        for netns in [&world.here, &world.there] {
-            must("ip", &["-n", netns, "link", "set", "lo", "up"]);
+        run_checked("ip", &["netns", "add", &net.remote]);
+        for netns in [&net.local, &net.remote] {
+            run_checked("ip", &["-n", netns, "link", "set", "lo", "up"]);
         }
-        must(
+        run_checked(
             "ip",
             &[
                 "-n",
-                &world.here,
+                &net.local,
                 "link",
                 "add",
                 "wire",
@@ -84,17 +84,14 @@ impl World {
                 "name",
                 "wire",
                 "netns",
-                &world.there,
+                &net.remote,
             ],
         );
         for (netns, addresses) in [
-            (&world.here, &["10.27.0.1/24", "fd27::1/64"][..]),
-            (
-                &world.there,
-                &["10.27.0.2/24", "10.27.0.3/24", "fd27::2/64"],
-            ),
+            (&net.local, &["10.27.0.1/24", "fd27::1/64"][..]),
+            (&net.remote, &["10.27.0.2/24", "10.27.0.3/24", "fd27::2/64"]),
         ] {
-            must("ip", &["-n", netns, "link", "set", "wire", "up"]);
+            run_checked("ip", &["-n", netns, "link", "set", "wire", "up"]);
             for address in addresses {
                 // v6 addresses would otherwise not be usable for two seconds (duplicate address detection).
                 let extra: &[&str] = if address.contains(':') {
@@ -102,13 +99,13 @@ impl World {
                 } else {
                     &[]
                 };
-                must(
+                run_checked(
                     "ip",
                     &[&["-n", netns, "addr", "add", address, "dev", "wire"], extra].concat(),
                 );
             }
         }
-        Some(world)
+        Some(net)
     }
 
     /// Starts a process in new user and network namespaces, and returns its ID.
@@ -127,7 +124,10 @@ impl World {
             .unwrap();
         let (pid, output) = (holder.id(), holder.stdout.take().unwrap());
         self.children.push(holder);
-        assert_eq!(answer(BufReader::new(output)).as_deref(), Some("unshared"));
+        assert_eq!(
+            read_reply(BufReader::new(output)).as_deref(),
+            Some("unshared")
+        );
         for map in ["uid_map", "gid_map"] {
             std::fs::write(format!("/proc/{pid}/{map}"), ID_MAP).unwrap();
         }
@@ -144,8 +144,8 @@ impl World {
     }
 
     /// Runs a program here and answers what it printed; it must succeed.
-    pub(crate) fn here(&self, line: &str) -> String {
-        let output = self.try_here(line);
+    pub(crate) fn exec(&self, line: &str) -> String {
+        let output = self.try_exec(line);
         assert!(
             output.status.success(),
             "`{line}` failed: {}",
@@ -155,9 +155,9 @@ impl World {
     }
 
     /// Runs a program here.
-    pub(crate) fn try_here(&self, line: &str) -> Output {
+    pub(crate) fn try_exec(&self, line: &str) -> Output {
         Command::new("ip")
-            .args(["netns", "exec", &self.here])
+            .args(["netns", "exec", &self.local])
             .args(line.split_whitespace())
             .output()
             .unwrap()
@@ -165,14 +165,14 @@ impl World {
 
     /// Runs `maille-init` here; answers the exit code, stdout and stderr.
     pub(crate) fn init(&self, arguments: &str) -> (i32, String, String) {
-        self.init_by("", arguments)
+        self.init_with("", arguments)
     }
 
     /// The same behind a program such as `setpriv` or `env`.
-    pub(crate) fn init_by(&self, wrapper: &str, arguments: &str) -> (i32, String, String) {
-        let output = self.try_here(&format!(
+    pub(crate) fn init_with(&self, wrapper: &str, arguments: &str) -> (i32, String, String) {
+        let output = self.try_exec(&format!(
             "{wrapper} {} {arguments}",
-            self.copy("maille-init").display()
+            self.binary("maille-init").display()
         ));
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         (
@@ -183,16 +183,16 @@ impl World {
     }
 
     /// Runs `maille-init` here; it must succeed.
-    pub(crate) fn set(&self, arguments: &str) {
-        let (code, _, said) = self.init(arguments);
-        assert_eq!(code, 0, "maille-init {arguments}: {said}");
+    pub(crate) fn install(&self, arguments: &str) {
+        let (code, _, output) = self.init(arguments);
+        assert_eq!(code, 0, "maille-init {arguments}: {output}");
     }
 
     /// Returns a backend's rules in both families, without the lines that hold times or counters.
     pub(crate) fn rules(&self, backend: Backend) -> String {
         let listings = backend
             .list_commands()
-            .map(|command| self.try_here(command).stdout);
+            .map(|command| self.try_exec(command).stdout);
         let listings = String::from_utf8(listings.concat()).unwrap();
         let is_rule =
             |line: &&str| line.starts_with(":MAILLE") || !line.starts_with(['#', ':', '*', 'C']);
@@ -209,19 +209,19 @@ impl World {
     pub(crate) fn routing(&self) -> String {
         let commands = ["-4 rule", "-6 rule", "route show table all dev lo"];
         commands
-            .map(|command| self.here(&format!("ip {command}")))
+            .map(|command| self.exec(&format!("ip {command}")))
             .concat()
     }
 
     /// Starts listeners here.
-    pub(crate) fn listen_here(&mut self, addresses: &str) {
-        let netns = self.here.clone();
+    pub(crate) fn listen_local(&mut self, addresses: &str) {
+        let netns = self.local.clone();
         self.listen(&netns, addresses);
     }
 
     /// Starts listeners there.
-    pub(crate) fn listen_there(&mut self, addresses: &str) {
-        let netns = self.there.clone();
+    pub(crate) fn listen_remote(&mut self, addresses: &str) {
+        let netns = self.remote.clone();
         self.listen(&netns, addresses);
     }
 
@@ -232,42 +232,42 @@ impl World {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let answer = answer(BufReader::new(child.stdout.take().unwrap()));
+        let reply = read_reply(BufReader::new(child.stdout.take().unwrap()));
         self.children.push(child);
-        assert_eq!(answer.as_deref(), Some("listening"), "on {addresses}");
+        assert_eq!(reply.as_deref(), Some("listening"), "on {addresses}");
     }
 
     /// Connects from here as a user; `what` is `<tcp|udp> <address> [<source ip>]`. Answers what the listener said, or the error.
-    pub(crate) fn ask_here(&self, uid: u32, what: &str) -> String {
-        self.ask(&self.here, uid, what)
+    pub(crate) fn probe_local(&self, uid: u32, target: &str) -> String {
+        self.probe(&self.local, uid, target)
     }
 
     /// Connects from there.
-    pub(crate) fn ask_there(&self, what: &str) -> String {
-        self.ask(&self.there, APP, what)
+    pub(crate) fn probe_remote(&self, target: &str) -> String {
+        self.probe(&self.remote, APP, target)
     }
 
     /// Connects from there after a segment that opens nothing.
-    pub(crate) fn ask_after_stray(&self, to: &str) -> String {
-        self.ask(&self.there, 0, &format!("stray {to} 10.27.0.2"))
+    pub(crate) fn probe_after_stray(&self, to: &str) -> String {
+        self.probe(&self.remote, 0, &format!("stray {to} 10.27.0.2"))
     }
 
     /// Has the proxy connect from here to a server there, runs `maille-init` here, and answers what the proxy hears from that server afterwards.
-    pub(crate) fn ask_and_set(&self, to: &str, arguments: &str) -> String {
-        let proxy = self.helper(&self.here, PROXY, &format!("connect tcp {to}"));
-        self.while_connected(&self.there, to, proxy, || self.set(arguments))
+    pub(crate) fn probe_across_install(&self, to: &str, arguments: &str) -> String {
+        let proxy = self.helper(&self.local, PROXY, &format!("connect tcp {to}"));
+        self.while_connected(&self.remote, to, proxy, || self.install(arguments))
     }
 
     /// Connects from there to a server here on `address`, and runs `action` while the connection is
     /// open. Returns what the client receives afterwards.
-    pub(crate) fn ask_there_during(
+    pub(crate) fn probe_remote_during(
         &self,
         address: &str,
-        what: &str,
+        target: &str,
         action: impl FnOnce(),
     ) -> String {
-        let client = self.helper(&self.there, APP, &format!("connect {what}"));
-        self.while_connected(&self.here, address, client, action)
+        let client = self.helper(&self.remote, APP, &format!("connect {target}"));
+        self.while_connected(&self.local, address, client, action)
     }
 
     fn while_connected(
@@ -282,13 +282,13 @@ impl World {
         let mut server = server.spawn().unwrap();
         let mut output = BufReader::new(server.stdout.take().unwrap());
         assert_eq!(
-            answer(&mut output).as_deref(),
+            read_reply(&mut output).as_deref(),
             Some("listening"),
             "on {address}"
         );
         let client = client.stdout(Stdio::piped()).spawn().unwrap();
         assert_eq!(
-            answer(&mut output).as_deref(),
+            read_reply(&mut output).as_deref(),
             Some("connected"),
             "to {address}"
         );
@@ -296,20 +296,20 @@ impl World {
         drop(server.stdin.take());
         let received = client.wait_with_output().unwrap();
         server.wait().unwrap();
-        answer(received.stdout.as_slice()).unwrap()
+        read_reply(received.stdout.as_slice()).unwrap()
     }
 
-    fn ask(&self, netns: &str, uid: u32, what: &str) -> String {
+    fn probe(&self, netns: &str, uid: u32, target: &str) -> String {
         let output = self
-            .helper(netns, uid, &format!("connect {what}"))
+            .helper(netns, uid, &format!("connect {target}"))
             .output()
             .unwrap();
-        answer(output.stdout.as_slice())
+        read_reply(output.stdout.as_slice())
             .unwrap_or_else(|| panic!("no answer: {}", String::from_utf8_lossy(&output.stderr)))
     }
 
     fn helper(&self, netns: &str, uid: u32, role: &str) -> Command {
-        let user = if netns == self.here {
+        let user = if netns == self.local {
             self.as_user(uid)
         } else {
             setpriv(uid)
@@ -322,24 +322,24 @@ impl World {
             command.args(["--inh-caps=+net_raw", "--ambient-caps=+net_raw"]);
         }
         command
-            .arg(self.copy("helper"))
+            .arg(self.binary("helper"))
             .args(["--exact", "helper::helper_program", "--nocapture"])
             .env(ROLE, role);
         command
     }
 
     /// Where the namespace is, for whoever enters it by himself.
-    pub(crate) fn network(&self) -> PathBuf {
-        PathBuf::from("/run/netns").join(&self.here)
+    pub(crate) fn netns_path(&self) -> PathBuf {
+        PathBuf::from("/run/netns").join(&self.local)
     }
 
     /// A program that every user may run: `maille-init`, or the helper.
-    pub(crate) fn copy(&self, name: &str) -> PathBuf {
-        self.copies.path().join(name)
+    pub(crate) fn binary(&self, name: &str) -> PathBuf {
+        self.binaries.path().join(name)
     }
 }
 
-impl Drop for World {
+impl Drop for TestNetwork {
     fn drop(&mut self) {
         for child in &mut self.children {
             child
@@ -350,40 +350,40 @@ impl Drop for World {
                 .map(drop)
                 .unwrap_or_else(|e| eprintln!("a listener could not be awaited: {e}"));
         }
-        for netns in [&self.here, &self.there] {
-            let done = Command::new("ip").args(["netns", "del", netns]).status();
-            if !done.as_ref().is_ok_and(|status| status.success()) {
-                eprintln!("namespace {netns} could not be deleted: {done:?}");
+        for netns in [&self.local, &self.remote] {
+            let result = Command::new("ip").args(["netns", "del", netns]).status();
+            if !result.as_ref().is_ok_and(|status| status.success()) {
+                eprintln!("namespace {netns} could not be deleted: {result:?}");
             }
         }
     }
 }
 
 /// Checks a table of cases: each is (what is asked, what the answer must be).
-pub(crate) fn check(cases: &[(&str, &str)], ask: impl Fn(&str) -> String) {
-    let wrong: Vec<String> = cases
+pub(crate) fn check(cases: &[(&str, &str)], probe: impl Fn(&str) -> String) {
+    let failures: Vec<String> = cases
         .iter()
-        .filter_map(|(what, expected)| {
-            let said = ask(what);
-            (!said.starts_with(expected))
-                .then(|| format!("{what}: expected `{expected}`, got `{said}`"))
+        .filter_map(|(target, expected)| {
+            let output = probe(target);
+            (!output.starts_with(expected))
+                .then(|| format!("{target}: expected `{expected}`, got `{output}`"))
         })
         .collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 fn setpriv(id: u32) -> String {
     format!("setpriv --reuid {id} --regid {id} --clear-groups")
 }
 
-fn answer(output: impl BufRead) -> Option<String> {
+fn read_reply(output: impl BufRead) -> Option<String> {
     output
         .lines()
         .map_while(Result::ok)
         .find_map(|line| line.strip_prefix("ANSWER ").map(str::to_owned))
 }
 
-fn copies() -> tempfile::TempDir {
+fn copy_binaries() -> tempfile::TempDir {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().unwrap();
     std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -400,7 +400,7 @@ fn copies() -> tempfile::TempDir {
     directory
 }
 
-fn possible() -> Result<(), String> {
+fn check_prerequisites() -> Result<(), String> {
     for tool in [
         "ip",
         "setpriv",
@@ -423,7 +423,7 @@ fn possible() -> Result<(), String> {
     Ok(())
 }
 
-fn must(program: &str, arguments: &[&str]) {
+fn run_checked(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(
         output.status.success(),

@@ -12,9 +12,9 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 /// `connect <tcp|udp|transparent> <address> [<source>]` or `connect stray <address> <source ip>`.
 pub(crate) const ROLE: &str = "MAILLE_INIT_TEST_ROLE";
 /// How long a connect may take, and the answer: milliseconds, unless other tests hold both cores.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long one waits who should get no answer.
-const IN_VAIN: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Run by the namespaces' programs only; without a role it has nothing to do.
 #[test]
@@ -27,7 +27,7 @@ fn helper_program() {
         ["listen", addresses @ ..] => listen(addresses),
         ["listen-late", address] => listen_late(address.parse().unwrap()),
         ["connect", "stray", to, source] => {
-            tell(ask_after_stray(
+            print_result(connect_after_stray(
                 to.parse().unwrap(),
                 source.parse().unwrap(),
             ));
@@ -37,28 +37,31 @@ fn helper_program() {
                 let any_port = |_| SocketAddr::new(text.parse().unwrap(), 0);
                 text.parse().unwrap_or_else(any_port)
             });
-            tell(ask(transport, to.parse().unwrap(), source));
+            print_result(connect(transport, to.parse().unwrap(), source));
         }
         _ => panic!("no such role: {role}"),
     }
 }
 
-fn tell(said: io::Result<String>) {
-    let said = said.unwrap_or_else(|e| format!("failed: {e}"));
-    println!("\nANSWER {said}");
+fn print_result(result: io::Result<String>) {
+    let result = result.unwrap_or_else(|e| format!("failed: {e}"));
+    println!("\nANSWER {result}");
 }
 
 /// Listens with TCP and UDP on every address and tells whoever comes where it came out and where it was meant to go. Ends with stdin.
 fn listen(addresses: &[&str]) {
     for address in addresses {
         let address: SocketAddr = address.parse().unwrap();
-        let tcp: TcpListener = bound(address, Type::STREAM).into();
-        let udp: UdpSocket = bound(address, Type::DGRAM).into();
+        let tcp: TcpListener = bind(address, Type::STREAM).into();
+        let udp: UdpSocket = bind(address, Type::DGRAM).into();
         std::thread::spawn(move || {
             for stream in tcp.incoming() {
                 let mut stream = stream.unwrap();
                 let (port, peer) = (address.port(), stream.peer_addr().unwrap().ip());
-                let text = format!("at {port} meant for {} from {peer}\n", original(&stream));
+                let text = format!(
+                    "at {port} meant for {} from {peer}\n",
+                    original_destination(&stream)
+                );
                 // The other side may have gone already.
                 stream.write_all(text.as_bytes()).unwrap_or_default();
             }
@@ -77,7 +80,7 @@ fn listen(addresses: &[&str]) {
 
 /// Takes one connection, and says nothing on it before the end of stdin.
 fn listen_late(address: SocketAddr) {
-    let listener: TcpListener = bound(address, Type::STREAM).into();
+    let listener: TcpListener = bind(address, Type::STREAM).into();
     println!("\nANSWER listening");
     let (mut stream, _) = listener.accept().unwrap();
     println!("\nANSWER connected");
@@ -86,7 +89,7 @@ fn listen_late(address: SocketAddr) {
 }
 
 /// v6 sockets take v6 only, so that both families can have the same port.
-fn bound(address: SocketAddr, kind: Type) -> Socket {
+fn bind(address: SocketAddr, kind: Type) -> Socket {
     let socket = Socket::new(Domain::for_address(address), kind, None).unwrap();
     if address.is_ipv6() {
         socket.set_only_v6(true).unwrap();
@@ -100,7 +103,7 @@ fn bound(address: SocketAddr, kind: Type) -> Socket {
     socket
 }
 
-fn original(stream: &std::net::TcpStream) -> SocketAddr {
+fn original_destination(stream: &std::net::TcpStream) -> SocketAddr {
     let socket = SockRef::from(stream);
     let address = if stream.local_addr().unwrap().is_ipv4() {
         socket.original_dst_v4()
@@ -114,8 +117,8 @@ fn original(stream: &std::net::TcpStream) -> SocketAddr {
         .unwrap_or_else(|| stream.local_addr().unwrap())
 }
 
-fn ask(transport: &str, to: SocketAddr, source: Option<SocketAddr>) -> std::io::Result<String> {
-    let (kind, any) = (
+fn connect(transport: &str, to: SocketAddr, source: Option<SocketAddr>) -> std::io::Result<String> {
+    let (kind, is_ipv4) = (
         if transport == "udp" {
             Type::DGRAM
         } else {
@@ -132,46 +135,46 @@ fn ask(transport: &str, to: SocketAddr, source: Option<SocketAddr>) -> std::io::
     if let Some(source) = source {
         assert_eq!(
             source.is_ipv4(),
-            any,
+            is_ipv4,
             "source and destination are of one family"
         );
         socket.bind(&source.into())?;
     }
-    socket.set_read_timeout(Some(PATIENCE))?;
-    socket.connect_timeout(&to.into(), PATIENCE)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.connect_timeout(&to.into(), TIMEOUT)?;
     if transport == "udp" {
         socket.send(b"?")?;
     }
-    hear(socket)
+    read_reply(socket)
 }
 
-fn hear(socket: Socket) -> io::Result<String> {
+fn read_reply(socket: Socket) -> io::Result<String> {
     let mut line = String::new();
     BufReader::new(socket).read_line(&mut line)?;
     Ok(line.trim().to_owned())
 }
 
 /// Connects from a port from which a segment has come before that opens nothing.
-fn ask_after_stray(to: SocketAddrV4, source: Ipv4Addr) -> io::Result<String> {
+fn connect_after_stray(to: SocketAddrV4, source: Ipv4Addr) -> io::Result<String> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddrV4::new(source, 0).into()).unwrap();
     let from = socket.local_addr().unwrap().as_socket_ipv4().unwrap();
     let raw = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::TCP)).unwrap();
-    raw.send_to(&stray(from, to), &to.into()).unwrap();
-    socket.set_read_timeout(Some(IN_VAIN)).unwrap();
-    socket.connect_timeout(&to.into(), IN_VAIN)?;
-    hear(socket)
+    raw.send_to(&stray_segment(from, to), &to.into()).unwrap();
+    socket.set_read_timeout(Some(SHORT_TIMEOUT)).unwrap();
+    socket.connect_timeout(&to.into(), SHORT_TIMEOUT)?;
+    read_reply(socket)
 }
 
 /// A segment of a connection that there never was. It is signed (RFC 2385), which nobody expects: so it is dropped, and answered by no reset.
-fn stray(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+fn stray_segment(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let mut segment = [from.port().to_be_bytes(), to.port().to_be_bytes()].concat();
     // What it says of sequences, its length in words of four bytes, ACK, a window, and room for the checksum.
     segment.extend([0, 0, 0, 1, 0, 0, 0, 1, 10 << 4, 0x10, 32, 0, 0, 0, 0, 0]);
     segment.extend(b"\x13\x12no key makes it\n\x01\x01");
     let (from, to) = (from.ip().octets(), to.ip().octets());
-    let whole = [&from[..], &to, &[0, 6, 0, 40], &segment].concat();
-    let words = whole.chunks(2);
+    let checksum_input = [&from[..], &to, &[0, 6, 0, 40], &segment].concat();
+    let words = checksum_input.chunks(2);
     let words = words.map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])));
     let mut sum: u32 = words.sum();
     while sum > 0xffff {

@@ -2,28 +2,28 @@
 
 use super::{
     backend::{Backend, on_each_backend},
-    fixture::{APP, World, check},
+    fixture::{APP, TestNetwork, check},
 };
 
 on_each_backend!(
-    a_pod_redirects_all_but_what_is_skipped_and_the_proxys_own,
-    a_connection_that_the_proxy_had_before_the_rules_lives_on,
-    nobody_gets_past_the_proxy_behind_a_segment_that_opens_nothing,
+    a_pod_redirects_all_but_skipped_traffic_and_proxy_ports,
+    existing_proxy_connections_survive_the_installation,
+    a_stray_segment_does_not_bypass_the_proxy,
     a_host_redirects_registered_ports_only,
 );
 
 const LISTENERS: &str = "0.0.0.0:4743 [::]:4743 0.0.0.0:4791 [::]:4791 0.0.0.0:8080 [::]:8080 0.0.0.0:9005 [::]:9005 0.0.0.0:22 [::]:22";
 
-fn world(backend: Backend, options: &str) -> Option<World> {
-    let mut world = World::new()?;
-    world.set(&format!("{options} {}", backend.option()));
-    world.listen_here(LISTENERS);
-    Some(world)
+fn setup(backend: Backend, options: &str) -> Option<TestNetwork> {
+    let mut net = TestNetwork::new()?;
+    net.install(&format!("{options} {}", backend.option()));
+    net.listen_local(LISTENERS);
+    Some(net)
 }
 
-fn a_pod_redirects_all_but_what_is_skipped_and_the_proxys_own(backend: Backend) {
+fn a_pod_redirects_all_but_skipped_traffic_and_proxy_ports(backend: Backend) {
     let options = "--skip-inbound-ports 22 --skip-sources 10.27.0.3/32";
-    let Some(world) = world(backend, options) else {
+    let Some(net) = setup(backend, options) else {
         return;
     };
     check(
@@ -41,38 +41,40 @@ fn a_pod_redirects_all_but_what_is_skipped_and_the_proxys_own(backend: Backend) 
             ("tcp 10.27.0.1:8080 10.27.0.3", "at 8080"),
             ("udp 10.27.0.1:8080", "at 8080"),
         ],
-        |what| world.ask_there(what),
+        |target| net.probe_remote(target),
     );
     check(
         &[
             ("tcp 10.27.0.1:8080", "at 8080"),
             ("tcp [fd27::1]:8080", "at 8080"),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
 }
 
-fn a_connection_that_the_proxy_had_before_the_rules_lives_on(backend: Backend) {
+fn existing_proxy_connections_survive_the_installation(backend: Backend) {
     for server in ["10.27.0.2:4700", "[fd27::2]:4700"] {
-        let Some(world) = World::new() else { return };
+        let Some(net) = TestNetwork::new() else {
+            return;
+        };
         assert_eq!(
-            world.ask_and_set(server, backend.option()),
+            net.probe_across_install(server, backend.option()),
             "late",
             "from {server}"
         );
     }
 }
 
-fn nobody_gets_past_the_proxy_behind_a_segment_that_opens_nothing(backend: Backend) {
-    let Some(world) = world(backend, "") else {
+fn a_stray_segment_does_not_bypass_the_proxy(backend: Backend) {
+    let Some(net) = setup(backend, "") else {
         return;
     };
-    let said = world.ask_after_stray("10.27.0.1:8080");
-    assert!(!said.starts_with("at 8080"), "{said}");
+    let reply = net.probe_after_stray("10.27.0.1:8080");
+    assert!(!reply.starts_with("at 8080"), "{reply}");
 }
 
 fn a_host_redirects_registered_ports_only(backend: Backend) {
-    let Some(world) = world(
+    let Some(net) = setup(
         backend,
         "--mode host --inbound-ports 8080,9000-9010 --skip-sources 10.27.0.3/32",
     ) else {
@@ -88,6 +90,6 @@ fn a_host_redirects_registered_ports_only(backend: Backend) {
             ("tcp 10.27.0.1:9005 10.27.0.3", "at 9005"),
             ("tcp 10.27.0.1:9011", "failed: Connection refused"),
         ],
-        |what| world.ask_there(what),
+        |target| net.probe_remote(target),
     );
 }

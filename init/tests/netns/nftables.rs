@@ -1,13 +1,15 @@
 //! `--check` against a native nftables table that was changed by hand.
 
-use super::{backend::Backend, fixture::World, rules::FULL};
+use super::{backend::Backend, fixture::TestNetwork, rules::FULL};
 
 #[test]
-fn check_names_each_change_and_a_new_run_repairs_it() {
-    let Some(world) = World::new() else { return };
+fn check_reports_each_change_and_a_new_run_repairs_it() {
+    let Some(net) = TestNetwork::new() else {
+        return;
+    };
     let options = format!("{FULL} --backend=nftables");
-    world.set(&options);
-    let intact = world.rules(Backend::Nftables);
+    net.install(&options);
+    let intact = net.rules(Backend::Nftables);
     for (change, expected) in [
         (
             "insert rule ip maille MAILLE_OUTBOUND return",
@@ -36,14 +38,14 @@ fn check_names_each_change_and_a_new_run_repairs_it() {
         ),
         ("flush ruleset", "IPv6: chain MAILLE_OUTBOUND is missing"),
     ] {
-        world.here(&format!("nft {change}"));
-        let (code, differences, _) = world.init(&format!("{options} --check"));
+        net.exec(&format!("nft {change}"));
+        let (code, differences, _) = net.init(&format!("{options} --check"));
         assert_eq!(code, 1, "after `{change}`");
         assert!(
             differences.contains(expected),
             "after `{change}`: {differences}"
         );
-        world.set(&options);
-        assert_eq!(world.rules(Backend::Nftables), intact, "after `{change}`");
+        net.install(&options);
+        assert_eq!(net.rules(Backend::Nftables), intact, "after `{change}`");
     }
 }

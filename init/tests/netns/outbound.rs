@@ -2,16 +2,16 @@
 
 use super::{
     backend::{Backend, on_each_backend},
-    fixture::{APP, PROXY, World, check},
+    fixture::{APP, PROXY, TestNetwork, check},
 };
 
 on_each_backend!(
-    a_pod_redirects_all_but_what_is_skipped_and_its_own,
+    a_pod_redirects_all_but_skipped_and_local_traffic,
     a_host_redirects_virtual_addresses_only,
     without_routes_a_connect_fails_before_it_could_be_redirected,
-    the_proxy_can_be_known_by_its_group,
+    the_proxy_can_be_identified_by_its_group,
     dns_goes_to_the_proxy_except_from_the_proxy,
-    only_questions_to_the_named_servers_go_to_the_proxy,
+    only_queries_to_the_listed_servers_go_to_the_proxy,
     a_namespace_with_no_address_but_loopback_reaches_virtual_addresses,
 );
 
@@ -21,17 +21,17 @@ const LISTENERS: &str = "127.0.0.1:4740 [::1]:4740 127.0.0.1:4753 [::1]:4753 127
 const SERVERS: &str =
     "10.27.0.2:80 10.27.0.2:22 10.27.0.3:80 10.27.0.2:53 [fd27::2]:80 [fd27::2]:22 [fd27::2]:53";
 
-fn world(backend: Backend, options: &str) -> Option<World> {
-    let mut world = World::new()?;
-    world.set(&format!("{options} {}", backend.option()));
-    world.listen_here(LISTENERS);
-    world.listen_there(SERVERS);
-    Some(world)
+fn setup(backend: Backend, options: &str) -> Option<TestNetwork> {
+    let mut net = TestNetwork::new()?;
+    net.install(&format!("{options} {}", backend.option()));
+    net.listen_local(LISTENERS);
+    net.listen_remote(SERVERS);
+    Some(net)
 }
 
-fn a_pod_redirects_all_but_what_is_skipped_and_its_own(backend: Backend) {
+fn a_pod_redirects_all_but_skipped_and_local_traffic(backend: Backend) {
     let options = "--skip-outbound-ports 22 --skip-destinations 10.27.0.3/32";
-    let Some(world) = world(backend, options) else {
+    let Some(net) = setup(backend, options) else {
         return;
     };
     check(
@@ -66,7 +66,7 @@ fn a_pod_redirects_all_but_what_is_skipped_and_its_own(backend: Backend) {
             ("udp 10.27.0.2:80", "at 80"),
             ("udp 10.27.0.2:53", "at 53"),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
     check(
         &[
@@ -74,12 +74,12 @@ fn a_pod_redirects_all_but_what_is_skipped_and_its_own(backend: Backend) {
             ("tcp [fd27::2]:80", "at 80"),
             ("tcp 10.27.0.1:8080", "at 8080"),
         ],
-        |what| world.ask_here(PROXY, what),
+        |target| net.probe_local(PROXY, target),
     );
 }
 
 fn a_host_redirects_virtual_addresses_only(backend: Backend) {
-    let Some(world) = world(backend, "--mode host") else {
+    let Some(net) = setup(backend, "--mode host") else {
         return;
     };
     check(
@@ -93,12 +93,12 @@ fn a_host_redirects_virtual_addresses_only(backend: Backend) {
             ("tcp [fd27::2]:22", "at 22"),
             ("tcp 10.27.0.1:8080", "at 8080"),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
 }
 
 fn without_routes_a_connect_fails_before_it_could_be_redirected(backend: Backend) {
-    let Some(world) = world(backend, "--mode host --no-routes") else {
+    let Some(net) = setup(backend, "--mode host --no-routes") else {
         return;
     };
     check(
@@ -109,52 +109,52 @@ fn without_routes_a_connect_fails_before_it_could_be_redirected(backend: Backend
                 "failed: Network is unreachable",
             ),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
 }
 
-fn the_proxy_can_be_known_by_its_group(backend: Backend) {
-    let Some(world) = world(backend, &format!("--proxy-gid {APP}")) else {
+fn the_proxy_can_be_identified_by_its_group(backend: Backend) {
+    let Some(net) = setup(backend, &format!("--proxy-gid {APP}")) else {
         return;
     };
-    check(&[("tcp 10.27.0.2:80", "at 80")], |what| {
-        world.ask_here(APP, what)
+    check(&[("tcp 10.27.0.2:80", "at 80")], |target| {
+        net.probe_local(APP, target)
     });
-    check(&[("tcp 10.27.0.2:80", "at 4740")], |what| {
-        world.ask_here(PROXY, what)
+    check(&[("tcp 10.27.0.2:80", "at 4740")], |target| {
+        net.probe_local(PROXY, target)
     });
 }
 
 fn dns_goes_to_the_proxy_except_from_the_proxy(backend: Backend) {
-    let Some(world) = world(backend, "--dns all --mode host") else {
+    let Some(net) = setup(backend, "--dns all --mode host") else {
         return;
     };
-    let questions = [
+    let queries = [
         "udp 10.27.0.2:53",
         "tcp 10.27.0.2:53",
         "udp [fd27::2]:53",
         "tcp [fd27::2]:53",
         "udp 127.0.0.53:53",
     ];
-    check(&questions.map(|question| (question, "at 4753")), |what| {
-        world.ask_here(APP, what)
+    check(&queries.map(|query| (query, "at 4753")), |target| {
+        net.probe_local(APP, target)
     });
     check(
-        &questions[..4]
+        &queries[..4]
             .iter()
-            .map(|question| (*question, "at 53"))
+            .map(|query| (*query, "at 53"))
             .collect::<Vec<_>>(),
-        |what| world.ask_here(PROXY, what),
+        |target| net.probe_local(PROXY, target),
     );
-    check(&[("udp 10.27.0.2:80", "at 80")], |what| {
-        world.ask_here(APP, what)
+    check(&[("udp 10.27.0.2:80", "at 80")], |target| {
+        net.probe_local(APP, target)
     });
 }
 
-fn only_questions_to_the_named_servers_go_to_the_proxy(backend: Backend) {
+fn only_queries_to_the_listed_servers_go_to_the_proxy(backend: Backend) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "nameserver 127.0.0.53\nnameserver fd27::2\n").unwrap();
-    let Some(world) = world(
+    let Some(net) = setup(
         backend,
         &format!(
             "--dns servers --resolv-conf {} --mode host",
@@ -171,15 +171,15 @@ fn only_questions_to_the_named_servers_go_to_the_proxy(backend: Backend) {
             // A local resolver's own questions.
             ("udp 10.27.0.2:53", "at 53"),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
 }
 
 fn a_namespace_with_no_address_but_loopback_reaches_virtual_addresses(backend: Backend) {
-    let Some(world) = world(backend, "") else {
+    let Some(net) = setup(backend, "") else {
         return;
     };
-    world.here("ip addr flush dev wire");
+    net.exec("ip addr flush dev wire");
     check(
         &[
             ("tcp 240.0.0.5:80", "at 4740 meant for 240.0.0.5:80"),
@@ -188,6 +188,6 @@ fn a_namespace_with_no_address_but_loopback_reaches_virtual_addresses(backend: B
                 "at 4740 meant for [fd4d:6169:6c6c:65::5]:80",
             ),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
 }

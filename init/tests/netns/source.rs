@@ -2,7 +2,7 @@
 
 use super::{
     backend::{Backend, on_each_backend},
-    fixture::{APP, PROXY, World, check},
+    fixture::{APP, PROXY, TestNetwork, check},
 };
 
 on_each_backend!(
@@ -14,16 +14,16 @@ on_each_backend!(
 const APPLICATION: &str = "10.27.0.1:8080 [fd27::1]:8080 127.0.0.1:9005 [::1]:9005";
 const HOST: &str = "--mode=host --inbound-ports=8080,8080,9000-9010,65000-65535,65535";
 
-fn world(backend: Backend, options: &str) -> Option<World> {
-    let mut world = World::new()?;
-    world.set(&format!("--preserve-source {options} {}", backend.option()));
-    world.listen_here(APPLICATION);
-    Some(world)
+fn setup(backend: Backend, options: &str) -> Option<TestNetwork> {
+    let mut net = TestNetwork::new()?;
+    net.install(&format!("--preserve-source {options} {}", backend.option()));
+    net.listen_local(APPLICATION);
+    Some(net)
 }
 
 fn replies_return_to_the_proxy(backend: Backend) {
     for options in ["", HOST, &format!("--proxy-gid={PROXY}")] {
-        let Some(world) = world(backend, options) else {
+        let Some(net) = setup(backend, options) else {
             return;
         };
         check(
@@ -50,40 +50,40 @@ fn replies_return_to_the_proxy(backend: Backend) {
                 ("127.0.0.1:9006 10.27.0.2", "failed: Connection refused"),
                 ("[::1]:9006 fd27::2", "failed: Connection refused"),
             ],
-            |what| world.ask_here(PROXY, &format!("transparent {what}")),
+            |target| net.probe_local(PROXY, &format!("transparent {target}")),
         );
     }
 }
 
 fn the_caller_and_the_proxy_can_use_the_same_port(backend: Backend) {
-    let Some(world) = world(backend, "") else {
+    let Some(net) = setup(backend, "") else {
         return;
     };
     for (mesh_port, connection) in [
         ("0.0.0.0:4743", "10.27.0.1:8080 10.27.0.2:5555"),
         ("[::]:4743", "[fd27::1]:8080 [fd27::2]:5555"),
     ] {
-        let received = world.ask_there_during(mesh_port, &format!("tcp {connection}"), || {
-            let answer = world.ask_here(PROXY, &format!("transparent {connection}"));
-            assert!(answer.starts_with("at 8080"), "{connection}: {answer}");
+        let received = net.probe_remote_during(mesh_port, &format!("tcp {connection}"), || {
+            let reply = net.probe_local(PROXY, &format!("transparent {connection}"));
+            assert!(reply.starts_with("at 8080"), "{connection}: {reply}");
         });
         assert_eq!(received, "late", "{connection}");
     }
 }
 
 fn other_traffic_is_unaffected(backend: Backend) {
-    let Some(mut world) = world(backend, "--skip-inbound-ports=8080") else {
+    let Some(mut net) = setup(backend, "--skip-inbound-ports=8080") else {
         return;
     };
-    world.listen_here("127.0.0.1:4740 0.0.0.0:4743");
-    world.listen_there("10.27.0.2:80 [fd27::2]:80");
+    net.listen_local("127.0.0.1:4740 0.0.0.0:4743");
+    net.listen_remote("10.27.0.2:80 [fd27::2]:80");
     check(
         &[
             ("tcp 10.27.0.1:8080", "at 8080"),
             ("tcp [fd27::1]:8080", "at 8080"),
             ("tcp 10.27.0.1:8081", "at 4743 meant for 10.27.0.1:8081"),
         ],
-        |what| world.ask_there(what),
+        |target| net.probe_remote(target),
     );
     check(
         &[
@@ -91,24 +91,26 @@ fn other_traffic_is_unaffected(backend: Backend) {
             ("tcp 10.27.0.2:80", "at 4740 meant for 10.27.0.2:80"),
             ("tcp 127.0.0.1:9005", "at 9005"),
         ],
-        |what| world.ask_here(APP, what),
+        |target| net.probe_local(APP, target),
     );
     check(
         &[("tcp 10.27.0.2:80", "at 80"), ("tcp [fd27::2]:80", "at 80")],
-        |what| world.ask_here(PROXY, what),
+        |target| net.probe_local(PROXY, target),
     );
 }
 
 #[test]
 fn policy_routing_is_checked_repaired_and_removed() {
-    let Some(world) = World::new() else { return };
-    world.here("ip rule add priority 9 fwmark 9 lookup 9");
-    world.set(HOST);
-    let without = world.routing();
+    let Some(net) = TestNetwork::new() else {
+        return;
+    };
+    net.exec("ip rule add priority 9 fwmark 9 lookup 9");
+    net.install(HOST);
+    let without = net.routing();
     let options = format!("{HOST} --preserve-source");
-    world.set(&options);
-    assert_eq!(world.init(&format!("{options} --check")).1, "");
-    let (_, differences, _) = world.init(&format!("{HOST} --check"));
+    net.install(&options);
+    assert_eq!(net.init(&format!("{options} --check")).1, "");
+    let (_, differences, _) = net.init(&format!("{HOST} --check"));
     assert!(
         differences.contains("IPv6: unexpected policy rule `fwmark 0x4a`"),
         "{differences}"
@@ -124,22 +126,22 @@ fn policy_routing_is_checked_repaired_and_removed() {
             "IPv4: the local route in table 2740 is missing",
         ),
     ] {
-        world.here(change);
-        let (code, differences, _) = world.init(&format!("{options} --check"));
+        net.exec(change);
+        let (code, differences, _) = net.init(&format!("{options} --check"));
         assert_eq!(code, 1, "after `{change}`");
         assert!(
             differences.contains(expected),
             "after `{change}`: {differences}"
         );
-        world.set(&options);
+        net.install(&options);
         assert_eq!(
-            world.init(&format!("{options} --check")).0,
+            net.init(&format!("{options} --check")).0,
             0,
             "after `{change}`"
         );
     }
     // The route is removed even if another program has deleted the rule.
-    world.here("ip -6 rule del lookup 2740");
-    world.set(HOST);
-    assert_eq!(world.routing(), without);
+    net.exec("ip -6 rule del lookup 2740");
+    net.install(HOST);
+    assert_eq!(net.routing(), without);
 }

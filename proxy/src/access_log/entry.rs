@@ -2,7 +2,7 @@
 
 use super::line;
 use super::writer::AccessLog;
-use crate::snapshot::LogForm;
+use crate::snapshot::AccessLogFormat;
 use http::header::{AsHeaderName, HOST, REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Version};
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-const TRACE: HeaderName = HeaderName::from_static("traceparent");
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Why there is no whole answer: the client did not wait for it.
 const CANCELLED: &str = "cancelled";
 /// The answer broke off.
@@ -20,7 +20,7 @@ const RESET: &str = "reset";
 
 /// Who called what.
 #[derive(Debug, Clone)]
-pub struct Caller {
+pub struct ConnectionInfo {
     /// The other end of the connection.
     pub address: SocketAddr,
     /// The verified identity; none for plain text.
@@ -31,14 +31,14 @@ pub struct Caller {
 
 /// A request or an opaque connection under way. Dropped, it is a line.
 #[derive(Debug)]
-pub struct Entry {
+pub struct AccessLogEntry {
     log: AccessLog,
-    form: LogForm,
+    format: AccessLogFormat,
     pub(super) time: Timestamp,
-    pub(super) begun: Instant,
-    pub(super) caller: Caller,
+    pub(super) started: Instant,
+    pub(super) caller: ConnectionInfo,
     /// None: an opaque connection.
-    pub(super) asked: Option<Asked>,
+    pub(super) request_info: Option<RequestInfo>,
     pub(super) status: Option<u16>,
     pub(super) grpc_status: Option<u32>,
     pub(super) first_byte: Option<Instant>,
@@ -53,7 +53,7 @@ pub struct Entry {
 
 /// What a request says. Copied: its own texts would hold on to the buffer that they were read into.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct RequestInfo {
     pub(super) protocol: &'static str,
     pub(super) method: Box<str>,
     pub(super) path: Option<Box<str>>,
@@ -66,10 +66,15 @@ pub(super) struct Asked {
 
 impl AccessLog {
     /// A request has come.
-    pub fn request<B>(&self, form: LogForm, caller: Caller, request: &Request<B>) -> Box<Entry> {
+    pub fn request<B>(
+        &self,
+        format: AccessLogFormat,
+        caller: ConnectionInfo,
+        request: &Request<B>,
+    ) -> Box<AccessLogEntry> {
         let (uri, headers) = (request.uri(), request.headers());
         let authority = uri.authority().map(|authority| authority.as_str().into());
-        let asked = Asked {
+        let request_info = RequestInfo {
             protocol: protocol(request.version()),
             method: request.method().as_str().into(),
             path: uri.path_and_query().map(|path| path.as_str().into()),
@@ -77,24 +82,33 @@ impl AccessLog {
             user_agent: header(headers, USER_AGENT),
             referer: header(headers, REFERER),
             request_id: header(headers, REQUEST_ID),
-            traceparent: header(headers, TRACE),
+            traceparent: header(headers, TRACEPARENT),
         };
-        self.entry(form, caller, Some(asked))
+        self.entry(format, caller, Some(request_info))
     }
 
     /// An opaque connection has come.
-    pub fn connection(&self, form: LogForm, caller: Caller) -> Box<Entry> {
-        self.entry(form, caller, None)
+    pub fn connection(
+        &self,
+        format: AccessLogFormat,
+        caller: ConnectionInfo,
+    ) -> Box<AccessLogEntry> {
+        self.entry(format, caller, None)
     }
 
-    fn entry(&self, form: LogForm, caller: Caller, asked: Option<Asked>) -> Box<Entry> {
-        Box::new(Entry {
+    fn entry(
+        &self,
+        format: AccessLogFormat,
+        caller: ConnectionInfo,
+        request_info: Option<RequestInfo>,
+    ) -> Box<AccessLogEntry> {
+        Box::new(AccessLogEntry {
             log: self.clone(),
-            form,
+            format,
             time: Timestamp::now(),
-            begun: Instant::now(),
+            started: Instant::now(),
             caller,
-            asked,
+            request_info,
             status: None,
             grpc_status: None,
             first_byte: None,
@@ -107,19 +121,19 @@ impl AccessLog {
     }
 }
 
-impl Entry {
+impl AccessLogEntry {
     /// A policy of this name has decided.
-    pub fn judged(&mut self, policy: Option<&str>) {
+    pub fn set_policy(&mut self, policy: Option<&str>) {
         self.policy = policy.map(Into::into);
     }
 
     /// A policy of this name would have refused it, if it were more than a rehearsal.
-    pub fn audited(&mut self, policy: Option<&str>) {
+    pub fn set_audit_policy(&mut self, policy: Option<&str>) {
         self.audit = policy.map(Into::into);
     }
 
     /// The head of the answer is there. `reason`: the proxy gives it itself.
-    pub fn answered<B>(&mut self, response: &http::Response<B>, reason: Option<&'static str>) {
+    pub fn set_response<B>(&mut self, response: &http::Response<B>, reason: Option<&'static str>) {
         self.status = Some(response.status().as_u16());
         self.reason = reason;
         if reason.is_none() {
@@ -128,34 +142,34 @@ impl Entry {
     }
 
     /// It was gRPC and ended with this status.
-    pub fn grpc(&mut self, status: u32) {
+    pub fn set_grpc_status(&mut self, status: u32) {
         self.grpc_status = Some(status);
     }
 
     /// The proxy ends it.
-    pub fn ended(&mut self, reason: &'static str) {
+    pub fn set_reason(&mut self, reason: &'static str) {
         self.reason = Some(reason);
     }
 
     /// The answer did not come to its end.
-    pub fn broke_off(&mut self) {
+    pub fn mark_reset(&mut self) {
         self.reason.get_or_insert(RESET);
     }
 
     /// The client did not take the answer to its end.
-    pub fn cancelled(&mut self) {
+    pub fn mark_cancelled(&mut self) {
         self.reason.get_or_insert(CANCELLED);
     }
 }
 
-impl Drop for Entry {
+impl Drop for AccessLogEntry {
     fn drop(&mut self) {
-        if self.asked.is_some() && self.status.is_none() {
-            self.cancelled();
+        if self.request_info.is_some() && self.status.is_none() {
+            self.mark_cancelled();
         }
-        self.log.write(match self.form {
-            LogForm::Apache => line::apache(self),
-            LogForm::Json => line::json(self),
+        self.log.write(match self.format {
+            AccessLogFormat::Apache => line::apache(self),
+            AccessLogFormat::Json => line::json(self),
         });
     }
 }
@@ -170,11 +184,11 @@ fn protocol(version: Version) -> &'static str {
 }
 
 fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Box<str>> {
-    headers.get(name).map(text)
+    headers.get(name).map(header_text)
 }
 
 /// What is no UTF-8 is taken byte by byte, as Latin 1.
-fn text(value: &HeaderValue) -> Box<str> {
+fn header_text(value: &HeaderValue) -> Box<str> {
     let bytes = value.as_bytes();
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),

@@ -1,19 +1,19 @@
 //! A line's text. Whatever a client sends, it stays one line, and what it sends stays within its own field.
 
-use super::entry::{Asked, Entry};
+use super::entry::{AccessLogEntry, RequestInfo};
 use serde::Serialize;
 use std::io::Write;
 use tokio::time::Instant;
 
 /// What most lines take.
-const USUAL: usize = 512;
+const LINE_CAPACITY: usize = 512;
 /// What stands where there is nothing, as in Apache's own logs.
-const NOTHING: &str = "-";
+const MISSING: &str = "-";
 
 /// An object of the fields that there are.
-struct Object(Vec<u8>);
+struct JsonObject(Vec<u8>);
 
-impl Object {
+impl JsonObject {
     fn put(&mut self, name: &str, value: impl Serialize) {
         self.0.push(if self.0.is_empty() { b'{' } else { b',' });
         // Writing to memory cannot fail, and neither can texts and numbers as JSON.
@@ -22,7 +22,7 @@ impl Object {
         serde_json::to_writer(&mut self.0, &value).ok();
     }
 
-    fn put_known(&mut self, name: &str, value: Option<impl Serialize>) {
+    fn put_optional(&mut self, name: &str, value: Option<impl Serialize>) {
         if let Some(value) = value {
             self.put(name, value);
         }
@@ -30,50 +30,51 @@ impl Object {
 }
 
 /// One object.
-pub(super) fn json(entry: &Entry) -> Vec<u8> {
-    let (caller, asked) = (&entry.caller, entry.asked.as_ref());
-    let millis = |end: Instant| end.duration_since(entry.begun).as_millis();
-    let known = |field: fn(&Asked) -> &Option<Box<str>>| asked.and_then(|one| field(one).as_ref());
-    let mut line = Object(Vec::with_capacity(USUAL));
+pub(super) fn json(entry: &AccessLogEntry) -> Vec<u8> {
+    let (caller, request) = (&entry.caller, entry.request_info.as_ref());
+    let millis = |end: Instant| end.duration_since(entry.started).as_millis();
+    let request_field =
+        |field: fn(&RequestInfo) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
+    let mut line = JsonObject(Vec::with_capacity(LINE_CAPACITY));
     line.put("time", format_args!("{:.3}", entry.time));
     line.put("service", &caller.service);
-    line.put("protocol", asked.map_or("tcp", |one| one.protocol));
-    line.put_known("method", asked.map(|one| &one.method));
-    line.put_known("path", known(|one| &one.path));
-    line.put_known("host", known(|one| &one.host));
-    line.put_known("status", entry.status);
-    line.put_known("grpc_status", entry.grpc_status);
-    line.put_known("reason", entry.reason);
-    line.put_known("policy", entry.policy.as_ref());
-    line.put_known("audit", entry.audit.as_ref());
+    line.put("protocol", request.map_or("tcp", |r| r.protocol));
+    line.put_optional("method", request.map(|r| &r.method));
+    line.put_optional("path", request_field(|r| &r.path));
+    line.put_optional("host", request_field(|r| &r.host));
+    line.put_optional("status", entry.status);
+    line.put_optional("grpc_status", entry.grpc_status);
+    line.put_optional("reason", entry.reason);
+    line.put_optional("policy", entry.policy.as_ref());
+    line.put_optional("audit", entry.audit.as_ref());
     line.put("client", caller.address);
-    line.put_known("peer", caller.peer.as_ref());
+    line.put_optional("peer", caller.peer.as_ref());
     line.put("tls", caller.peer.as_ref().map_or("none", |_| "mesh"));
     line.put("bytes_in", entry.received.get());
     line.put("bytes_out", entry.sent.get());
     line.put("duration_ms", millis(Instant::now()));
-    line.put_known("first_byte_ms", entry.first_byte.map(millis));
-    line.put_known("user_agent", known(|one| &one.user_agent));
-    line.put_known("request_id", known(|one| &one.request_id));
-    line.put_known("traceparent", known(|one| &one.traceparent));
+    line.put_optional("first_byte_ms", entry.first_byte.map(millis));
+    line.put_optional("user_agent", request_field(|r| &r.user_agent));
+    line.put_optional("request_id", request_field(|r| &r.request_id));
+    line.put_optional("traceparent", request_field(|r| &r.traceparent));
     line.0.extend(b"}\n");
     line.0
 }
 
 /// As in Apache's combined log; the user is the client's identity.
-pub(super) fn apache(entry: &Entry) -> Vec<u8> {
-    let (caller, asked) = (&entry.caller, entry.asked.as_ref());
-    let mut line = Vec::with_capacity(USUAL);
-    let peer = caller.peer.as_deref().unwrap_or(NOTHING);
+pub(super) fn apache(entry: &AccessLogEntry) -> Vec<u8> {
+    let (caller, request) = (&entry.caller, entry.request_info.as_ref());
+    let mut line = Vec::with_capacity(LINE_CAPACITY);
+    let peer = caller.peer.as_deref().unwrap_or(MISSING);
     let time = entry.time.strftime("%d/%b/%Y:%H:%M:%S +0000");
     // Writing to memory cannot fail.
     write!(line, "{} - {peer} [{time}] \"", caller.address.ip()).ok();
-    match asked {
-        Some(asked) => {
-            let path = asked.path.as_deref().unwrap_or(NOTHING);
-            write!(line, "{} ", asked.method).ok();
-            quoted(&mut line, path);
-            write!(line, " {}\" ", asked.protocol).ok();
+    match request {
+        Some(request) => {
+            let path = request.path.as_deref().unwrap_or(MISSING);
+            write!(line, "{} ", request.method).ok();
+            push_escaped(&mut line, path);
+            write!(line, " {}\" ", request.protocol).ok();
         }
         None => write!(line, "CONNECT {} TCP\" ", caller.service).unwrap_or_default(),
     }
@@ -83,11 +84,11 @@ pub(super) fn apache(entry: &Entry) -> Vec<u8> {
     }
     write!(line, "{}", entry.sent.get()).ok();
     for field in [
-        asked.and_then(|one| one.referer.as_ref()),
-        asked.and_then(|one| one.user_agent.as_ref()),
+        request.and_then(|r| r.referer.as_ref()),
+        request.and_then(|r| r.user_agent.as_ref()),
     ] {
         line.extend(b" \"");
-        quoted(&mut line, field.map_or(NOTHING, |text| text));
+        push_escaped(&mut line, field.map_or(MISSING, |text| text));
         line.push(b'"');
     }
     line.push(b'\n');
@@ -95,7 +96,7 @@ pub(super) fn apache(entry: &Entry) -> Vec<u8> {
 }
 
 /// Without an end of its quotes in it.
-fn quoted(line: &mut Vec<u8>, text: &str) {
+fn push_escaped(line: &mut Vec<u8>, text: &str) {
     for byte in text.bytes() {
         match byte {
             b'"' | b'\\' => line.extend([b'\\', byte]),

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Bytes that may wait to be written: a second of some ten thousand requests. What comes when it is full is dropped and counted.
-const WAITING: usize = 4 * 1024 * 1024;
+const MAX_QUEUED_BYTES: usize = 4 * 1024 * 1024;
 /// For so long lines gather before they are written at once: a thread that woke for each would cost as much as the request.
-const GATHERING: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// What takes the lines.
 pub(crate) trait Output: Write + Send + Debug {}
@@ -33,7 +33,7 @@ struct Shared {
     /// Until there is a line to write.
     output: Mutex<Option<Box<dyn Output>>>,
     /// Bytes in the queue.
-    waiting: AtomicUsize,
+    queued_bytes: AtomicUsize,
     written: Counter,
     dropped: Counter,
 }
@@ -48,16 +48,16 @@ enum Queued {
 impl AccessLog {
     /// To standard output. Its last lines are written before the process's tasks end.
     pub fn new(metrics: &Metrics, tasks: &Tasks) -> Self {
-        let log = Self::to(metrics, io::stdout());
-        let (stopping, last) = (tasks.stopping(), log.clone());
-        tasks.vital("access log", async move {
+        let log = Self::with_output(metrics, io::stdout());
+        let (stopping, flusher) = (tasks.stopping(), log.clone());
+        tasks.spawn_vital("access log", async move {
             stopping.cancelled().await;
-            last.flush().await;
+            flusher.flush().await;
         });
         log
     }
 
-    pub(crate) fn to(metrics: &Metrics, output: impl Output + 'static) -> Self {
+    pub(crate) fn with_output(metrics: &Metrics, output: impl Output + 'static) -> Self {
         let (written, dropped) = (Counter::default(), Counter::default());
         metrics.register(|registry| {
             let help = "Access log lines written";
@@ -68,7 +68,7 @@ impl AccessLog {
         let shared = Shared {
             queue: OnceLock::new(),
             output: Mutex::new(Some(Box::new(output))),
-            waiting: AtomicUsize::new(0),
+            queued_bytes: AtomicUsize::new(0),
             written,
             dropped,
         };
@@ -80,15 +80,15 @@ impl AccessLog {
     /// Has a line written, soon. It ends with its newline.
     pub(super) fn write(&self, line: Vec<u8>) {
         let (shared, size) = (&self.shared, line.len());
-        if shared.waiting.fetch_add(size, Ordering::Relaxed) + size > WAITING {
-            shared.waiting.fetch_sub(size, Ordering::Relaxed);
+        if shared.queued_bytes.fetch_add(size, Ordering::Relaxed) + size > MAX_QUEUED_BYTES {
+            shared.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             shared.dropped.inc();
             return;
         }
         let queue = shared.queue.get_or_init(|| self.start());
         if queue.send(Queued::Line(line)).is_err() {
             // There is no thread: it could not be started.
-            shared.waiting.fetch_sub(size, Ordering::Relaxed);
+            shared.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             shared.dropped.inc();
         }
     }
@@ -127,10 +127,10 @@ impl AccessLog {
     }
 
     fn run(&self, queue: &Receiver<Queued>, mut out: Box<dyn Output>) {
-        let (mut text, mut lines, mut told) = (Vec::new(), 0, Vec::new());
+        let (mut text, mut lines, mut waiters) = (Vec::new(), 0, Vec::new());
         while let Ok(first) = queue.recv() {
             if matches!(first, Queued::Line(_)) {
-                std::thread::sleep(GATHERING);
+                std::thread::sleep(BATCH_DELAY);
             }
             for queued in std::iter::once(first).chain(queue.try_iter()) {
                 match queued {
@@ -138,9 +138,9 @@ impl AccessLog {
                         text.extend(line);
                         lines += 1;
                     }
-                    Queued::Flush(done) => told.push(done),
+                    Queued::Flush(done) => waiters.push(done),
                 }
-                if text.len() >= WAITING {
+                if text.len() >= MAX_QUEUED_BYTES {
                     break;
                 }
             }
@@ -152,10 +152,12 @@ impl AccessLog {
                     self.shared.dropped.inc_by(lines)
                 }
             };
-            self.shared.waiting.fetch_sub(text.len(), Ordering::Relaxed);
+            self.shared
+                .queued_bytes
+                .fetch_sub(text.len(), Ordering::Relaxed);
             lines = 0;
             text = Vec::new();
-            for done in told.drain(..) {
+            for done in waiters.drain(..) {
                 // Whoever asked has waited long enough.
                 done.send(()).ok();
             }
@@ -171,9 +173,9 @@ mod tests {
 
     /// Takes a line when the test has taken the one before.
     #[derive(Debug)]
-    struct Slow(SyncSender<usize>);
+    struct BlockingOutput(SyncSender<usize>);
 
-    impl Write for Slow {
+    impl Write for BlockingOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.send(bytes.len()).map_err(io::Error::other)?;
             Ok(bytes.len())
@@ -185,19 +187,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_takes_is_dropped_and_counted_and_later_lines_come_through() {
-        let (sender, taken) = std::sync::mpsc::sync_channel(0);
-        let log = AccessLog::to(&Metrics::new(), Slow(sender));
-        let line = vec![b'x'; WAITING / 4];
+    async fn full_queue_drops_and_counts_lines_then_recovers() {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(0);
+        let log = AccessLog::with_output(&Metrics::new(), BlockingOutput(sender));
+        let line = vec![b'x'; MAX_QUEUED_BYTES / 4];
         for _ in 0..8 {
             log.write(line.clone());
         }
         assert_eq!(log.shared.dropped.get(), 4);
-        std::thread::spawn(move || taken.iter().count());
+        std::thread::spawn(move || receiver.iter().count());
         log.flush().await;
         log.write(line.clone());
         log.flush().await;
         assert_eq!(log.shared.written.get(), 5);
-        assert_eq!(log.shared.waiting.load(Ordering::Relaxed), 0);
+        assert_eq!(log.shared.queued_bytes.load(Ordering::Relaxed), 0);
     }
 }

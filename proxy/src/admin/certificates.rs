@@ -22,12 +22,12 @@ pub(super) fn certificates(credentials: Option<&Credentials>) -> Value {
         "notBefore": time(current.not_before),
         "notAfter": time(current.not_after),
         "renewAt": time(current.renew_at),
-        "chain": current.chain.iter().map(|der| one(der)).collect::<Vec<_>>(),
-        "roots": current.roots.iter().map(|der| one(der)).collect::<Vec<_>>(),
+        "chain": current.chain.iter().map(|der| describe(der)).collect::<Vec<_>>(),
+        "roots": current.roots.iter().map(|der| describe(der)).collect::<Vec<_>>(),
     })
 }
 
-fn one(der: &[u8]) -> Value {
+fn describe(der: &[u8]) -> Value {
     let fingerprint = hex::encode(digest(&SHA256, der));
     let Ok((_, parsed)) = X509Certificate::from_der(der) else {
         return json!({ "sha256": fingerprint, "problem": "cannot be read" });

@@ -3,8 +3,8 @@
 mod route;
 
 use crate::snapshot::{
-    Backends, Balancing, Cluster, Endpoint, HashKey, HeaderChanges, Host, Inbound, InboundPort,
-    Listener, Named, Pattern, Roots, Rule, Snapshot,
+    Backends, Balancing, Cluster, Endpoint, HashKey, HeaderChanges, Host, InboundPort,
+    InboundResource, Listener, Pattern, ResourceMap, Roots, Rule, Snapshot,
 };
 use serde_json::{Map, Value, json};
 use std::fmt::Debug;
@@ -16,25 +16,25 @@ pub(super) fn dump(snapshot: &Snapshot) -> Value {
         "incarnation": snapshot.incarnation,
         "index": snapshot.index,
         "inbound": snapshot.inbound.as_deref().map(inbound),
-        "listeners": named(&snapshot.listeners, listener),
-        "routes": named(&snapshot.routes, route::routes),
-        "clusters": named(&snapshot.clusters, cluster),
-        "endpoints": named(&snapshot.endpoints, |all| {
-            all.endpoints.iter().map(endpoint).collect()
+        "listeners": by_name(&snapshot.listeners, listener),
+        "routes": by_name(&snapshot.routes, route::routes),
+        "clusters": by_name(&snapshot.clusters, cluster),
+        "endpoints": by_name(&snapshot.endpoints, |items| {
+            items.endpoints.iter().map(endpoint).collect()
         }),
-        "hosts": named(&snapshot.hosts, host),
-        "roots": named(&snapshot.roots, roots),
+        "hosts": by_name(&snapshot.hosts, host),
+        "roots": by_name(&snapshot.roots, roots),
     })
 }
 
-fn named<T>(all: &Named<T>, show: impl Fn(&T) -> Value) -> Value {
+fn by_name<T>(items: &ResourceMap<T>, show: impl Fn(&T) -> Value) -> Value {
     let entry =
-        |(name, one): (&std::sync::Arc<str>, &std::sync::Arc<T>)| (name.to_string(), show(one));
-    Value::Object(all.iter().map(entry).collect::<Map<_, _>>())
+        |(name, item): (&std::sync::Arc<str>, &std::sync::Arc<T>)| (name.to_string(), show(item));
+    Value::Object(items.iter().map(entry).collect::<Map<_, _>>())
 }
 
 /// An enum's variant, in small letters.
-fn word(value: impl Debug) -> Value {
+fn variant_name(value: impl Debug) -> Value {
     format!("{value:?}").to_lowercase().into()
 }
 
@@ -42,11 +42,11 @@ fn seconds(duration: Duration) -> Value {
     format!("{}s", duration.as_secs_f64()).into()
 }
 
-fn inbound(inbound: &Inbound) -> Value {
+fn inbound(inbound: &InboundResource) -> Value {
     let ports = inbound.ports.iter();
-    let ports = ports.map(|(number, one)| (number.to_string(), port(one)));
+    let ports = ports.map(|(number, item)| (number.to_string(), port(item)));
     let upstreams = inbound.upstreams.iter();
-    let upstreams = upstreams.map(|one| json!({ "listen": one.listen, "target": *one.target }));
+    let upstreams = upstreams.map(|item| json!({ "listen": item.listen, "target": *item.target }));
     json!({
         "namespace": *inbound.namespace,
         "workload": *inbound.workload,
@@ -59,8 +59,8 @@ fn inbound(inbound: &Inbound) -> Value {
 
 fn port(port: &InboundPort) -> Value {
     json!({
-        "protocol": word(port.protocol),
-        "mtls": word(port.mtls),
+        "protocol": variant_name(port.protocol),
+        "mtls": variant_name(port.mtls),
         "defaultDeny": port.default_deny,
         "auditedBy": port.audited_by.as_deref(),
         "rules": port.rules.iter().map(rule).collect::<Vec<_>>(),
@@ -70,7 +70,7 @@ fn port(port: &InboundPort) -> Value {
 fn rule(rule: &Rule) -> Value {
     let patterns = |list: &[Pattern]| list.iter().map(pattern).collect::<Vec<_>>();
     json!({
-        "action": word(rule.action),
+        "action": variant_name(rule.action),
         "policy": *rule.policy,
         "identities": patterns(&rule.identities),
         "namespaces": rule.namespaces.iter().map(|text| &**text).collect::<Vec<_>>(),
@@ -91,33 +91,33 @@ fn listener(listener: &Listener) -> Value {
         "namespace": *listener.namespace,
         "service": *listener.service,
         "port": listener.port,
-        "protocol": word(listener.protocol),
+        "protocol": variant_name(listener.protocol),
         "routes": listener.routes.as_deref(),
         "opaque": listener.opaque.as_deref().map(backends),
     })
 }
 
-fn backends(all: &Backends) -> Value {
-    let one = |one: &crate::snapshot::Backend| {
+fn backends(items: &Backends) -> Value {
+    let item = |item: &crate::snapshot::Backend| {
         json!({
-            "cluster": *one.cluster,
-            "weight": one.weight,
-            "requestHeaders": headers(&one.request_headers),
-            "responseHeaders": headers(&one.response_headers),
+            "cluster": *item.cluster,
+            "weight": item.weight,
+            "requestHeaders": headers(&item.request_headers),
+            "responseHeaders": headers(&item.response_headers),
         })
     };
-    all.backends.iter().map(one).collect()
+    items.backends.iter().map(item).collect()
 }
 
 fn headers(changes: &HeaderChanges) -> Value {
     if changes.is_empty() {
         return Value::Null;
     }
-    let set = changes.set.iter().map(|one| {
+    let set = changes.set.iter().map(|item| {
         json!({
-            "name": one.name.as_str(),
-            "value": String::from_utf8_lossy(one.value.as_bytes()),
-            "append": one.append,
+            "name": item.name.as_str(),
+            "value": String::from_utf8_lossy(item.value.as_bytes()),
+            "append": item.append,
         })
     });
     json!({
@@ -138,14 +138,14 @@ fn cluster(cluster: &Cluster) -> Value {
         HashKey::Client => "client address",
         HashKey::Header(name) => name.as_str(),
     });
-    let outlier = cluster.outlier.as_ref().map(|one| {
+    let outlier = cluster.outlier.as_ref().map(|item| {
         json!({
-            "consecutive5xx": one.consecutive_5xx,
-            "consecutiveGatewayFailure": one.consecutive_gateway_failure,
-            "interval": seconds(one.interval),
-            "baseEjectionTime": seconds(one.base_ejection_time),
-            "maxEjectionTime": seconds(one.max_ejection_time),
-            "maxEjectionPercent": one.max_ejection_percent,
+            "consecutive5xx": item.consecutive_5xx,
+            "consecutiveGatewayFailure": item.consecutive_gateway_failure,
+            "interval": seconds(item.interval),
+            "baseEjectionTime": seconds(item.base_ejection_time),
+            "maxEjectionTime": seconds(item.max_ejection_time),
+            "maxEjectionPercent": item.max_ejection_percent,
         })
     });
     let limits = &cluster.limits;
@@ -167,18 +167,18 @@ fn cluster(cluster: &Cluster) -> Value {
     })
 }
 
-fn endpoint(one: &Endpoint) -> Value {
+fn endpoint(item: &Endpoint) -> Value {
     json!({
-        "address": one.address,
-        "namespace": *one.namespace,
-        "workload": *one.workload,
-        "region": *one.locality.region,
-        "zone": *one.locality.zone,
-        "priority": one.priority,
-        "health": word(one.health),
-        "weight": one.weight,
-        "meshPort": one.mesh.as_ref().map(|mesh| mesh.port),
-        "identity": one.mesh.as_ref().map(|mesh| &*mesh.identity),
+        "address": item.address,
+        "namespace": *item.namespace,
+        "workload": *item.workload,
+        "region": *item.locality.region,
+        "zone": *item.locality.zone,
+        "priority": item.priority,
+        "health": variant_name(item.health),
+        "weight": item.weight,
+        "meshPort": item.mesh.as_ref().map(|mesh| mesh.port),
+        "identity": item.mesh.as_ref().map(|mesh| &*mesh.identity),
     })
 }
 

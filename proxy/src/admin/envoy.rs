@@ -1,6 +1,6 @@
 //! The Envoy that an agent stands beside: what it has counted, asked anew for every scrape.
 
-use crate::metrics::{Metrics, counted_by_envoy, envoy_query};
+use crate::metrics::{Metrics, envoy_stats_path, parse_envoy_stats};
 use ::http::{Request, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;
@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// It answers in milliseconds; a scraper waits ten seconds for all of us.
-const LIMIT: Duration = Duration::from_secs(2);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An Envoy that calls a thousand services says half of this.
-const TEXT_LIMIT: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// What became of a question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-enum Outcome {
+enum ScrapeOutcome {
     /// It has answered.
     Told,
     /// It is not there, or has answered with something else.
@@ -30,64 +30,64 @@ enum Outcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Labels {
-    outcome: Outcome,
+struct ScrapeLabels {
+    outcome: ScrapeOutcome,
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Where its administration is.
 #[derive(Debug)]
-pub struct Envoy {
+pub struct EnvoyScraper {
     address: SocketAddr,
-    outcomes: Family<Labels, Counter>,
+    outcomes: Family<ScrapeLabels, Counter>,
 }
 
-impl Envoy {
+impl EnvoyScraper {
     /// An Envoy with its administration at this address.
     pub fn new(address: SocketAddr, metrics: &Metrics) -> Self {
-        let outcomes: Family<Labels, Counter> = Family::default();
+        let outcomes: Family<ScrapeLabels, Counter> = Family::default();
         let help = "Scrapes of Envoy's statistics, by outcome";
         metrics.register(|registry| registry.register("envoy_scrapes", help, outcomes.clone()));
         Self { address, outcomes }
     }
 
     /// What it has counted so far; `None` where it does not say.
-    pub(super) async fn counted(&self) -> Option<Metrics> {
-        let (outcome, counted) = match tokio::time::timeout(LIMIT, self.ask()).await {
-            Ok(Ok(text)) => (Outcome::Told, Some(counted_by_envoy(&text))),
+    pub(super) async fn scrape(&self) -> Option<Metrics> {
+        let (outcome, scraped) = match tokio::time::timeout(SCRAPE_TIMEOUT, self.fetch()).await {
+            Ok(Ok(text)) => (ScrapeOutcome::Told, Some(parse_envoy_stats(&text))),
             Ok(Err(error)) => {
                 tracing::debug!(address = %self.address, error, "cannot scrape Envoy's statistics");
-                (Outcome::Unavailable, None)
+                (ScrapeOutcome::Unavailable, None)
             }
-            Err(_) => (Outcome::Late, None),
+            Err(_) => (ScrapeOutcome::Late, None),
         };
-        self.outcomes.get_or_create(&Labels { outcome }).inc();
-        counted
+        self.outcomes.get_or_create(&ScrapeLabels { outcome }).inc();
+        scraped
     }
 
-    async fn ask(&self) -> Result<String, AnyError> {
+    async fn fetch(&self) -> Result<String, AnyError> {
         let stream = TcpStream::connect(self.address).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let request = Request::get(envoy_query())
+        let request = Request::get(envoy_stats_path())
             .header(header::HOST, self.address.to_string())
             .body(Empty::<Bytes>::new())?;
-        let asking = async {
+        let fetching = async {
             let response = sender.send_request(request).await?;
             let status = response.status();
             if !status.is_success() {
                 return Err(format!("Envoy returned HTTP status {status}").into());
             }
-            let text = Limited::new(response.into_body(), TEXT_LIMIT)
+            let text = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
                 .collect()
                 .await?;
             Ok(String::from_utf8(text.to_bytes().into())?)
         };
-        let mut asking = std::pin::pin!(asking);
+        let mut fetching = std::pin::pin!(fetching);
         tokio::select! {
-            answer = &mut asking => answer,
+            result = &mut fetching => result,
             // The connection may end before the answer's last part is taken over.
-            _ended = connection => asking.await,
+            _closed = connection => fetching.await,
         }
     }
 }
@@ -101,15 +101,15 @@ mod tests {
     /// What an Envoy at this address comes to, and that it was counted.
     async fn check(address: SocketAddr, outcome: &str) {
         let metrics = Metrics::new();
-        let counted = Envoy::new(address, &metrics).counted().await;
-        assert!(counted.is_none(), "{outcome}");
+        let scraped = EnvoyScraper::new(address, &metrics).scrape().await;
+        assert!(scraped.is_none(), "{outcome}");
         let series = format!("maille_envoy_scrapes_total{{outcome=\"{outcome}\"}} 1\n");
         let text = metrics.encode().unwrap();
         assert!(text.contains(&series), "{text}");
     }
 
     #[tokio::test]
-    async fn an_envoy_that_is_away_or_silent_is_counted_as_such() {
+    async fn unreachable_or_slow_envoy_is_counted_by_outcome() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         check(address, "Late").await;

@@ -1,8 +1,8 @@
 //! The small HTTP server under both ports.
 
-use super::pages::{Admin, Scope, text};
-use crate::config::Bind;
-use crate::net::{self, Owner, Owners, is_welcome};
+use super::pages::{Admin, AdminScope, text};
+use crate::config::BindAddress;
+use crate::net::{self, SockDiag, SocketOwner, is_trusted_uid};
 use crate::supervise::Tasks;
 use ::http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -22,11 +22,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 /// Connections at once on one port: a scraper, probes and a person or two.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// For a client to send a request's head, then for its body, then to read the answer. Who takes longer makes room for another.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest body is a log level.
-const BODY_LIMIT: usize = 4 * 1024;
+const MAX_BODY_BYTES: usize = 4 * 1024;
 
 /// An address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
@@ -42,8 +42,8 @@ pub struct BindError {
 /// Binds every address and starts serving. A v6 address that is only there by default may be missing.
 pub fn bind(
     field: &'static str,
-    binds: &[Bind],
-    scope: Scope,
+    binds: &[BindAddress],
+    scope: AdminScope,
     admin: &Arc<Admin>,
     tasks: &Tasks,
 ) -> Result<(), BindError> {
@@ -53,7 +53,7 @@ pub fn bind(
             Ok(listener) => {
                 info!(%address, "listening on {field}");
                 let serving = serve(listener, address, scope, Arc::clone(admin), tasks.clone());
-                tasks.vital(field, serving);
+                tasks.spawn_vital(field, serving);
             }
             Err(error) if !bind.required => {
                 warn!(%address, %error, "cannot listen on an optional address of {field}; skipping it");
@@ -73,12 +73,12 @@ pub fn bind(
 async fn serve(
     listener: TcpListener,
     address: SocketAddr,
-    scope: Scope,
+    scope: AdminScope,
     admin: Arc<Admin>,
     tasks: Tasks,
 ) {
     let stopping = tasks.stopping();
-    let connections = Arc::new(Semaphore::new(CONNECTIONS));
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let (stream, caller) = tokio::select! {
             () = stopping.cancelled() => return,
@@ -88,12 +88,12 @@ async fn serve(
         let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
             continue;
         };
-        let scope = scope_of(caller, address, scope);
+        let scope = caller_scope(caller, address, scope);
         let (admin, stopping) = (Arc::clone(&admin), stopping.clone());
         tasks.spawn(async move {
             tokio::select! {
                 () = stopping.cancelled() => {}
-                () = connection(stream, PATIENCE, scope, admin) => {}
+                () = serve_request(stream, CLIENT_TIMEOUT, scope, admin) => {}
             }
             drop(permit);
         });
@@ -101,44 +101,44 @@ async fn serve(
 }
 
 /// What a caller is served. The kernel is asked anew for each: they are few, and mostly nobody calls at all.
-fn scope_of(caller: SocketAddr, address: SocketAddr, scope: Scope) -> Scope {
-    if scope != Scope::Host {
+fn caller_scope(caller: SocketAddr, address: SocketAddr, scope: AdminScope) -> AdminScope {
+    if scope != AdminScope::Host {
         return scope;
     }
-    let own = rustix::process::geteuid().as_raw();
-    match Owners::new().and_then(|owners| owners.exact(caller, address)) {
-        Ok(Owner::User(uid, _)) if is_welcome(uid, own) => Scope::Loopback,
-        Ok(_) => Scope::Host,
+    let own_uid = rustix::process::geteuid().as_raw();
+    match SockDiag::new().and_then(|owners| owners.owner(caller, address)) {
+        Ok(SocketOwner::User(uid, _)) if is_trusted_uid(uid, own_uid) => AdminScope::Loopback,
+        Ok(_) => AdminScope::Host,
         Err(error) => {
             debug!(%error, "cannot determine the caller's user; allowing read-only admin requests");
-            Scope::Host
+            AdminScope::Host
         }
     }
 }
 
 /// Serves one request, within `limit` for each thing that its client has to do. Whoever has had an answer holds no place.
-pub(super) async fn connection(
+pub(super) async fn serve_request(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limit: Duration,
-    scope: Scope,
+    scope: AdminScope,
     admin: Arc<Admin>,
 ) {
-    let answered = Arc::new(Notify::new());
-    let told = Arc::clone(&answered);
+    let responded = Arc::new(Notify::new());
+    let notify = Arc::clone(&responded);
     let service = service_fn(move |request: Request<Incoming>| {
-        let (admin, told) = (Arc::clone(&admin), Arc::clone(&told));
+        let (admin, notify) = (Arc::clone(&admin), Arc::clone(&notify));
         async move {
             let (head, body) = request.into_parts();
-            let body = Limited::new(body, BODY_LIMIT).collect();
+            let body = Limited::new(body, MAX_BODY_BYTES).collect();
             let response = match timeout(limit, body).await {
-                Ok(Ok(body)) => admin.answer(scope, &head, &body.to_bytes()).await,
+                Ok(Ok(body)) => admin.handle(scope, &head, &body.to_bytes()).await,
                 Ok(Err(error)) => text(400, format!("cannot read the request body: {error}\n")),
                 Err(_) => text(
                     408,
                     format!("timed out after {limit:?} reading the request body\n"),
                 ),
             };
-            told.notify_one();
+            notify.notify_one();
             Ok::<Response<Full<Bytes>>, Infallible>(response)
         }
     });
@@ -147,14 +147,14 @@ pub(super) async fn connection(
         .header_read_timeout(limit)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    let unread = async {
-        answered.notified().await;
+    let write_timeout = async {
+        responded.notified().await;
         sleep(limit).await;
     };
     tokio::select! {
         // A client that goes away in the middle is its own business.
         _ = serving => {}
-        () = unread => {}
+        () = write_timeout => {}
     }
 }
 
@@ -162,23 +162,26 @@ pub(super) async fn connection(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::give_away;
+    use crate::testing::chown_socket;
     use std::net::{TcpListener, TcpStream};
 
     #[test]
-    fn on_a_host_other_users_change_nothing() {
+    fn other_users_on_a_host_are_read_only() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let [own, strange] = [(); 2].map(|()| TcpStream::connect(address).unwrap());
+        let [same_user, other_user] = [(); 2].map(|()| TcpStream::connect(address).unwrap());
         let served = |client: &TcpStream, scope| {
             let caller = client.local_addr().unwrap();
-            scope_of(caller, address, scope)
+            caller_scope(caller, address, scope)
         };
-        assert_eq!(served(&own, Scope::Host), Scope::Loopback);
-        assert_eq!(served(&own, Scope::Everywhere), Scope::Everywhere);
-        if give_away(&strange) {
-            assert_eq!(served(&strange, Scope::Host), Scope::Host);
-            assert_eq!(served(&strange, Scope::Loopback), Scope::Loopback);
+        assert_eq!(served(&same_user, AdminScope::Host), AdminScope::Loopback);
+        assert_eq!(served(&same_user, AdminScope::Public), AdminScope::Public);
+        if chown_socket(&other_user) {
+            assert_eq!(served(&other_user, AdminScope::Host), AdminScope::Host);
+            assert_eq!(
+                served(&other_user, AdminScope::Loopback),
+                AdminScope::Loopback
+            );
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use super::certificates::certificates;
 use super::dump::dump;
-use super::envoy::Envoy;
+use super::envoy::EnvoyScraper;
 use crate::drain::DrainRequest;
-use crate::health::{ProbeFailure, Probes};
+use crate::health::{ContainerProbes, ProbeFailure};
 use crate::identity::Identity;
 use crate::metrics::Metrics;
-use crate::snapshot::Directory;
+use crate::snapshot::DestinationResolver;
 use crate::supervise::Readiness;
 use crate::telemetry::LogLevel;
-use crate::xds::Xds;
+use crate::xds::XdsHandle;
 use ::http::request::Parts;
 use ::http::{Method, Response, header};
 use http_body_util::Full;
@@ -20,13 +20,13 @@ use std::collections::BTreeMap;
 
 /// Which of the pages a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum AdminScope {
     /// All of them.
     Loopback,
     /// All of them, to look at: what changes something is for root and the process's own user.
     Host,
     /// `/ready`, `/registered`, `/live`, `/metrics` and `/probe/…`.
-    Everywhere,
+    Public,
 }
 
 /// What the pages show and change.
@@ -40,44 +40,46 @@ pub struct Admin {
     /// What is counted.
     pub metrics: Metrics,
     /// Who counts the traffic in place of this process.
-    pub envoy: Option<Envoy>,
+    pub envoy: Option<EnvoyScraper>,
     /// The log's level.
     pub log: LogLevel,
     /// Whom it stands beside.
-    pub workloads: Workloads,
+    pub workloads: AdminWorkloads,
     /// The resolved configuration, as YAML.
     pub configuration: String,
     /// Begins the drain, as SIGTERM does.
     pub drain: DrainRequest,
     /// What the kubelet asks of the containers beside the proxy.
-    pub probes: Probes,
+    pub probes: ContainerProbes,
 }
 
 /// A workload as the pages show it.
 #[derive(Debug, Clone)]
-pub struct Workload {
+pub struct AdminWorkload {
     /// The certificate.
     pub identity: Identity,
     /// What the control plane told.
-    pub xds: Xds,
+    pub xds: XdsHandle,
 }
 
 /// Whom the proxy stands beside.
 #[derive(Debug, Clone)]
-pub enum Workloads {
+pub enum AdminWorkloads {
     /// One: the pages are its own.
-    One(Workload),
+    Single(AdminWorkload),
     /// Several, by name: each page has one after the other under `workloads`.
-    Several(BTreeMap<String, Workload>),
+    Multiple(BTreeMap<String, AdminWorkload>),
 }
 
-impl Workloads {
-    fn show(&self, show: impl Fn(&Workload) -> Value) -> Value {
+impl AdminWorkloads {
+    fn show(&self, show: impl Fn(&AdminWorkload) -> Value) -> Value {
         match self {
-            Self::One(one) => show(one),
-            Self::Several(all) => {
-                let shown = all.iter().map(|(name, one)| (name.clone(), show(one)));
-                json!({ "workloads": shown.collect::<Map<_, _>>() })
+            Self::Single(workload) => show(workload),
+            Self::Multiple(workloads) => {
+                let rendered = workloads
+                    .iter()
+                    .map(|(name, workload)| (name.clone(), show(workload)));
+                json!({ "workloads": rendered.collect::<Map<_, _>>() })
             }
         }
     }
@@ -90,10 +92,10 @@ pub(super) fn text(status: u16, text: impl Into<Bytes>) -> Page {
     page(status, "text/plain; charset=utf-8", text.into())
 }
 
-fn page(status: u16, kind: &'static str, body: Bytes) -> Page {
+fn page(status: u16, content_type: &'static str, body: Bytes) -> Page {
     Response::builder()
         .status(status)
-        .header(header::CONTENT_TYPE, kind)
+        .header(header::CONTENT_TYPE, content_type)
         .body(Full::new(body))
         .expect("a status and a type that stand in the code make a response")
 }
@@ -113,10 +115,10 @@ fn readiness_page(readiness: &Readiness) -> Page {
 
 impl Admin {
     /// The answer to a request, which may take as long as a probe of the application.
-    pub(super) async fn answer(&self, scope: Scope, head: &Parts, body: &[u8]) -> Page {
+    pub(super) async fn handle(&self, scope: AdminScope, head: &Parts, body: &[u8]) -> Page {
         let path = head.uri.path();
-        if let Some(asked) = self.probes.ask(path) {
-            return match asked.await {
+        if let Some(probe) = self.probes.run(path) {
+            return match probe.await {
                 Ok(()) => text(200, "healthy\n"),
                 Err(ProbeFailure { status, reason }) => text(status, format!("{reason}\n")),
             };
@@ -133,28 +135,31 @@ impl Admin {
             ("/metrics", true) => return self.metrics().await,
             _ => {}
         }
-        if scope == Scope::Everywhere {
+        if scope == AdminScope::Public {
             return text(
                 404,
                 "not found; available paths: /ready, /registered, /live, /metrics and the configured probes\n",
             );
         }
-        if scope == Scope::Host && !get {
+        if scope == AdminScope::Host && !get {
             return text(
                 403,
                 "only root and the user of this process may make changes; identifying the caller requires the kernel modules inet_diag and tcp_diag\n",
             );
         }
         match (path, &head.method) {
-            ("/config", _) if get => {
-                json_page(&self.workloads.show(|one| dump(&one.xds.current())))
-            }
+            ("/config", _) if get => json_page(
+                &self
+                    .workloads
+                    .show(|workload| dump(&workload.xds.current())),
+            ),
             ("/status", _) if get => json_page(&self.status()),
             ("/settings", _) if get => {
                 page(200, "application/yaml", self.configuration.clone().into())
             }
             ("/certificates", _) if get => {
-                let show = |one: &Workload| certificates(one.identity.current().as_deref());
+                let show =
+                    |workload: &AdminWorkload| certificates(workload.identity.current().as_deref());
                 json_page(&self.workloads.show(show))
             }
             ("/log-level", &Method::PUT) => self.set_log_level(body),
@@ -163,7 +168,7 @@ impl Admin {
                 Err(error) => text(500, format!("{error}\n")),
             },
             ("/drain", &Method::POST) => {
-                self.drain.end();
+                self.drain.request_shutdown();
                 text(202, "draining\n")
             }
             ("/withdraw", &Method::POST) => match self.drain.withdraw() {
@@ -182,20 +187,20 @@ impl Admin {
     }
 
     async fn metrics(&self) -> Page {
-        const KIND: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+        const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
         let traffic = match &self.envoy {
-            Some(envoy) => envoy.counted().await,
+            Some(envoy) => envoy.scrape().await,
             None => None,
         };
         let traffic = traffic.as_ref().unwrap_or(&self.metrics);
         match self.metrics.encode_with(traffic) {
-            Ok(metrics) => page(200, KIND, metrics.into()),
+            Ok(metrics) => page(200, OPENMETRICS, metrics.into()),
             Err(error) => text(500, format!("cannot encode the metrics: {error}\n")),
         }
     }
 
     fn status(&self) -> Value {
-        let mut status = self.workloads.show(Workload::status);
+        let mut status = self.workloads.show(AdminWorkload::status);
         if let Some(fields) = status.as_object_mut() {
             fields.insert("version".into(), env!("CARGO_PKG_VERSION").into());
             fields.insert("waitingFor".into(), self.readiness.missing().into());
@@ -214,16 +219,16 @@ impl Admin {
     }
 }
 
-impl Workload {
+impl AdminWorkload {
     fn status(&self) -> Value {
         let snapshot = self.xds.current();
         json!({
             "identity": self.identity.current().map(|current| current.identity.to_string()),
-            "trouble": *self.identity.trouble().borrow(),
+            "trouble": *self.identity.last_error().borrow(),
             "controlPlane": *self.xds.status().borrow(),
             "incarnation": snapshot.incarnation,
             "index": snapshot.index,
-            "names": self.xds.names(),
+            "names": self.xds.subscription_count(),
         })
     }
 }

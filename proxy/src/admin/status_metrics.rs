@@ -1,45 +1,47 @@
 //! How each workload stands with the control plane, looked up at each scrape: what somebody is to be woken for.
 
-use super::pages::{Workload, Workloads};
+use super::pages::{AdminWorkload, AdminWorkloads};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use std::fmt;
 
 /// Name, help, and a workload's value.
-type Gauge = (&'static str, &'static str, fn(&Workload) -> i64);
+type Gauge = (&'static str, &'static str, fn(&AdminWorkload) -> i64);
 
 const GAUGES: [Gauge; 3] = [
     (
         "certificate_expiration_timestamp_seconds",
         "Expiry time of the current certificate, in seconds since the Unix epoch; 0 if there is no certificate yet",
-        |one| {
-            let current = one.identity.current();
+        |workload| {
+            let current = workload.identity.current();
             current.map_or(0, |current| current.not_after)
         },
     ),
     (
         "control_plane_connected",
         "Whether an xDS stream to a controller is open (1) or not (0)",
-        |one| one.xds.status().borrow().controller.is_some().into(),
+        |workload| workload.xds.status().borrow().controller.is_some().into(),
     ),
     (
         "control_plane_heard_timestamp_seconds",
         "Time of the last contact with a controller that was not partitioned, in seconds since the Unix epoch; 0 if there was none since startup",
-        |one| one.xds.heard_at(),
+        |workload| workload.xds.last_response_at(),
     ),
 ];
 
-impl Collector for Workloads {
+impl Collector for AdminWorkloads {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for (name, help, value) in GAUGES {
             let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             match self {
-                Self::One(one) => gauge.encode_gauge(&value(one))?,
-                Self::Several(all) => {
-                    for (name, one) in all {
+                Self::Single(workload) => gauge.encode_gauge(&value(workload))?,
+                Self::Multiple(workloads) => {
+                    for (name, workload) in workloads {
                         let labels = [("workload", name.as_str())];
-                        gauge.encode_family(&labels)?.encode_gauge(&value(one))?;
+                        gauge
+                            .encode_family(&labels)?
+                            .encode_gauge(&value(workload))?;
                     }
                 }
             }

@@ -1,15 +1,15 @@
 //! Which page is where, what it says, and what it refuses.
 #![allow(clippy::unwrap_used)]
 
-use super::http::connection;
-use super::pages::{Admin, Scope, Workload, Workloads};
+use super::http::serve_request;
+use super::pages::{Admin, AdminScope, AdminWorkload, AdminWorkloads};
 use crate::drain::DrainRequest;
-use crate::health::Probes;
+use crate::health::ContainerProbes;
 use crate::metrics::Metrics;
 use crate::supervise::Readiness;
 use crate::telemetry;
-use crate::testing::apps::LIMIT;
-use crate::xds::tests::World;
+use crate::testing::apps::TEST_TIMEOUT;
+use crate::xds::tests::Fixture;
 use ::http::Request;
 use http_body_util::BodyExt;
 use std::sync::{Arc, LazyLock};
@@ -19,46 +19,52 @@ use tokio::io::AsyncWriteExt;
 /// The log can be set up once a process.
 static LOG: LazyLock<telemetry::LogLevel> = LazyLock::new(telemetry::LogLevel::for_test);
 
-async fn ask(admin: &Admin, scope: Scope, method: &str, path: &str, body: &str) -> (u16, String) {
+async fn send_request(
+    admin: &Admin,
+    scope: AdminScope,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> (u16, String) {
     let request = Request::builder()
         .method(method)
         .uri(path)
         .body(())
         .unwrap();
     let response = admin
-        .answer(scope, &request.into_parts().0, body.as_bytes())
+        .handle(scope, &request.into_parts().0, body.as_bytes())
         .await;
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
-async fn admin(world: &World) -> (Admin, crate::xds::tests::Life) {
-    world.service();
-    let life = world.start();
-    let identity = life.identity.clone();
-    life.call().await;
+async fn admin(world: &Fixture) -> (Admin, crate::xds::tests::ProxyRun) {
+    world.add_service();
+    let proxy = world.start();
+    let identity = proxy.identity.clone();
+    proxy.warm_up().await;
     let admin = Admin {
         readiness: Readiness::default(),
         registration: Readiness::default(),
         metrics: Metrics::new(),
         envoy: None,
         log: LOG.clone(),
-        workloads: Workloads::One(Workload {
+        workloads: AdminWorkloads::Single(AdminWorkload {
             identity,
-            xds: life.xds.clone(),
+            xds: proxy.xds.clone(),
         }),
         configuration: "egress: allow\n".into(),
         drain: DrainRequest::default(),
-        probes: Probes::default(),
+        probes: ContainerProbes::default(),
     };
-    (admin, life)
+    (admin, proxy)
 }
 
 #[tokio::test]
-async fn every_page_answers_where_it_should() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
+async fn each_page_is_served_only_in_its_scope() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
     let table = [
         ("GET", "/ready", 200, 200),
         ("GET", "/registered", 200, 200),
@@ -76,18 +82,22 @@ async fn every_page_answers_where_it_should() {
         ("DELETE", "/config", 405, 404),
         ("GET", "/else", 404, 404),
     ];
-    for (method, path, loopback, everywhere) in table {
-        let found = ask(&admin, Scope::Loopback, method, path, "").await.0;
-        assert_eq!(found, loopback, "{method} {path} on the loopback");
-        let found = ask(&admin, Scope::Everywhere, method, path, "").await.0;
-        assert_eq!(found, everywhere, "{method} {path} everywhere");
+    for (method, path, loopback, public) in table {
+        let status_code = send_request(&admin, AdminScope::Loopback, method, path, "")
+            .await
+            .0;
+        assert_eq!(status_code, loopback, "{method} {path} on the loopback");
+        let status_code = send_request(&admin, AdminScope::Public, method, path, "")
+            .await
+            .0;
+        assert_eq!(status_code, public, "{method} {path} everywhere");
     }
 }
 
 #[tokio::test]
-async fn who_may_only_look_changes_nothing() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
+async fn read_only_scope_rejects_changes() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
     let table = [
         ("GET", "/status", 200),
         ("GET", "/log-level", 200),
@@ -96,68 +106,75 @@ async fn who_may_only_look_changes_nothing() {
         ("POST", "/withdraw", 403),
     ];
     for (method, path, expected) in table {
-        let found = ask(&admin, Scope::Host, method, path, "debug").await.0;
-        assert_eq!(found, expected, "{method} {path}");
+        let status_code = send_request(&admin, AdminScope::Host, method, path, "debug")
+            .await
+            .0;
+        assert_eq!(status_code, expected, "{method} {path}");
     }
 }
 
 #[tokio::test]
-async fn readiness_says_what_is_missing() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
+async fn readiness_lists_pending_conditions() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
     let pending = admin.readiness.wait_for("a certificate");
-    let (status, text) = ask(&admin, Scope::Everywhere, "GET", "/ready", "").await;
+    let (status, text) = send_request(&admin, AdminScope::Public, "GET", "/ready", "").await;
     assert_eq!(
         (status, text.as_str()),
         (503, "waiting for: a certificate\n")
     );
     drop(pending);
     assert_eq!(
-        ask(&admin, Scope::Everywhere, "GET", "/ready", "").await.0,
+        send_request(&admin, AdminScope::Public, "GET", "/ready", "")
+            .await
+            .0,
         200
     );
 }
 
 #[tokio::test]
-async fn the_configuration_is_shown_whole_and_without_secrets() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
-    let (_, config) = ask(&admin, Scope::Loopback, "GET", "/config", "").await;
-    let shown: serde_json::Value = serde_json::from_str(&config).unwrap();
-    insta::assert_json_snapshot!(shown);
-    let (_, certificates) = ask(&admin, Scope::Loopback, "GET", "/certificates", "").await;
-    let shown: serde_json::Value = serde_json::from_str(&certificates).unwrap();
-    assert_eq!(shown["identity"], "spiffe://mesh.test/ns/shop/sa/web");
-    assert_eq!(shown["chain"].as_array().unwrap().len(), 1);
+async fn config_dump_is_complete_and_has_no_secrets() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
+    let (_, config) = send_request(&admin, AdminScope::Loopback, "GET", "/config", "").await;
+    let json: serde_json::Value = serde_json::from_str(&config).unwrap();
+    insta::assert_json_snapshot!(json);
+    let (_, certificates) =
+        send_request(&admin, AdminScope::Loopback, "GET", "/certificates", "").await;
+    let json: serde_json::Value = serde_json::from_str(&certificates).unwrap();
+    assert_eq!(json["identity"], "spiffe://mesh.test/ns/shop/sa/web");
+    assert_eq!(json["chain"].as_array().unwrap().len(), 1);
     assert!(!certificates.to_lowercase().contains("key"));
 }
 
 #[tokio::test]
-async fn the_log_level_is_changed_and_a_wrong_one_refused() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
-    let (status, _) = ask(&admin, Scope::Loopback, "PUT", "/log-level", "debug\n").await;
+async fn log_level_can_be_set_and_is_validated() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
+    let (status, _) =
+        send_request(&admin, AdminScope::Loopback, "PUT", "/log-level", "debug\n").await;
     assert_eq!(status, 200);
-    let (_, level) = ask(&admin, Scope::Loopback, "GET", "/log-level", "").await;
+    let (_, level) = send_request(&admin, AdminScope::Loopback, "GET", "/log-level", "").await;
     assert_eq!(level, "debug\n");
-    let (status, text) = ask(&admin, Scope::Loopback, "PUT", "/log-level", "=,=").await;
+    let (status, text) =
+        send_request(&admin, AdminScope::Loopback, "PUT", "/log-level", "=,=").await;
     assert_eq!(status, 400, "{text}");
 }
 
 #[tokio::test]
-async fn a_web_page_cannot_ask() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
+async fn requests_from_web_pages_are_rejected() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
     let request = Request::post("/drain").header("origin", "http://example.org");
     let head = request.body(()).unwrap().into_parts().0;
-    let refused = admin.answer(Scope::Loopback, &head, b"").await;
-    assert_eq!(refused.status(), 403);
+    let response = admin.handle(AdminScope::Loopback, &head, b"").await;
+    assert_eq!(response.status(), 403);
 }
 
 #[tokio::test]
-async fn a_client_that_falls_silent_or_reads_nothing_is_left() {
-    let world = World::new().await;
-    let (admin, _life) = admin(&world).await;
+async fn stalled_client_times_out() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
     let admin = Arc::new(admin);
     for sent in [
         "",
@@ -169,50 +186,51 @@ async fn a_client_that_falls_silent_or_reads_nothing_is_left() {
         let (mut client, server) = tokio::io::duplex(100);
         client.write_all(sent.as_bytes()).await.unwrap();
         let limit = Duration::from_millis(10);
-        let serving = connection(server, limit, Scope::Loopback, Arc::clone(&admin));
-        let ended = tokio::time::timeout(LIMIT, serving).await;
-        assert!(ended.is_ok(), "it is waited for after {sent:?}");
+        let serving = serve_request(server, limit, AdminScope::Loopback, Arc::clone(&admin));
+        let result = tokio::time::timeout(TEST_TIMEOUT, serving).await;
+        assert!(result.is_ok(), "it is waited for after {sent:?}");
     }
 }
 
 #[tokio::test]
-async fn several_workloads_stand_under_their_names() {
-    let world = World::new().await;
-    let (mut admin, life) = admin(&world).await;
-    let workload = || Workload {
-        identity: life.identity.clone(),
-        xds: life.xds.clone(),
+async fn multiple_workloads_are_shown_by_name() {
+    let world = Fixture::new().await;
+    let (mut admin, proxy) = admin(&world).await;
+    let workload = || AdminWorkload {
+        identity: proxy.identity.clone(),
+        xds: proxy.xds.clone(),
     };
     let names = ["shop/api", "shop/web"].map(str::to_owned);
-    let several = names.map(|name| (name, workload())).into();
-    let (_, alone) = ask(&admin, Scope::Loopback, "GET", "/certificates", "").await;
-    admin.workloads = Workloads::Several(several);
+    let multiple = names.map(|name| (name, workload())).into();
+    let (_, single) = send_request(&admin, AdminScope::Loopback, "GET", "/certificates", "").await;
+    admin.workloads = AdminWorkloads::Multiple(multiple);
     let parsed = |text: String| serde_json::from_str::<serde_json::Value>(&text).unwrap();
-    let (_, certificates) = ask(&admin, Scope::Loopback, "GET", "/certificates", "").await;
-    let shown = parsed(certificates);
-    assert_eq!(shown["workloads"]["shop/web"], parsed(alone));
-    let (_, status) = ask(&admin, Scope::Loopback, "GET", "/status", "").await;
-    let shown = parsed(status);
-    assert_eq!(shown["version"], env!("CARGO_PKG_VERSION"));
-    let identity = &shown["workloads"]["shop/api"]["identity"];
+    let (_, certificates) =
+        send_request(&admin, AdminScope::Loopback, "GET", "/certificates", "").await;
+    let json = parsed(certificates);
+    assert_eq!(json["workloads"]["shop/web"], parsed(single));
+    let (_, status) = send_request(&admin, AdminScope::Loopback, "GET", "/status", "").await;
+    let json = parsed(status);
+    assert_eq!(json["version"], env!("CARGO_PKG_VERSION"));
+    let identity = &json["workloads"]["shop/api"]["identity"];
     assert_eq!(identity, "spiffe://mesh.test/ns/shop/sa/web");
-    let (_, config) = ask(&admin, Scope::Loopback, "GET", "/config", "").await;
+    let (_, config) = send_request(&admin, AdminScope::Loopback, "GET", "/config", "").await;
     assert!(parsed(config)["workloads"]["shop/api"]["inbound"].is_object());
 }
 
 #[tokio::test]
-async fn metrics_say_how_a_workload_stands_with_the_control_plane() {
-    let world = World::new().await;
-    let (admin, life) = admin(&world).await;
-    let Workloads::One(workload) = &admin.workloads else {
+async fn metrics_report_control_plane_status_per_workload() {
+    let world = Fixture::new().await;
+    let (admin, proxy) = admin(&world).await;
+    let AdminWorkloads::Single(workload) = &admin.workloads else {
         panic!("it has one");
     };
-    let several = [("shop/web".to_owned(), workload.clone())];
-    let several = Workloads::Several(several.into());
-    let ends = life.identity.current().unwrap().not_after;
+    let multiple = [("shop/web".to_owned(), workload.clone())];
+    let multiple = AdminWorkloads::Multiple(multiple.into());
+    let not_after = proxy.identity.current().unwrap().not_after;
     for (workloads, label) in [
         (admin.workloads.clone(), ""),
-        (several, r#"{workload="shop/web"}"#),
+        (multiple, r#"{workload="shop/web"}"#),
     ] {
         let metrics = Metrics::new();
         metrics.register(|registry| registry.register_collector(Box::new(workloads)));
@@ -224,9 +242,12 @@ async fn metrics_say_how_a_workload_stands_with_the_control_plane() {
             let value = value.unwrap_or_else(|| panic!("no {series}in {text}"));
             value.parse::<i64>().unwrap()
         };
-        assert_eq!(value("certificate_expiration_timestamp_seconds"), ends);
+        assert_eq!(value("certificate_expiration_timestamp_seconds"), not_after);
         assert_eq!(value("control_plane_connected"), 1);
-        let heard = value("control_plane_heard_timestamp_seconds");
-        assert!(heard > 0 && heard <= ends, "{heard}");
+        let last_contact = value("control_plane_heard_timestamp_seconds");
+        assert!(
+            last_contact > 0 && last_contact <= not_after,
+            "{last_contact}"
+        );
     }
 }

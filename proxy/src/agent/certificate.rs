@@ -10,7 +10,7 @@ use xds_api::resource::Resource;
 use zeroize::Zeroizing;
 
 /// The one secret that is served.
-pub(super) const OWN: &str = "own";
+pub(super) const SECRET_NAME: &str = "own";
 
 /// The leaf first, then the issuing certificate.
 pub(super) fn chain(credentials: &Credentials) -> String {
@@ -37,10 +37,10 @@ pub(super) fn resource(credentials: &Credentials) -> Resource {
         private_key: Some(inline(key(credentials).to_string())),
     };
     let secret = Secret {
-        name: OWN.to_owned(),
+        name: SECRET_NAME.to_owned(),
         r#type: Some(secret::Type::TlsCertificate(certificate)),
     };
-    Resource::new(OWN.into(), &secret)
+    Resource::new(SECRET_NAME.into(), &secret)
 }
 
 fn certificates(chain: &[CertificateDer<'_>]) -> String {
@@ -51,19 +51,19 @@ fn certificates(chain: &[CertificateDer<'_>]) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fakes::{Authority, spiffe};
+    use crate::fakes::{TestCa, spiffe};
     use rustls::pki_types::PrivateKeyDer;
     use rustls::pki_types::pem::PemObject;
 
     #[test]
-    fn what_is_written_as_pem_reads_as_what_it_was() {
-        let credentials = Authority::new().credentials(&spiffe("shop", "web"));
-        let read = |pem: &str| -> Vec<CertificateDer<'static>> {
-            let all = CertificateDer::pem_slice_iter(pem.as_bytes());
-            all.map(Result::unwrap).collect()
+    fn pem_encoding_round_trips() {
+        let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
+        let parse = |pem: &str| -> Vec<CertificateDer<'static>> {
+            let parsed = CertificateDer::pem_slice_iter(pem.as_bytes());
+            parsed.map(Result::unwrap).collect()
         };
-        assert_eq!(read(&chain(&credentials)), credentials.chain);
-        assert_eq!(read(&roots(&credentials)), credentials.roots);
+        assert_eq!(parse(&chain(&credentials)), credentials.chain);
+        assert_eq!(parse(&roots(&credentials)), credentials.roots);
         let found = PrivateKeyDer::from_pem_slice(key(&credentials).as_bytes()).unwrap();
         assert_eq!(found, credentials.key());
     }

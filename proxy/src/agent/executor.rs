@@ -6,16 +6,16 @@ use std::future::Future;
 
 /// Starts what hyper asks for as ordinary tasks.
 #[derive(Debug, Clone)]
-pub(super) struct Supervised(pub(super) Tasks);
+pub(super) struct SupervisedExecutor(pub(super) Tasks);
 
-impl<F> Executor<F> for Supervised
+impl<F> Executor<F> for SupervisedExecutor
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    fn execute(&self, work: F) {
+    fn execute(&self, future: F) {
         self.0.spawn(async move {
-            work.await;
+            future.await;
         });
     }
 }

@@ -1,8 +1,8 @@
 //! A call until a controller has answered it. Where one has no answer another is asked the same: a gRPC library lets its
 //! program's calls fail when a stream ends before its first response.
 
-use super::replay::{Said, Telling};
-use super::upstream::{Connection, PAUSE, Upstream};
+use super::replay::{ReplayBody, ReplayBuffer};
+use super::upstream::{ControllerConnection, RECONNECT_BACKOFF, RelayUpstream};
 use crate::config::HostPort;
 use crate::control_plane::Backoff;
 use crate::identity::Identity;
@@ -20,49 +20,49 @@ use tracing::debug;
 
 /// How long others are asked after the first had no answer: a controller that is started anew is back by then. Clients take
 /// what has not come after 15 s for something that does not exist, so they are told before.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a client that has been answered before, and goes on with what it has. Told that nobody is there it would stay away for longer each time, gRPC's
 /// libraries for two minutes at last, and hear late of what has changed. After this it is back within seconds.
-const OUTAGE: Duration = Duration::from_secs(600);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Whether a client has been answered on one of its connections.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Acquaintance(Arc<AtomicBool>);
+pub(super) struct ClientHistory(Arc<AtomicBool>);
 
-impl Acquaintance {
-    fn patience(&self) -> Duration {
+impl ClientHistory {
+    fn failover_timeout(&self) -> Duration {
         match self.0.load(Ordering::Relaxed) {
-            true => OUTAGE,
-            false => PATIENCE,
+            true => OUTAGE_TIMEOUT,
+            false => FAILOVER_TIMEOUT,
         }
     }
 }
 
 /// What is asked, and where.
 #[derive(Debug)]
-pub(super) struct Question {
-    upstream: Arc<Upstream>,
+pub(super) struct PendingCall {
+    upstream: Arc<RelayUpstream>,
     identity: Identity,
-    client: Acquaintance,
+    client: ClientHistory,
     head: Parts,
-    said: Said,
+    replay: ReplayBuffer,
     backoff: Backoff,
     /// Until when others are asked; set once a controller had no answer.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 /// An answer that has begun, by a head without a status.
-pub(super) struct Answer {
-    pub(super) question: Question,
-    pub(super) connection: Connection,
+pub(super) struct StartedResponse {
+    pub(super) call: PendingCall,
+    pub(super) connection: ControllerConnection,
     pub(super) response: Response<Incoming>,
 }
 
-impl Question {
+impl PendingCall {
     pub(super) fn new(
-        upstream: Arc<Upstream>,
+        upstream: Arc<RelayUpstream>,
         identity: Identity,
-        client: Acquaintance,
+        client: ClientHistory,
         request: Request<Incoming>,
     ) -> Self {
         let (head, body) = request.into_parts();
@@ -71,58 +71,63 @@ impl Question {
             identity,
             client,
             head,
-            said: Said::new(body),
-            backoff: Backoff::new(PAUSE.0, PAUSE.1),
-            until: None,
+            replay: ReplayBuffer::new(body),
+            backoff: Backoff::new(RECONNECT_BACKOFF.0, RECONNECT_BACKOFF.1),
+            deadline: None,
         }
     }
 
     /// Asks one controller after another. The error is the status with which the call ends.
-    pub(super) async fn ask(mut self) -> Result<Answer, Status> {
+    pub(super) async fn send(mut self) -> Result<StartedResponse, Status> {
         loop {
-            let asked = self.ask_one().await;
-            let status = match asked {
+            let result = self.attempt().await;
+            let status = match result {
                 Ok((connection, response)) => {
-                    return Ok(Answer {
-                        question: self,
+                    return Ok(StartedResponse {
+                        call: self,
                         connection,
                         response,
                     });
                 }
                 Err(status) => status,
             };
-            if status.code() != Code::Unavailable || !self.may_be_asked_again() {
+            if status.code() != Code::Unavailable || !self.prepare_retry() {
                 return Err(status);
             }
             debug!(
                 why = status.message(),
                 "control plane request failed; retrying"
             );
-            tokio::time::sleep(self.backoff.pause()).await;
+            tokio::time::sleep(self.backoff.next_delay()).await;
         }
     }
 
     /// Asks others than the one at the end of this connection, which has left it unanswered.
-    pub(super) async fn ask_others(mut self, than: Connection) -> Result<Answer, Status> {
-        self.upstream.forget(&than).await;
-        tokio::time::sleep(self.backoff.pause()).await;
-        self.ask().await
+    pub(super) async fn fail_over(
+        mut self,
+        failed: ControllerConnection,
+    ) -> Result<StartedResponse, Status> {
+        self.upstream.evict(&failed).await;
+        tokio::time::sleep(self.backoff.next_delay()).await;
+        self.send().await
     }
 
     /// Whether there is time for others, and they can be told all that the client has said.
-    pub(super) fn may_be_asked_again(&mut self) -> bool {
+    pub(super) fn prepare_retry(&mut self) -> bool {
         let now = Instant::now();
-        let until = *self.until.get_or_insert(now + self.client.patience());
-        now < until && self.said.take_back()
+        let deadline = *self
+            .deadline
+            .get_or_insert(now + self.client.failover_timeout());
+        now < deadline && self.replay.end_attempt()
     }
 
     /// Something of the answer is passed on: nobody else is asked.
-    pub(super) fn settle(self) {
+    pub(super) fn commit(self) {
         self.client.0.store(true, Ordering::Relaxed);
-        self.said.forget();
+        self.replay.discard();
     }
 
-    async fn ask_one(&self) -> Result<(Connection, Response<Incoming>), Status> {
+    async fn attempt(&self) -> Result<(ControllerConnection, Response<Incoming>), Status> {
         let Some(credentials) = self.identity.current() else {
             return Err(Status::unavailable("the agent has no certificate yet"));
         };
@@ -130,32 +135,32 @@ impl Question {
         let mut connection = connection.map_err(|error| {
             Status::unavailable(format!("no controller is reachable: {}", describe(&error)))
         })?;
-        self.upstream.registered().await;
-        let request = self.request(&connection.controller);
-        let ended = connection.ended.clone();
-        let asking = connection.sender.send_request(request);
+        self.upstream.wait_registered().await;
+        let request = self.build_request(&connection.controller);
+        let closed = connection.closed.clone();
+        let sending = connection.sender.send_request(request);
         let status = tokio::select! {
-            () = ended.cancelled() => Status::unavailable(connection.gone()),
-            answer = asking => match answer {
+            () = closed.cancelled() => Status::unavailable(connection.close_reason()),
+            result = sending => match result {
                 Ok(response) => match Status::from_header_map(response.headers()) {
                     None => return Ok((connection, response)),
                     Some(status) => status,
                 },
                 Err(error) => {
-                    let why = format!("{}: {}", connection.gone(), describe(&error));
-                    Status::unavailable(why)
+                    let message = format!("{}: {}", connection.close_reason(), describe(&error));
+                    Status::unavailable(message)
                 }
             },
         };
         if status.code() == Code::Unavailable {
-            self.upstream.forget(&connection).await;
+            self.upstream.evict(&connection).await;
         }
         Err(status)
     }
 
     /// The same path at this controller.
-    fn request(&self, controller: &HostPort) -> Request<Telling> {
-        let mut request = Request::from_parts(self.head.clone(), self.said.tell());
+    fn build_request(&self, controller: &HostPort) -> Request<ReplayBody> {
+        let mut request = Request::from_parts(self.head.clone(), self.replay.start_attempt());
         let path = self.head.uri.path_and_query().cloned();
         let uri = Uri::builder()
             .scheme(Scheme::HTTPS)

@@ -4,7 +4,7 @@
 use super::certificate;
 use crate::control_plane::Backoff;
 use crate::identity::Credentials;
-use crate::supervise::Pending;
+use crate::supervise::ReadinessGuard;
 use aws_lc_rs::digest::{Context, SHA256};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
@@ -18,18 +18,18 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 /// Between attempts to write: a full disk, most of all.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The link to the generation in force.
 const CURRENT: &str = "..current";
 /// What the directories of generations begin with.
-const GENERATION: &str = "..generation-";
+const GENERATION_PREFIX: &str = "..generation-";
 const CERTIFICATE: &str = "certificate.pem";
 const KEY: &str = "key.pem";
 const ROOTS: &str = "roots.pem";
 
 /// The files could not be written.
 #[derive(Debug, thiserror::Error)]
-pub enum FilesError {
+pub enum CertificateFilesError {
     /// The directory is not ours, or cannot be made or synced.
     #[error(transparent)]
     Directory(#[from] crate::files::FileError),
@@ -45,9 +45,9 @@ pub enum FilesError {
     },
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesError {
+fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CertificateFilesError {
     let path = path.to_owned();
-    move |source| FilesError::Io {
+    move |source| CertificateFilesError::Io {
         doing,
         path,
         source,
@@ -56,52 +56,52 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesEr
 
 /// The directory that a gRPC program watches.
 #[derive(Debug, Clone)]
-pub struct Files {
+pub struct CertificateFiles {
     directory: PathBuf,
 }
 
-impl Files {
+impl CertificateFiles {
     /// Keeps them there.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
     /// Writes a generation and puts it in force: readers find the old three or the new three.
-    pub fn write(&self, credentials: &Credentials) -> Result<(), FilesError> {
-        crate::files::private_directory(&self.directory)?;
+    pub fn write(&self, credentials: &Credentials) -> Result<(), CertificateFilesError> {
+        crate::files::ensure_private_directory(&self.directory)?;
         let chain = certificate::chain(credentials);
         let key = certificate::key(credentials);
         let roots = certificate::roots(credentials);
         let files = [(CERTIFICATE, &chain), (KEY, &key), (ROOTS, &roots)];
         let name = generation(&files);
         let before = fs::read_link(self.path(CURRENT)).ok();
-        if before.as_deref() != Some(Path::new(&name)) || !self.holds(&name, &files) {
-            self.fill(&name, &files)?;
+        if before.as_deref() != Some(Path::new(&name)) || !self.is_complete(&name, &files) {
+            self.write_generation(&name, &files)?;
             self.link(CURRENT, Path::new(&name))?;
         }
         for (file, _) in files {
             self.link(file, &Path::new(CURRENT).join(file))?;
         }
         // Whoever has just followed the link before still reads that one.
-        let kept = [Some(PathBuf::from(&name)), before];
-        self.remove_others(&kept);
+        let retained = [Some(PathBuf::from(&name)), before];
+        self.remove_old_generations(&retained);
         Ok(())
     }
 
     /// Writes them at every change. `written` is dropped after the first time.
-    pub(super) async fn keep(
+    pub(super) async fn run(
         self,
         mut credentials: watch::Receiver<Option<Arc<Credentials>>>,
-        written: Pending,
+        written: ReadinessGuard,
     ) {
         let mut written = Some(written);
-        let mut backoff = Backoff::new(PAUSE.0, PAUSE.1);
+        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
         loop {
             let current = credentials.borrow_and_update().clone();
             // Beside the thread that serves: a disk that stands still would hold up all else that the agent does.
             let files = self.clone();
             let writing = spawn_blocking(move || current.map(|current| files.write(&current)));
-            let again = match writing.await.unwrap_or_default() {
+            let retry_delay = match writing.await.unwrap_or_default() {
                 None => None,
                 Some(Ok(())) => {
                     backoff.reset();
@@ -111,12 +111,12 @@ impl Files {
                 Some(Err(error)) => {
                     let error = &error as &dyn std::error::Error;
                     warn!(error, "cannot write the certificate files; retrying");
-                    Some(backoff.pause())
+                    Some(backoff.next_delay())
                 }
             };
             tokio::select! {
                 changed = credentials.changed() => if changed.is_err() { return },
-                () = pause(again) => {}
+                () = sleep_or_pend(retry_delay) => {}
             }
         }
     }
@@ -126,7 +126,7 @@ impl Files {
     }
 
     /// Whether a generation is whole. A power cut may have left less of it than its name promises.
-    fn holds(&self, name: &str, files: &[(&str, &String)]) -> bool {
+    fn is_complete(&self, name: &str, files: &[(&str, &String)]) -> bool {
         let directory = self.path(name);
         let mut files = files.iter();
         files.all(|(file, text)| {
@@ -136,44 +136,53 @@ impl Files {
     }
 
     /// All of it is on disk when this returns: a program may read it before the agent has looked.
-    fn fill(&self, name: &str, files: &[(&str, &String)]) -> Result<(), FilesError> {
+    fn write_generation(
+        &self,
+        name: &str,
+        files: &[(&str, &String)],
+    ) -> Result<(), CertificateFilesError> {
         let directory = self.path(name);
         match DirBuilder::new().mode(0o700).create(&directory) {
             // It is left of a life that was cut short here.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            made => made.map_err(failed("create directory", &directory))?,
+            result => result.map_err(io_error("create directory", &directory))?,
         }
         for (file, text) in files {
             let path = directory.join(file);
             let mut options = File::options();
             options.write(true).create(true).truncate(true).mode(0o600);
-            let mut file = options.open(&path).map_err(failed("create", &path))?;
+            let mut file = options.open(&path).map_err(io_error("create", &path))?;
             file.write_all(text.as_bytes())
-                .map_err(failed("write", &path))?;
-            file.sync_all().map_err(failed("sync", &path))?;
+                .map_err(io_error("write", &path))?;
+            file.sync_all().map_err(io_error("sync", &path))?;
         }
         crate::files::sync_directory(&directory.join(KEY))?;
         Ok(crate::files::sync_directory(&directory)?)
     }
 
     /// Points a link elsewhere in one step; one that already points there stays untouched.
-    fn link(&self, name: &str, target: &Path) -> Result<(), FilesError> {
+    fn link(&self, name: &str, target: &Path) -> Result<(), CertificateFilesError> {
         let path = self.path(name);
         if fs::read_link(&path).is_ok_and(|found| found == target) {
             return Ok(());
         }
-        let fresh = self.path(&format!("..new-{name}"));
-        crate::files::remove(&fresh)?;
-        symlink(target, &fresh).map_err(failed("create symlink", &fresh))?;
-        fs::rename(&fresh, &path).map_err(failed("replace", &path))
+        let temp_link = self.path(&format!("..new-{name}"));
+        crate::files::remove(&temp_link)?;
+        symlink(target, &temp_link).map_err(io_error("create symlink", &temp_link))?;
+        fs::rename(&temp_link, &path).map_err(io_error("replace", &path))
     }
 
-    fn remove_others(&self, kept: &[Option<PathBuf>]) {
+    fn remove_old_generations(&self, retained: &[Option<PathBuf>]) {
         let entries = fs::read_dir(&self.directory).into_iter().flatten();
         let names = entries.flatten().map(|entry| entry.file_name());
-        let generations = names.filter(|name| name.to_string_lossy().starts_with(GENERATION));
-        let old =
-            |name: &std::ffi::OsString| !kept.iter().flatten().any(|kept| kept.as_os_str() == name);
+        let generations =
+            names.filter(|name| name.to_string_lossy().starts_with(GENERATION_PREFIX));
+        let old = |name: &std::ffi::OsString| {
+            !retained
+                .iter()
+                .flatten()
+                .any(|retained| retained.as_os_str() == name)
+        };
         for name in generations.filter(old) {
             let path = self.directory.join(name);
             if let Err(error) = fs::remove_dir_all(&path) {
@@ -183,9 +192,9 @@ impl Files {
     }
 }
 
-async fn pause(pause: Option<Duration>) {
-    match pause {
-        Some(pause) => tokio::time::sleep(pause).await,
+async fn sleep_or_pend(delay: Option<Duration>) {
+    match delay {
+        Some(delay) => tokio::time::sleep(delay).await,
         None => std::future::pending().await,
     }
 }
@@ -197,14 +206,17 @@ fn generation(files: &[(&str, &String)]) -> String {
         hash.update(&text.len().to_be_bytes());
         hash.update(text.as_bytes());
     }
-    format!("{GENERATION}{}", hex::encode(&hash.finish().as_ref()[..16]))
+    format!(
+        "{GENERATION_PREFIX}{}",
+        hex::encode(&hash.finish().as_ref()[..16])
+    )
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fakes::{Authority, spiffe, stand_still};
+    use crate::fakes::{TestCa, spiffe, stall_disk};
     use crate::supervise::Readiness;
     use futures_util::FutureExt;
     use std::os::unix::fs::MetadataExt;
@@ -225,15 +237,17 @@ mod tests {
     fn generations(directory: &Path) -> usize {
         let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
         let names = entries.map(|entry| entry.file_name().into_string().unwrap());
-        names.filter(|name| name.starts_with(GENERATION)).count()
+        names
+            .filter(|name| name.starts_with(GENERATION_PREFIX))
+            .count()
     }
 
     #[test]
-    fn the_three_files_change_together_and_only_their_owner_can_read_them() {
+    fn files_change_atomically_and_are_private_to_the_owner() {
         let outer = tempfile::tempdir().unwrap();
         let directory = outer.path().join("files");
-        let files = Files::new(directory.clone());
-        let authority = Authority::new();
+        let files = CertificateFiles::new(directory.clone());
+        let authority = TestCa::new();
         for count in 1..=4 {
             let credentials = authority.credentials(&spiffe("shop", "web"));
             // Opened before the change: a reader that has followed the link once reads all of the old ones.
@@ -251,10 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn the_same_certificate_changes_nothing() {
+    fn rewriting_the_same_certificate_changes_nothing() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
-        let credentials = Authority::new().credentials(&spiffe("shop", "web"));
+        let files = CertificateFiles::new(directory.path().to_owned());
+        let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
         let links = || {
             let names = [CURRENT, CERTIFICATE, KEY, ROOTS];
             names.map(|name| {
@@ -270,10 +284,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_power_cut_has_emptied_is_written_again() {
+    fn truncated_file_is_rewritten() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
-        let credentials = Authority::new().credentials(&spiffe("shop", "web"));
+        let files = CertificateFiles::new(directory.path().to_owned());
+        let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
         files.write(&credentials).unwrap();
         fs::write(directory.path().join(KEY), "").unwrap();
         files.write(&credentials).unwrap();
@@ -281,25 +295,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_disk_that_stands_still_holds_up_nothing_else() {
+    async fn stalled_disk_does_not_block_the_runtime() {
         let directory = tempfile::tempdir().unwrap();
-        let credentials = Authority::new().credentials(&spiffe("shop", "web"));
+        let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
         let [chain, key, roots] = expected(&credentials);
         let name = generation(&[(CERTIFICATE, &chain), (KEY, &key), (ROOTS, &roots)]);
         let generation = directory.path().join(name);
         fs::create_dir(&generation).unwrap();
-        let go_on = stand_still(generation.join(CERTIFICATE));
+        let resume = stall_disk(generation.join(CERTIFICATE));
 
         let readiness = Readiness::default();
         let (_publish, receiver) = watch::channel(Some(credentials.clone()));
-        let files = Files::new(directory.path().to_owned());
-        let mut keeping = pin!(files.keep(receiver, readiness.wait_for("files")));
-        assert!(keeping.as_mut().now_or_never().is_none());
-        assert!(go_on(), "the thread that serves waited for the disk");
+        let files = CertificateFiles::new(directory.path().to_owned());
+        let mut running = pin!(files.run(receiver, readiness.wait_for("files")));
+        assert!(running.as_mut().now_or_never().is_none());
+        assert!(resume(), "the thread that serves waited for the disk");
         let written = async {
             tokio::select! {
-                () = keeping => {}
-                () = readiness.complete() => {}
+                () = running => {}
+                () = readiness.ready() => {}
             }
         };
         let written = tokio::time::timeout(Duration::from_secs(10), written).await;
@@ -308,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn files_of_another_hand_are_replaced() {
+    fn preexisting_regular_files_are_replaced() {
         let directory = tempfile::tempdir().unwrap();
         for name in [CERTIFICATE, KEY] {
             fs::write(directory.path().join(name), "of another hand").unwrap();
         }
-        let credentials = Authority::new().credentials(&spiffe("shop", "web"));
-        Files::new(directory.path().to_owned())
+        let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
+        CertificateFiles::new(directory.path().to_owned())
             .write(&credentials)
             .unwrap();
         assert_eq!(read(directory.path()), expected(&credentials));

@@ -1,7 +1,7 @@
 //! A port of 127.0.0.1 for gRPC libraries that cannot call an abstract socket. It lets in whom the socket lets in: the kernel is
 //! asked whose the other end of a connection is.
 
-use crate::net::{self, Owner, Owners, is_welcome};
+use crate::net::{self, SockDiag, SocketOwner, is_trusted_uid};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::{TcpListener, TcpStream};
@@ -27,16 +27,16 @@ pub enum LoopbackError {
 
 /// A listening port.
 #[derive(Debug)]
-pub struct Loopback {
+pub struct LoopbackListener {
     listener: TcpListener,
     address: SocketAddr,
-    owners: Owners,
+    owners: SockDiag,
 }
 
-impl Loopback {
+impl LoopbackListener {
     /// Listens there.
     pub fn bind(port: u16) -> Result<Self, LoopbackError> {
-        let owners = Owners::new().map_err(LoopbackError::Owners)?;
+        let owners = SockDiag::new().map_err(LoopbackError::Owners)?;
         let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
         let listener = net::listen(address, false);
         Ok(Self {
@@ -51,16 +51,18 @@ impl Loopback {
         let own = rustix::process::geteuid().as_raw();
         loop {
             let (stream, caller) = net::accept(&self.listener).await;
-            match self.owners.exact(caller, self.address) {
-                Ok(Owner::User(uid, _)) if is_welcome(uid, own) => return stream,
-                Ok(Owner::User(uid, _)) => {
+            match self.owners.owner(caller, self.address) {
+                Ok(SocketOwner::User(uid, _)) if is_trusted_uid(uid, own) => return stream,
+                Ok(SocketOwner::User(uid, _)) => {
                     warn!(
                         uid,
                         own, "rejected a connection to agent.port from another user"
                     );
                 }
-                Ok(Owner::Gone) => debug!("client disconnected before its user was identified"),
-                Ok(Owner::Unknown) => {
+                Ok(SocketOwner::Closed) => {
+                    debug!("client disconnected before its user was identified")
+                }
+                Ok(SocketOwner::Unknown) => {
                     warn!(%caller, "rejected a connection to agent.port: the kernel does not know the client's socket");
                 }
                 Err(error) => {
@@ -75,18 +77,19 @@ impl Loopback {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::give_away;
-    use crate::testing::pair::free;
+    use crate::testing::chown_socket;
+    use crate::testing::pair::free_address;
 
     #[tokio::test]
-    async fn the_own_user_is_let_in_and_neither_a_stranger_nor_who_is_gone() {
-        let address = free();
-        let loopback = Loopback::bind(address.port()).unwrap();
-        let [gone, strange, own] = [(); 3].map(|()| std::net::TcpStream::connect(address).unwrap());
-        drop(gone);
+    async fn accepts_own_user_but_not_other_users_or_closed_sockets() {
+        let address = free_address();
+        let loopback = LoopbackListener::bind(address.port()).unwrap();
+        let [closed, other_user, same_user] =
+            [(); 3].map(|()| std::net::TcpStream::connect(address).unwrap());
+        drop(closed);
         // Where the test is not root it is closed, too.
-        let _strange = give_away(&strange).then_some(strange);
+        let _other_user = chown_socket(&other_user).then_some(other_user);
         let stream = loopback.accept().await;
-        assert_eq!(stream.peer_addr().unwrap(), own.local_addr().unwrap());
+        assert_eq!(stream.peer_addr().unwrap(), same_user.local_addr().unwrap());
     }
 }

@@ -1,12 +1,12 @@
 //! Passes calls on to a controller, bytes untouched, both ways, with trailers.
 
-use super::failover::{Acquaintance, Question};
-use super::response::Relayed;
-use super::upstream::Upstream;
+use super::failover::{ClientHistory, PendingCall};
+use super::response::RelayedBody;
+use super::upstream::RelayUpstream;
 use crate::control_plane::Controllers;
 use crate::identity::Identity;
 use crate::metrics::Metrics;
-use crate::registration::Standing;
+use crate::registration::RegistrationState;
 use crate::supervise::Tasks;
 use ::http::{Request, Response};
 use hyper::body::Incoming;
@@ -20,11 +20,11 @@ use tracing::debug;
 
 /// Calls under way at once. Envoy has one stream of ADS and one of load reports, a gRPC program both for each of its targets
 /// (gRFC A71); more than this is a loop.
-pub(super) const CALLS: usize = 512;
+pub(super) const MAX_CALLS: usize = 512;
 /// What may be under way unread on one call, each way: a response of the largest size that a controller sends at once.
 pub(super) const STREAM_WINDOW: u32 = 1 << 20;
 /// And on all calls of one connection.
-pub(super) const WINDOW: u32 = 4 << 20;
+pub(super) const CONNECTION_WINDOW: u32 = 4 << 20;
 
 /// The services that controllers answer.
 const SERVICES: [&str; 2] = [
@@ -34,7 +34,7 @@ const SERVICES: [&str; 2] = [
 
 /// What became of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-enum Outcome {
+enum RelayOutcome {
     /// A controller has answered.
     Relayed,
     /// No controller could be reached, or none had an answer.
@@ -44,17 +44,17 @@ enum Outcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Labels {
-    outcome: Outcome,
+struct RelayLabels {
+    outcome: RelayOutcome,
 }
 
 /// The way to the controllers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Relay {
-    upstream: Arc<Upstream>,
+    upstream: Arc<RelayUpstream>,
     identity: Identity,
     calls: Arc<Semaphore>,
-    outcomes: Family<Labels, Counter>,
+    outcomes: Family<RelayLabels, Counter>,
 }
 
 impl Relay {
@@ -62,23 +62,23 @@ impl Relay {
     pub fn new(
         controllers: Controllers,
         identity: Identity,
-        standing: watch::Receiver<Standing>,
+        registration: watch::Receiver<RegistrationState>,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> Self {
-        let outcomes: Family<Labels, Counter> = Family::default();
+        let outcomes: Family<RelayLabels, Counter> = Family::default();
         let help = "RPCs relayed to the control plane, by outcome";
         metrics.register(|registry| registry.register("agent_calls", help, outcomes.clone()));
         Self {
-            upstream: Arc::new(Upstream::new(controllers, standing, tasks.clone())),
+            upstream: Arc::new(RelayUpstream::new(controllers, registration, tasks.clone())),
             identity,
-            calls: Arc::new(Semaphore::new(CALLS)),
+            calls: Arc::new(Semaphore::new(MAX_CALLS)),
             outcomes,
         }
     }
 
     /// Whether this is a call for a controller.
-    pub(super) fn takes(path: &str) -> bool {
+    pub(super) fn handles(path: &str) -> bool {
         SERVICES.iter().any(|service| path.starts_with(service))
     }
 
@@ -88,7 +88,7 @@ impl Relay {
         while credentials.changed().await.is_ok() {
             let current = credentials.borrow_and_update().clone();
             if let Some(current) = current {
-                self.upstream.renewed(&current).await;
+                self.upstream.close_if_outdated(&current).await;
             }
         }
     }
@@ -99,28 +99,28 @@ impl Relay {
     }
 
     /// Passes one call on.
-    pub(super) async fn pass(
+    pub(super) async fn forward(
         &self,
-        client: Acquaintance,
+        client: ClientHistory,
         request: Request<Incoming>,
     ) -> Response<tonic::body::Body> {
         let Ok(permit) = Arc::clone(&self.calls).try_acquire_owned() else {
-            self.count(Outcome::Refused);
+            self.count(RelayOutcome::Refused);
             let text =
-                format!("the limit of {CALLS} concurrent RPCs to the control plane is reached");
+                format!("the limit of {MAX_CALLS} concurrent RPCs to the control plane is reached");
             return Status::resource_exhausted(text).into_http();
         };
         let (upstream, identity) = (Arc::clone(&self.upstream), self.identity.clone());
-        let question = Question::new(upstream, identity, client, request);
-        match question.ask().await {
-            Ok(answer) => {
-                self.count(Outcome::Relayed);
-                Relayed::answer(answer, permit)
+        let call = PendingCall::new(upstream, identity, client, request);
+        match call.send().await {
+            Ok(response) => {
+                self.count(RelayOutcome::Relayed);
+                RelayedBody::into_response(response, permit)
             }
             Err(status) => {
                 self.count(match status.code() {
-                    Code::Unavailable => Outcome::Unavailable,
-                    _ => Outcome::Relayed,
+                    Code::Unavailable => RelayOutcome::Unavailable,
+                    _ => RelayOutcome::Relayed,
                 });
                 debug!(
                     why = status.message(),
@@ -131,7 +131,7 @@ impl Relay {
         }
     }
 
-    fn count(&self, outcome: Outcome) {
-        self.outcomes.get_or_create(&Labels { outcome }).inc();
+    fn count(&self, outcome: RelayOutcome) {
+        self.outcomes.get_or_create(&RelayLabels { outcome }).inc();
     }
 }

@@ -7,112 +7,112 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 /// What is kept of one call, in bytes. A gRPC library's first requests have a few hundred, an Envoy's up to 61 KB each.
-const KEPT: usize = 256 << 10;
+const MAX_BUFFERED_BYTES: usize = 256 << 10;
 
 /// How many controllers are told at most. In a cluster without a majority none has an answer, and each costs it a handshake.
-const LISTENERS: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 
 /// What the client has said and will say.
 #[derive(Debug, Clone)]
-pub(super) struct Said(Arc<Mutex<State>>);
+pub(super) struct ReplayBuffer(Arc<Mutex<ReplayState>>);
 
 #[derive(Debug)]
-struct State {
+struct ReplayState {
     body: Incoming,
     /// All that was read of it. Nothing once nobody else is to be told, or it was too much, or the client has ended it.
-    kept: Option<Vec<Bytes>>,
+    buffered: Option<Vec<Bytes>>,
     /// How much more may be kept.
-    room: usize,
+    remaining: usize,
     /// How many controllers were told.
-    told: usize,
+    attempts: usize,
     /// Whether the last of them hears more. Those before do not.
-    listens: bool,
+    is_active: bool,
     /// Whoever waits for the client's next words.
-    waiting: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 /// It from the beginning, for one controller.
 #[derive(Debug)]
-pub(super) struct Telling {
-    said: Said,
-    before: std::vec::IntoIter<Bytes>,
-    turn: usize,
+pub(super) struct ReplayBody {
+    buffer: ReplayBuffer,
+    replayed: std::vec::IntoIter<Bytes>,
+    attempt: usize,
 }
 
-impl Said {
+impl ReplayBuffer {
     pub(super) fn new(body: Incoming) -> Self {
-        let state = State {
+        let state = ReplayState {
             body,
-            kept: Some(Vec::new()),
-            room: KEPT,
-            told: 0,
-            listens: false,
-            waiting: None,
+            buffered: Some(Vec::new()),
+            remaining: MAX_BUFFERED_BYTES,
+            attempts: 0,
+            is_active: false,
+            waker: None,
         };
         Self(Arc::new(Mutex::new(state)))
     }
 
     /// For a controller: the first, or the next one after [`Self::take_back`].
-    pub(super) fn tell(&self) -> Telling {
+    pub(super) fn start_attempt(&self) -> ReplayBody {
         let mut state = self.state();
-        state.told += 1;
-        state.listens = true;
-        Telling {
-            said: self.clone(),
-            before: state.kept.clone().unwrap_or_default().into_iter(),
-            turn: state.told,
+        state.attempts += 1;
+        state.is_active = true;
+        ReplayBody {
+            buffer: self.clone(),
+            replayed: state.buffered.clone().unwrap_or_default().into_iter(),
+            attempt: state.attempts,
         }
     }
 
     /// Lets who was told hear no more: the call ends there. Whether another controller may be told all of it.
-    pub(super) fn take_back(&self) -> bool {
+    pub(super) fn end_attempt(&self) -> bool {
         let mut state = self.state();
-        state.listens = false;
+        state.is_active = false;
         // The client's next words will wake somebody else, and a call that does not end keeps its connection.
-        if let Some(waiting) = state.waiting.take() {
-            waiting.wake();
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
         }
-        state.kept.is_some() && state.told < LISTENERS
+        state.buffered.is_some() && state.attempts < MAX_ATTEMPTS
     }
 
     /// No other controller will be told.
-    pub(super) fn forget(&self) {
-        self.state().kept = None;
+    pub(super) fn discard(&self) {
+        self.state().buffered = None;
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ReplayState> {
         let state = self.0.lock();
         state.expect("no code panics while it reads a client's half")
     }
 }
 
-impl State {
-    fn read(
+impl ReplayState {
+    fn poll_body(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let read = Pin::new(&mut self.body).poll_frame(context);
-        match &read {
-            Poll::Pending => self.waiting = Some(context.waker().clone()),
-            Poll::Ready(Some(Ok(frame))) => self.keep(frame.data_ref()),
-            Poll::Ready(Some(Err(_)) | None) => self.kept = None,
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        match &polled {
+            Poll::Pending => self.waker = Some(context.waker().clone()),
+            Poll::Ready(Some(Ok(frame))) => self.record(frame.data_ref()),
+            Poll::Ready(Some(Err(_)) | None) => self.buffered = None,
         }
-        read
+        polled
     }
 
-    fn keep(&mut self, bytes: Option<&Bytes>) {
-        let kept = self.kept.take();
-        if let (Some(mut kept), Some(bytes)) = (kept, bytes)
-            && bytes.len() <= self.room
+    fn record(&mut self, bytes: Option<&Bytes>) {
+        let buffered = self.buffered.take();
+        if let (Some(mut buffered), Some(bytes)) = (buffered, bytes)
+            && bytes.len() <= self.remaining
         {
-            self.room -= bytes.len();
-            kept.push(bytes.clone());
-            self.kept = Some(kept);
+            self.remaining -= bytes.len();
+            buffered.push(bytes.clone());
+            self.buffered = Some(buffered);
         }
     }
 }
 
-impl Body for Telling {
+impl Body for ReplayBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -120,12 +120,12 @@ impl Body for Telling {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        if let Some(bytes) = self.before.next() {
+        if let Some(bytes) = self.replayed.next() {
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
-        let mut state = self.said.state();
-        match state.listens && state.told == self.turn {
-            true => state.read(context),
+        let mut state = self.buffer.state();
+        match state.is_active && state.attempts == self.attempt {
+            true => state.poll_body(context),
             false => Poll::Ready(None),
         }
     }

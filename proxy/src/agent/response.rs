@@ -1,8 +1,8 @@
 //! An answer on its way back. Where its controller goes away before it has said anything, another one is asked. Later it ends with
 //! a gRPC status that says so, so that the client opens its stream again and comes to another controller.
 
-use super::failover::{Answer, Question};
-use super::upstream::Connection;
+use super::failover::{PendingCall, StartedResponse};
+use super::upstream::ControllerConnection;
 use ::http::{HeaderMap, Response};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -17,95 +17,97 @@ use tonic::{Code, Status};
 const GRPC_STATUS: &str = "grpc-status";
 
 /// A body that is passed on frame by frame, in the client's pace.
-pub(super) struct Relayed {
-    source: Source,
+pub(super) struct RelayedBody {
+    source: UpstreamBody,
     /// Others are asked, for the source had no answer.
-    asking: Option<Asking>,
+    failover: Option<FailoverFuture>,
     /// Whether the call's status has been passed on.
-    told: bool,
-    over: bool,
+    status_sent: bool,
+    finished: bool,
     /// The call counts as long as this lives.
     _permit: OwnedSemaphorePermit,
 }
 
-type Asking = Pin<Box<dyn Future<Output = Result<Answer, Status>> + Send>>;
+type FailoverFuture = Pin<Box<dyn Future<Output = Result<StartedResponse, Status>> + Send>>;
 
 /// One controller's answer, watched: once its connection has ended it is over.
-struct Source {
+struct UpstreamBody {
     body: Incoming,
-    ended: Pin<Box<WaitForCancellationFutureOwned>>,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
     /// What is said where the controller says nothing.
-    why: String,
+    close_reason: String,
     /// What others can be asked, until something of the answer is passed on.
-    unanswered: Option<Question>,
+    retryable: Option<PendingCall>,
     /// It ends with the last who has it, and all calls on it do.
-    connection: Connection,
+    connection: ControllerConnection,
 }
 
-impl Source {
-    fn new(body: Incoming, question: Question, connection: Connection) -> Self {
+impl UpstreamBody {
+    fn new(body: Incoming, call: PendingCall, connection: ControllerConnection) -> Self {
         Self {
             body,
-            ended: Box::pin(connection.ended.clone().cancelled_owned()),
-            why: connection.gone(),
-            unanswered: Some(question),
+            closed: Box::pin(connection.closed.clone().cancelled_owned()),
+            close_reason: connection.close_reason(),
+            retryable: Some(call),
             connection,
         }
     }
 
     /// Turns to others where the call ends here, by this frame or by none, without an answer.
-    fn turn(&mut self, frame: Option<&Frame<Bytes>>) -> Option<Asking> {
-        let mut question = self.unanswered.take()?;
+    fn try_fail_over(&mut self, frame: Option<&Frame<Bytes>>) -> Option<FailoverFuture> {
+        let mut call = self.retryable.take()?;
         if let Some(frame) = frame {
-            let Some(refusal) = refusal(frame) else {
-                question.settle();
+            let Some(status) = unavailable_status(frame) else {
+                call.commit();
                 return None;
             };
-            self.why = refusal.message().to_owned();
+            self.close_reason = status.message().to_owned();
         }
-        let again = question.may_be_asked_again();
-        again.then(|| Box::pin(question.ask_others(self.connection.clone())) as Asking)
+        let can_retry = call.prepare_retry();
+        can_retry.then(|| Box::pin(call.fail_over(self.connection.clone())) as FailoverFuture)
     }
 
     /// Why the call ends, where nobody else had an answer either.
-    fn sum_up(&self, last: Status) -> Status {
+    fn final_status(&self, last: Status) -> Status {
         match last.code() {
-            Code::Unavailable => Status::unavailable(format!("{}; {}", self.why, last.message())),
+            Code::Unavailable => {
+                Status::unavailable(format!("{}; {}", self.close_reason, last.message()))
+            }
             _ => last,
         }
     }
 }
 
-impl Relayed {
+impl RelayedBody {
     /// Passes an answer on.
-    pub(super) fn answer(
-        answer: Answer,
+    pub(super) fn into_response(
+        started: StartedResponse,
         permit: OwnedSemaphorePermit,
     ) -> Response<tonic::body::Body> {
-        let Answer {
-            question,
+        let StartedResponse {
+            call,
             connection,
             response,
-        } = answer;
+        } = started;
         let relayed = |body| Self {
-            source: Source::new(body, question, connection),
-            asking: None,
-            told: false,
-            over: false,
+            source: UpstreamBody::new(body, call, connection),
+            failover: None,
+            status_sent: false,
+            finished: false,
             _permit: permit,
         };
         response.map(|body| tonic::body::Body::new(relayed(body)))
     }
 
     /// The end, once: with a status if there was none yet.
-    fn end(&mut self, status: &Status) -> Option<Frame<Bytes>> {
-        let silent = !std::mem::replace(&mut self.over, true) && !self.told;
-        silent.then(|| Frame::trailers(trailers(status)))
+    fn finish(&mut self, status: &Status) -> Option<Frame<Bytes>> {
+        let needs_status = !std::mem::replace(&mut self.finished, true) && !self.status_sent;
+        needs_status.then(|| Frame::trailers(trailers(status)))
     }
 }
 
 /// What another controller may do better.
-fn refusal(frame: &Frame<Bytes>) -> Option<Status> {
+fn unavailable_status(frame: &Frame<Bytes>) -> Option<Status> {
     let status = Status::from_header_map(frame.trailers_ref()?)?;
     (status.code() == Code::Unavailable).then_some(status)
 }
@@ -119,7 +121,7 @@ fn trailers(status: &Status) -> HeaderMap {
     trailers
 }
 
-impl Body for Relayed {
+impl Body for RelayedBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -127,20 +129,20 @@ impl Body for Relayed {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        while !self.over {
-            if let Some(asking) = &mut self.asking {
-                let asked = ready!(asking.as_mut().poll(context));
-                self.asking = None;
-                match asked {
+        while !self.finished {
+            if let Some(failover) = &mut self.failover {
+                let result = ready!(failover.as_mut().poll(context));
+                self.failover = None;
+                match result {
                     // Its head says what the first one's said.
-                    Ok(Answer {
-                        question,
+                    Ok(StartedResponse {
+                        call,
                         connection,
                         response,
-                    }) => self.source = Source::new(response.into_body(), question, connection),
+                    }) => self.source = UpstreamBody::new(response.into_body(), call, connection),
                     Err(last) => {
-                        let status = self.source.sum_up(last);
-                        return Poll::Ready(self.end(&status).map(Ok));
+                        let status = self.source.final_status(last);
+                        return Poll::Ready(self.finish(&status).map(Ok));
                     }
                 }
             }
@@ -148,17 +150,17 @@ impl Body for Relayed {
             let frame = match Pin::new(&mut self.source.body).poll_frame(context) {
                 Poll::Ready(frame) => frame.and_then(Result::ok),
                 Poll::Pending => {
-                    ready!(self.source.ended.as_mut().poll(context));
+                    ready!(self.source.closed.as_mut().poll(context));
                     None
                 }
             };
-            self.asking = self.source.turn(frame.as_ref());
-            if self.asking.is_none() {
+            self.failover = self.source.try_fail_over(frame.as_ref());
+            if self.failover.is_none() {
                 let Some(frame) = frame else {
-                    let status = Status::unavailable(&self.source.why);
-                    return Poll::Ready(self.end(&status).map(Ok));
+                    let status = Status::unavailable(&self.source.close_reason);
+                    return Poll::Ready(self.finish(&status).map(Ok));
                 };
-                self.told |= frame.is_trailers();
+                self.status_sent |= frame.is_trailers();
                 return Poll::Ready(Some(Ok(frame)));
             }
         }
@@ -166,11 +168,11 @@ impl Body for Relayed {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.over || (self.told && self.source.body.is_end_stream())
+        self.finished || (self.status_sent && self.source.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.told {
+        match self.status_sent {
             true => self.source.body.size_hint(),
             false => SizeHint::default(),
         }

@@ -1,6 +1,6 @@
 //! SDS: the one secret `own`, in deltas and in whole states, pushed anew at every renewal.
 
-use super::certificate::{self, OWN};
+use super::certificate::{self, SECRET_NAME};
 use super::sotw;
 use crate::identity::Credentials;
 use std::sync::Arc;
@@ -21,18 +21,18 @@ type Responses<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Sen
 
 /// The service. Streams that open before there is a certificate wait for it.
 #[derive(Debug, Clone)]
-pub(super) struct Secrets {
+pub(super) struct SdsService {
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
 }
 
-impl Secrets {
+impl SdsService {
     pub(super) fn new(credentials: watch::Receiver<Option<Arc<Credentials>>>) -> Self {
         Self { credentials }
     }
 }
 
 #[tonic::async_trait]
-impl SecretDiscoveryService for Secrets {
+impl SecretDiscoveryService for SdsService {
     type DeltaSecretsStream = Responses<DeltaDiscoveryResponse>;
     type StreamSecretsStream = Responses<DiscoveryResponse>;
 
@@ -41,34 +41,34 @@ impl SecretDiscoveryService for Secrets {
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaSecretsStream>, Status> {
         let state = delta::Server::new();
-        let talk = Talk::new(request.into_inner(), state, self.credentials.clone());
-        Ok(Response::new(talk.responses()))
+        let stream = SdsStream::new(request.into_inner(), state, self.credentials.clone());
+        Ok(Response::new(stream.responses()))
     }
 
     async fn stream_secrets(
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamSecretsStream>, Status> {
-        let state = sotw::Stream::default();
-        let talk = Talk::new(request.into_inner(), state, self.credentials.clone());
-        Ok(Response::new(talk.responses()))
+        let state = sotw::SotwStream::default();
+        let stream = SdsStream::new(request.into_inner(), state, self.credentials.clone());
+        Ok(Response::new(stream.responses()))
     }
 }
 
 /// Either form of the conversation.
-trait Conversation: Send + 'static {
+trait SdsProtocol: Send + 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
-    fn take(&mut self, request: Self::Request) -> Result<(), delta::Refusal>;
+    fn on_request(&mut self, request: Self::Request) -> Result<(), delta::Refusal>;
     fn changed(&mut self);
-    fn due(&mut self, own: Option<&Arc<Resource>>) -> Option<Self::Response>;
+    fn next_response(&mut self, secret: Option<&Arc<Resource>>) -> Option<Self::Response>;
 }
 
-impl Conversation for delta::Server {
+impl SdsProtocol for delta::Server {
     type Request = DeltaDiscoveryRequest;
     type Response = DeltaDiscoveryResponse;
 
-    fn take(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), delta::Refusal> {
+    fn on_request(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), delta::Refusal> {
         if request.type_url.is_empty() {
             // On a stream of one type the type may be left out.
             request.type_url = TypeUrl::Secret.to_string();
@@ -77,90 +77,93 @@ impl Conversation for delta::Server {
     }
 
     fn changed(&mut self) {
-        delta::Server::changed(self, TypeUrl::Secret, &OWN.into());
+        delta::Server::changed(self, TypeUrl::Secret, &SECRET_NAME.into());
     }
 
-    fn due(&mut self, own: Option<&Arc<Resource>>) -> Option<DeltaDiscoveryResponse> {
-        let version = own.map(|own| own.version().to_string());
-        let response = self.next(&Own(own))?;
-        Some(message(response, version.unwrap_or_default()))
+    fn next_response(&mut self, secret: Option<&Arc<Resource>>) -> Option<DeltaDiscoveryResponse> {
+        let version = secret.map(|secret| secret.version().to_string());
+        let response = self.next(&SecretView(secret))?;
+        Some(to_delta_response(response, version.unwrap_or_default()))
     }
 }
 
-impl Conversation for sotw::Stream {
+impl SdsProtocol for sotw::SotwStream {
     type Request = DiscoveryRequest;
     type Response = DiscoveryResponse;
 
-    fn take(&mut self, request: DiscoveryRequest) -> Result<(), delta::Refusal> {
+    fn on_request(&mut self, request: DiscoveryRequest) -> Result<(), delta::Refusal> {
         self.request(&request);
         Ok(())
     }
 
     fn changed(&mut self) {}
 
-    fn due(&mut self, own: Option<&Arc<Resource>>) -> Option<DiscoveryResponse> {
-        self.next(own)
+    fn next_response(&mut self, secret: Option<&Arc<Resource>>) -> Option<DiscoveryResponse> {
+        self.next(secret)
     }
 }
 
 /// One stream.
-struct Talk<C: Conversation> {
+struct SdsStream<C: SdsProtocol> {
     requests: Streaming<C::Request>,
     state: C,
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
-    own: Option<Arc<Resource>>,
-    ended: bool,
+    secret: Option<Arc<Resource>>,
+    closed: bool,
 }
 
-impl<C: Conversation + Unpin> Talk<C> {
+impl<C: SdsProtocol + Unpin> SdsStream<C> {
     fn new(
         requests: Streaming<C::Request>,
         state: C,
         credentials: watch::Receiver<Option<Arc<Credentials>>>,
     ) -> Self {
-        let mut talk = Self {
+        let mut stream = Self {
             requests,
             state,
             credentials,
-            own: None,
-            ended: false,
+            secret: None,
+            closed: false,
         };
-        talk.look();
-        talk
+        stream.refresh();
+        stream
     }
 
     /// Takes over the certificate in force. One that has expired without another stays: Envoy would keep it anyway.
-    fn look(&mut self) {
+    fn refresh(&mut self) {
         let current = self.credentials.borrow_and_update().clone();
         if let Some(current) = current {
-            self.own = Some(Arc::new(certificate::resource(&current)));
+            self.secret = Some(Arc::new(certificate::resource(&current)));
         }
     }
 
     fn responses(self) -> Responses<C::Response> {
-        Box::pin(futures_util::stream::unfold(self, |mut talk| async move {
-            let response = talk.next().await?;
-            Some((response, talk))
-        }))
+        Box::pin(futures_util::stream::unfold(
+            self,
+            |mut stream| async move {
+                let response = stream.next().await?;
+                Some((response, stream))
+            },
+        ))
     }
 
     async fn next(&mut self) -> Option<Result<C::Response, Status>> {
-        while !self.ended {
-            if let Some(response) = self.state.due(self.own.as_ref()) {
+        while !self.closed {
+            if let Some(response) = self.state.next_response(self.secret.as_ref()) {
                 return Some(Ok(response));
             }
             tokio::select! {
                 // A client that goes away, in whatever manner, needs no answer.
-                request = self.requests.message() => match self.state.take(request.ok()??) {
+                request = self.requests.message() => match self.state.on_request(request.ok()??) {
                     Ok(()) => {}
-                    Err(refusal) => {
-                        self.ended = true;
-                        return Some(Err(Status::invalid_argument(refusal.to_string())));
+                    Err(error) => {
+                        self.closed = true;
+                        return Some(Err(Status::invalid_argument(error.to_string())));
                     }
                 },
                 changed = self.credentials.changed() => {
                     changed.ok()?;
-                    self.look();
+                    self.refresh();
                     self.state.changed();
                 }
             }
@@ -170,12 +173,12 @@ impl<C: Conversation + Unpin> Talk<C> {
 }
 
 /// All that there is.
-struct Own<'a>(Option<&'a Arc<Resource>>);
+struct SecretView<'a>(Option<&'a Arc<Resource>>);
 
-impl View for Own<'_> {
+impl View for SecretView<'_> {
     fn get(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>> {
-        let named = kind == TypeUrl::Secret && name == OWN;
-        self.0.filter(|_| named).cloned()
+        let is_match = kind == TypeUrl::Secret && name == SECRET_NAME;
+        self.0.filter(|_| is_match).cloned()
     }
 
     fn covers(&self, _: TypeUrl, _: &str, _: bool) -> bool {
@@ -193,14 +196,14 @@ impl View for Own<'_> {
     }
 }
 
-fn message(response: delta::Response, version: String) -> DeltaDiscoveryResponse {
+fn to_delta_response(response: delta::Response, version: String) -> DeltaDiscoveryResponse {
     let type_url = response.kind.to_string();
-    let resource = |one: &Arc<Resource>| discovery::Resource {
-        name: one.name().to_string(),
-        version: one.version().to_string(),
+    let resource = |item: &Arc<Resource>| discovery::Resource {
+        name: item.name().to_string(),
+        version: item.version().to_string(),
         resource: Some(Any {
             type_url: type_url.clone(),
-            value: one.body().clone(),
+            value: item.body().clone(),
         }),
         ..discovery::Resource::default()
     };

@@ -1,14 +1,14 @@
 //! What comes in at the socket and the port: connections, and which service each call is for.
 
-use super::executor::Supervised;
-use super::failover::Acquaintance;
-use super::files::Files;
-use super::loopback::Loopback;
-use super::relay::{Relay, STREAM_WINDOW, WINDOW};
-use super::secrets::Secrets;
-use super::socket::Socket;
+use super::executor::SupervisedExecutor;
+use super::failover::ClientHistory;
+use super::files::CertificateFiles;
+use super::loopback::LoopbackListener;
+use super::relay::{CONNECTION_WINDOW, Relay, STREAM_WINDOW};
+use super::secrets::SdsService;
+use super::socket::AgentSocket;
 use crate::identity::Identity;
-use crate::supervise::{Pending, Tasks};
+use crate::supervise::{ReadinessGuard, Tasks};
 use ::http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
@@ -27,29 +27,34 @@ use tracing::{debug, info, warn};
 use xds_api::envoy::service::secret::v3::secret_discovery_service_server::SecretDiscoveryServiceServer;
 
 /// Connections at once. An Envoy opens one for each of its worker threads that has a stream, a gRPC program one for each of its targets.
-const CONNECTIONS: usize = 1_024;
+const MAX_CONNECTIONS: usize = 1_024;
 /// Streams at once on one connection: one for each secret, and those that are relayed.
-const STREAMS: u32 = 256;
-const SECRETS: &str = "/envoy.service.secret.v3.SecretDiscoveryService/";
+const MAX_STREAMS: u32 = 256;
+const SDS_PREFIX: &str = "/envoy.service.secret.v3.SecretDiscoveryService/";
 
 /// What the agent is made of.
 #[derive(Debug)]
-pub struct Settings {
+pub struct AgentSettings {
     /// Where it is reached.
-    pub socket: Socket,
+    pub socket: AgentSocket,
     /// Where it is reached, too.
-    pub loopback: Option<Loopback>,
+    pub loopback: Option<LoopbackListener>,
     /// Whose certificate is served.
     pub identity: Identity,
     /// Who answers the rest.
     pub relay: Relay,
     /// Where the certificate is kept as files, too.
-    pub files: Option<Files>,
+    pub files: Option<CertificateFiles>,
 }
 
 /// Starts serving. `served` is dropped once connections are accepted, `written` once the files are there, if they are wanted.
-pub fn start(settings: Settings, served: Pending, written: Pending, tasks: &Tasks) {
-    let Settings {
+pub fn start(
+    settings: AgentSettings,
+    listening: ReadinessGuard,
+    files_written: ReadinessGuard,
+    tasks: &Tasks,
+) {
+    let AgentSettings {
         socket,
         loopback,
         identity,
@@ -58,31 +63,31 @@ pub fn start(settings: Settings, served: Pending, written: Pending, tasks: &Task
     } = settings;
     let credentials = identity.credentials();
     match files {
-        Some(files) => until_stopped(
+        Some(files) => spawn_until_stopped(
             "agent files",
-            files.keep(credentials.clone(), written),
+            files.run(credentials.clone(), files_written),
             tasks,
         ),
-        None => drop(written),
+        None => drop(files_written),
     }
-    until_stopped("agent renewals", relay.clone().follow_renewals(), tasks);
+    spawn_until_stopped("agent renewals", relay.clone().follow_renewals(), tasks);
     tasks.spawn(relay.clone().follow_withdrawal());
-    let front = Front {
-        secrets: SecretDiscoveryServiceServer::new(Secrets::new(credentials)),
+    let router = AgentRouter {
+        secrets: SecretDiscoveryServiceServer::new(SdsService::new(credentials)),
         relay,
     };
     info!(path = %socket.path().display(), "listening on the agent socket");
-    let serving = serve(socket, loopback, front, served, tasks.clone());
-    tasks.vital("agent socket", serving);
+    let serving = serve(socket, loopback, router, listening, tasks.clone());
+    tasks.spawn_vital("agent socket", serving);
 }
 
-fn until_stopped(
+fn spawn_until_stopped(
     task: &'static str,
     work: impl Future<Output = ()> + Send + 'static,
     tasks: &Tasks,
 ) {
     let stopping = tasks.stopping();
-    tasks.vital(task, async move {
+    tasks.spawn_vital(task, async move {
         tokio::select! {
             () = stopping.cancelled() => {}
             () = work => {}
@@ -91,25 +96,25 @@ fn until_stopped(
 }
 
 async fn serve(
-    socket: Socket,
-    loopback: Option<Loopback>,
-    front: Front,
-    served: Pending,
+    socket: AgentSocket,
+    loopback: Option<LoopbackListener>,
+    router: AgentRouter,
+    listening: ReadinessGuard,
     tasks: Tasks,
 ) {
     let stopping = tasks.stopping();
-    let connections = Arc::new(Semaphore::new(CONNECTIONS));
-    drop(served);
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    drop(listening);
     loop {
         tokio::select! {
             () = stopping.cancelled() => return,
-            stream = socket.accept() => open(stream, &connections, &front, &tasks),
-            stream = accept(loopback.as_ref()) => open(stream, &connections, &front, &tasks),
+            stream = socket.accept() => spawn_connection(stream, &connections, &router, &tasks),
+            stream = accept(loopback.as_ref()) => spawn_connection(stream, &connections, &router, &tasks),
         }
     }
 }
 
-async fn accept(loopback: Option<&Loopback>) -> TcpStream {
+async fn accept(loopback: Option<&LoopbackListener>) -> TcpStream {
     match loopback {
         Some(loopback) => loopback.accept().await,
         None => std::future::pending().await,
@@ -117,35 +122,39 @@ async fn accept(loopback: Option<&Loopback>) -> TcpStream {
 }
 
 /// Serves a connection beside the others. At the limit the newcomer is closed: it comes again.
-fn open<S>(stream: S, connections: &Arc<Semaphore>, front: &Front, tasks: &Tasks)
+fn spawn_connection<S>(stream: S, connections: &Arc<Semaphore>, router: &AgentRouter, tasks: &Tasks)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let Ok(permit) = Arc::clone(connections).try_acquire_owned() else {
-        warn!(limit = CONNECTIONS, "too many connections to the agent");
+        warn!(limit = MAX_CONNECTIONS, "too many connections to the agent");
         return;
     };
-    let (front, stopping, inner) = (front.clone(), tasks.stopping(), tasks.clone());
+    let (router, stopping, inner) = (router.clone(), tasks.stopping(), tasks.clone());
     tasks.spawn(async move {
         tokio::select! {
             () = stopping.cancelled() => {}
-            () = connection(stream, front, inner) => {}
+            () = serve_connection(stream, router, inner) => {}
         }
         drop(permit);
     });
 }
 
-async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, front: Front, tasks: Tasks) {
-    let client = Acquaintance::default();
+async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    router: AgentRouter,
+    tasks: Tasks,
+) {
+    let client = ClientHistory::default();
     let service = service_fn(move |request| {
-        let (front, client) = (front.clone(), client.clone());
-        async move { Ok::<_, Infallible>(front.answer(client, request).await) }
+        let (router, client) = (router.clone(), client.clone());
+        async move { Ok::<_, Infallible>(router.handle(client, request).await) }
     });
-    let serving = http2::Builder::new(Supervised(tasks))
+    let serving = http2::Builder::new(SupervisedExecutor(tasks))
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(STREAM_WINDOW as usize)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = serving.await {
@@ -155,22 +164,22 @@ async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, front: Front, t
 
 /// Which service a call is for.
 #[derive(Debug, Clone)]
-struct Front {
-    secrets: SecretDiscoveryServiceServer<Secrets>,
+struct AgentRouter {
+    secrets: SecretDiscoveryServiceServer<SdsService>,
     relay: Relay,
 }
 
-impl Front {
-    async fn answer(mut self, client: Acquaintance, request: Request<Incoming>) -> Response<Body> {
+impl AgentRouter {
+    async fn handle(mut self, client: ClientHistory, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path();
-        if path.starts_with(SECRETS) {
+        if path.starts_with(SDS_PREFIX) {
             return match self.secrets.call(request).await {
                 Ok(response) => response,
                 Err(never) => match never {},
             };
         }
-        if Relay::takes(path) {
-            return self.relay.pass(client, request).await;
+        if Relay::handles(path) {
+            return self.relay.forward(client, request).await;
         }
         let text =
             format!("{path} is not implemented; the agent serves SDS and relays ADS and LRS");

@@ -1,7 +1,7 @@
 //! The Unix socket: for its own user alone. One in the file system is put in the place of one that a dead process left, and taken away at the end;
 //! an abstract one is a name in the network namespace, without a mode, so that who calls is asked of the kernel.
 
-use crate::net::{self, is_welcome};
+use crate::net::{self, is_trusted_uid};
 use rustix::fs::{FileType, Mode, Stat};
 use socket2::{Domain, SockAddr, Type};
 use std::fs;
@@ -19,13 +19,13 @@ const BACKLOG: i32 = 64;
 pub enum SocketError {
     /// Something else has the path.
     #[error("{path} exists and is not a socket; set agent.socket to another path")]
-    Other {
+    NotASocket {
         /// The path.
         path: PathBuf,
     },
     /// Another agent serves there.
     #[error("another process is listening on {path}; stop it, or set agent.socket to another path")]
-    Taken {
+    AlreadyListening {
         /// The path.
         path: PathBuf,
     },
@@ -51,14 +51,14 @@ pub enum SocketError {
 
 /// A listening socket. Its path is gone when this is dropped, unless another process has put its own there.
 #[derive(Debug)]
-pub struct Socket {
+pub struct AgentSocket {
     listener: UnixListener,
     path: PathBuf,
     /// Device and inode of what was bound; nothing of an abstract one.
     bound: Option<(u64, u64)>,
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SocketError {
+fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SocketError {
     let path = path.to_owned();
     move |source| SocketError::Io {
         doing,
@@ -67,32 +67,32 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SocketE
     }
 }
 
-impl Socket {
+impl AgentSocket {
     /// Binds the path, with mode 0600 from the first moment on.
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
-        clear(path)?;
-        let address = SockAddr::unix(path).map_err(failed("build the address of", path))?;
-        let socket = unbound(path)?;
-        socket.bind(&address).map_err(failed("bind", path))?;
+        remove_stale(path)?;
+        let address = SockAddr::unix(path).map_err(io_error("build the address of", path))?;
+        let socket = new_socket(path)?;
+        socket.bind(&address).map_err(io_error("bind", path))?;
         // Nobody can connect before `listen`, so nobody comes in before this.
         let private = Mode::RUSR | Mode::WUSR;
         rustix::fs::chmod(path, private)
-            .map_err(|error| failed("restrict permissions of", path)(error.into()))?;
-        let found = status(path).map_err(failed("stat", path))?;
-        Self::listening(socket, path.to_owned(), Some(identity(&found)))
+            .map_err(|error| io_error("restrict permissions of", path)(error.into()))?;
+        let stat = lstat(path).map_err(io_error("stat", path))?;
+        Self::listening(socket, path.to_owned(), Some(file_id(&stat)))
     }
 
     /// Binds an abstract name; the kernel forgets it with the socket.
     pub fn bind_abstract(name: &str) -> Result<Self, SocketError> {
         let path = PathBuf::from(format!("@{name}"));
         let address =
-            SockAddr::unix(format!("\0{name}")).map_err(failed("build the address of", &path))?;
-        let socket = unbound(&path)?;
+            SockAddr::unix(format!("\0{name}")).map_err(io_error("build the address of", &path))?;
+        let socket = new_socket(&path)?;
         socket.bind(&address).map_err(|error| match error.kind() {
             ErrorKind::AddrInUse => SocketError::InUse {
                 name: name.to_owned(),
             },
-            _ => failed("bind", &path)(error),
+            _ => io_error("bind", &path)(error),
         })?;
         Self::listening(socket, path, None)
     }
@@ -102,8 +102,10 @@ impl Socket {
         path: PathBuf,
         bound: Option<(u64, u64)>,
     ) -> Result<Self, SocketError> {
-        socket.listen(BACKLOG).map_err(failed("listen on", &path))?;
-        let listener = UnixListener::from_std(socket.into()).map_err(failed("poll", &path))?;
+        socket
+            .listen(BACKLOG)
+            .map_err(io_error("listen on", &path))?;
+        let listener = UnixListener::from_std(socket.into()).map_err(io_error("poll", &path))?;
         Ok(Self {
             listener,
             path,
@@ -115,9 +117,9 @@ impl Socket {
     pub(super) async fn accept(&self) -> Stream {
         let own = rustix::process::geteuid().as_raw();
         loop {
-            let stream = net::accept_local(&self.listener).await;
+            let stream = net::accept_unix(&self.listener).await;
             match stream.peer_cred().map(|peer| peer.uid()) {
-                Ok(uid) if is_welcome(uid, own) => return stream,
+                Ok(uid) if is_trusted_uid(uid, own) => return stream,
                 Ok(uid) => {
                     warn!(
                         uid,
@@ -135,53 +137,53 @@ impl Socket {
     }
 }
 
-impl Drop for Socket {
+impl Drop for AgentSocket {
     fn drop(&mut self) {
         let Some(bound) = self.bound else {
             return;
         };
-        let own = status(&self.path).is_ok_and(|found| identity(&found) == bound);
-        if own && let Err(error) = fs::remove_file(&self.path) {
+        let is_ours = lstat(&self.path).is_ok_and(|stat| file_id(&stat) == bound);
+        if is_ours && let Err(error) = fs::remove_file(&self.path) {
             warn!(path = %self.path.display(), %error, "cannot remove the agent socket");
         }
     }
 }
 
-fn unbound(path: &Path) -> Result<socket2::Socket, SocketError> {
+fn new_socket(path: &Path) -> Result<socket2::Socket, SocketError> {
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None);
-    let socket = socket.map_err(failed("create", path))?;
+    let socket = socket.map_err(io_error("create", path))?;
     socket
         .set_nonblocking(true)
-        .map_err(failed("create", path))?;
+        .map_err(io_error("create", path))?;
     Ok(socket)
 }
 
 /// Removes what a process that is gone has left.
-fn clear(path: &Path) -> Result<(), SocketError> {
-    let found = match status(path) {
-        Ok(found) => found,
+fn remove_stale(path: &Path) -> Result<(), SocketError> {
+    let stat = match lstat(path) {
+        Ok(stat) => stat,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("stat", path)(error)),
+        Err(error) => return Err(io_error("stat", path)(error)),
     };
     let path = path.to_owned();
-    if FileType::from_raw_mode(found.st_mode) != FileType::Socket {
-        return Err(SocketError::Other { path });
+    if FileType::from_raw_mode(stat.st_mode) != FileType::Socket {
+        return Err(SocketError::NotASocket { path });
     }
     match UnixStream::connect(&path) {
-        Ok(_) => Err(SocketError::Taken { path }),
+        Ok(_) => Err(SocketError::AlreadyListening { path }),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-            fs::remove_file(&path).map_err(failed("remove", &path))
+            fs::remove_file(&path).map_err(io_error("remove", &path))
         }
-        Err(error) => Err(failed("probe", &path)(error)),
+        Err(error) => Err(io_error("probe", &path)(error)),
     }
 }
 
-fn status(path: &Path) -> io::Result<Stat> {
+fn lstat(path: &Path) -> io::Result<Stat> {
     Ok(rustix::fs::lstat(path)?)
 }
 
-fn identity(status: &Stat) -> (u64, u64) {
-    (status.st_dev, status.st_ino)
+fn file_id(stat: &Stat) -> (u64, u64) {
+    (stat.st_dev, stat.st_ino)
 }
 
 #[cfg(test)]
@@ -191,55 +193,55 @@ mod tests {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
     #[tokio::test]
-    async fn a_socket_is_private_and_gone_at_the_end() {
+    async fn socket_is_private_and_removed_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
-        let socket = Socket::bind(&path).unwrap();
-        let found = fs::metadata(&path).unwrap();
-        assert!(found.file_type().is_socket());
-        assert_eq!(found.mode() & 0o777, 0o600);
+        let socket = AgentSocket::bind(&path).unwrap();
+        let stat = fs::metadata(&path).unwrap();
+        assert!(stat.file_type().is_socket());
+        assert_eq!(stat.mode() & 0o777, 0o600);
         UnixStream::connect(&path).unwrap();
         drop(socket);
         assert!(!path.exists());
     }
 
     #[tokio::test]
-    async fn a_stale_socket_is_replaced_and_a_living_one_is_not() {
+    async fn stale_socket_is_replaced_but_a_live_one_is_not() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
         // Closed without being removed, as `kill -9` leaves it.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        let living = Socket::bind(&path).unwrap();
+        let live = AgentSocket::bind(&path).unwrap();
         assert!(matches!(
-            Socket::bind(&path),
-            Err(SocketError::Taken { .. })
+            AgentSocket::bind(&path),
+            Err(SocketError::AlreadyListening { .. })
         ));
-        drop(living);
+        drop(live);
         fs::write(&path, "a file").unwrap();
         assert!(matches!(
-            Socket::bind(&path),
-            Err(SocketError::Other { .. })
+            AgentSocket::bind(&path),
+            Err(SocketError::NotASocket { .. })
         ));
     }
 
     #[tokio::test]
-    async fn a_socket_that_another_process_has_put_there_stays() {
+    async fn drop_keeps_a_socket_that_another_process_created() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
-        let old = Socket::bind(&path).unwrap();
+        let old = AgentSocket::bind(&path).unwrap();
         fs::remove_file(&path).unwrap();
-        let _new = Socket::bind(&path).unwrap();
+        let _new = AgentSocket::bind(&path).unwrap();
         drop(old);
         assert!(path.exists());
     }
 
     #[tokio::test]
-    async fn an_abstract_name_is_taken_once_and_free_again_at_the_end() {
+    async fn abstract_name_is_exclusive_until_dropped() {
         let name = format!("maille-test-{}", std::process::id());
-        let socket = Socket::bind_abstract(&name).unwrap();
-        let taken = Socket::bind_abstract(&name).unwrap_err();
-        assert!(taken.to_string().contains("is in use"), "{taken}");
+        let socket = AgentSocket::bind_abstract(&name).unwrap();
+        let error = AgentSocket::bind_abstract(&name).unwrap_err();
+        assert!(error.to_string().contains("is in use"), "{error}");
         drop(socket);
-        Socket::bind_abstract(&name).unwrap();
+        AgentSocket::bind_abstract(&name).unwrap();
     }
 }

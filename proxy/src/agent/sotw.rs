@@ -1,6 +1,6 @@
 //! The state-of-the-world half of SDS on one stream: what was asked for, what was sent last. Pure.
 
-use super::certificate::OWN;
+use super::certificate::SECRET_NAME;
 use std::sync::Arc;
 use xds_api::envoy::service::discovery::v3::{DiscoveryRequest, DiscoveryResponse};
 use xds_api::google::protobuf::Any;
@@ -9,13 +9,13 @@ use xds_api::type_url::TypeUrl;
 
 /// One stream. A name that is not there has no answer in this form: the client waits for it.
 #[derive(Debug, Default)]
-pub(super) struct Stream {
-    wanted: bool,
+pub(super) struct SotwStream {
+    subscribed: bool,
     sent: Option<Version>,
     last_nonce: u64,
 }
 
-impl Stream {
+impl SotwStream {
     /// Takes a request: a subscription, an ACK or a NACK. What was rejected is not sent again until it changes.
     pub(super) fn request(&mut self, request: &DiscoveryRequest) {
         let current = request.response_nonce.is_empty()
@@ -23,25 +23,29 @@ impl Stream {
         if !current {
             return;
         }
-        let wanted = request.resource_names.iter().any(|name| name == OWN);
-        if !wanted {
+        let subscribed = request
+            .resource_names
+            .iter()
+            .any(|name| name == SECRET_NAME);
+        if !subscribed {
             // Asked for anew it is sent anew.
             self.sent = None;
         }
-        self.wanted = wanted;
+        self.subscribed = subscribed;
     }
 
     /// The response that is due.
-    pub(super) fn next(&mut self, own: Option<&Arc<Resource>>) -> Option<DiscoveryResponse> {
-        let own = own.filter(|own| self.wanted && self.sent != Some(own.version()))?;
-        self.sent = Some(own.version());
+    pub(super) fn next(&mut self, secret: Option<&Arc<Resource>>) -> Option<DiscoveryResponse> {
+        let secret =
+            secret.filter(|secret| self.subscribed && self.sent != Some(secret.version()))?;
+        self.sent = Some(secret.version());
         self.last_nonce += 1;
         let type_url = TypeUrl::Secret.to_string();
         Some(DiscoveryResponse {
-            version_info: own.version().to_string(),
+            version_info: secret.version().to_string(),
             resources: vec![Any {
                 type_url: type_url.clone(),
-                value: own.body().clone(),
+                value: secret.body().clone(),
             }],
             type_url,
             nonce: self.last_nonce.to_string(),
@@ -55,8 +59,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn own(body: &[u8]) -> Arc<Resource> {
-        Resource::from_bytes(TypeUrl::Secret, OWN.into(), body).into()
+    fn secret(body: &[u8]) -> Arc<Resource> {
+        Resource::from_bytes(TypeUrl::Secret, SECRET_NAME.into(), body).into()
     }
 
     fn request(names: &[&str], nonce: &str) -> DiscoveryRequest {
@@ -68,31 +72,31 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_sent_once_and_again_when_it_changes() {
-        let (first, second) = (own(b"1"), own(b"2"));
-        let mut stream = Stream::default();
+    fn secret_is_sent_once_and_again_when_it_changes() {
+        let (first, second) = (secret(b"1"), secret(b"2"));
+        let mut stream = SotwStream::default();
         assert!(stream.next(Some(&first)).is_none(), "nobody has asked");
-        stream.request(&request(&[OWN], ""));
+        stream.request(&request(&[SECRET_NAME], ""));
         assert!(stream.next(None).is_none(), "there is none yet");
         let sent = stream.next(Some(&first)).unwrap();
         assert_eq!(sent.resources[0].value, *first.body());
         assert_eq!(sent.version_info, first.version().to_string());
-        stream.request(&request(&[OWN], &sent.nonce));
+        stream.request(&request(&[SECRET_NAME], &sent.nonce));
         assert!(stream.next(Some(&first)).is_none(), "acknowledged");
         let sent = stream.next(Some(&second)).unwrap();
         assert_eq!(sent.version_info, second.version().to_string());
         stream.request(&request(&[], "1"));
-        assert!(stream.wanted, "that was about a response before");
+        assert!(stream.subscribed, "that was about a response before");
         stream.request(&request(&[], &sent.nonce));
         assert!(stream.next(Some(&first)).is_none(), "not wanted any more");
-        stream.request(&request(&[OWN], &sent.nonce));
+        stream.request(&request(&[SECRET_NAME], &sent.nonce));
         assert!(stream.next(Some(&second)).is_some(), "wanted again");
     }
 
     #[test]
-    fn another_name_is_not_answered() {
-        let mut stream = Stream::default();
+    fn unknown_name_gets_no_response() {
+        let mut stream = SotwStream::default();
         stream.request(&request(&["other"], ""));
-        assert!(stream.next(Some(&own(b"1"))).is_none());
+        assert!(stream.next(Some(&secret(b"1"))).is_none());
     }
 }

@@ -4,13 +4,13 @@
 mod relay;
 mod secrets;
 
-use super::{Relay, Settings, Socket, start};
+use super::{AgentSettings, AgentSocket, Relay, start};
 use crate::config::HostPort;
 use crate::control_plane::Controllers;
-use crate::fakes::{Authority, spiffe};
+use crate::fakes::{TestCa, spiffe};
 use crate::identity::{Credentials, Identity};
 use crate::metrics::Metrics;
-use crate::registration::Standing;
+use crate::registration::RegistrationState;
 use crate::supervise::{Readiness, Tasks, tasks};
 use ::http::Uri;
 use hyper_util::rt::TokioIo;
@@ -24,10 +24,10 @@ use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
 /// An agent, and the authority that its certificates come from.
-struct World {
-    authority: Authority,
+struct TestAgent {
+    authority: TestCa,
     credentials: watch::Sender<Option<Arc<Credentials>>>,
-    standing: watch::Sender<Standing>,
+    registration: watch::Sender<RegistrationState>,
     readiness: Readiness,
     metrics: Metrics,
     tasks: Tasks,
@@ -35,21 +35,27 @@ struct World {
     _directory: tempfile::TempDir,
 }
 
-impl World {
+impl TestAgent {
     /// Without a certificate yet.
-    fn new(authority: Authority, controllers: Vec<HostPort>) -> Self {
+    fn new(authority: TestCa, controllers: Vec<HostPort>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
         let (credentials, receiver) = watch::channel(None);
         let identity = Identity::for_test(receiver);
-        let (standing, stands) = watch::channel(Standing::Registered);
+        let (registration, registration_rx) = watch::channel(RegistrationState::Registered);
         let (tasks, _) = tasks();
         let (readiness, metrics) = (Readiness::default(), Metrics::new());
         let controllers = Controllers::new(controllers);
-        let settings = Settings {
-            socket: Socket::bind(&path).unwrap(),
+        let settings = AgentSettings {
+            socket: AgentSocket::bind(&path).unwrap(),
             loopback: None,
-            relay: Relay::new(controllers, identity.clone(), stands, &metrics, &tasks),
+            relay: Relay::new(
+                controllers,
+                identity.clone(),
+                registration_rx,
+                &metrics,
+                &tasks,
+            ),
             identity,
             files: None,
         };
@@ -58,7 +64,7 @@ impl World {
         Self {
             authority,
             credentials,
-            standing,
+            registration,
             readiness,
             metrics,
             tasks,
@@ -68,7 +74,7 @@ impl World {
     }
 
     /// Puts a new certificate with a new key in force.
-    fn certify(&self) -> Arc<Credentials> {
+    fn issue_certificate(&self) -> Arc<Credentials> {
         let credentials = self.authority.credentials(&spiffe("shop", "web"));
         self.credentials.send_replace(Some(credentials.clone()));
         credentials
@@ -77,15 +83,15 @@ impl World {
     /// A connection to the socket.
     async fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_static("http://agent");
-        let dial = Dial(self.path.clone());
-        endpoint.connect_with_connector(dial).await.unwrap()
+        let connector = UnixConnector(self.path.clone());
+        endpoint.connect_with_connector(connector).await.unwrap()
     }
 }
 
 /// Connects to the socket, whatever the address says.
-struct Dial(PathBuf);
+struct UnixConnector(PathBuf);
 
-impl Service<Uri> for Dial {
+impl Service<Uri> for UnixConnector {
     type Response = TokioIo<UnixStream>;
     type Error = std::io::Error;
     type Future = Pin<Box<dyn Future<Output = std::io::Result<Self::Response>> + Send>>;
@@ -101,10 +107,10 @@ impl Service<Uri> for Dial {
 }
 
 #[tokio::test]
-async fn the_socket_is_there_as_long_as_the_agent() {
-    let world = World::new(Authority::new(), Vec::new());
-    world.channel().await;
-    assert!(world.readiness.missing().is_empty());
-    world.tasks.stop().await;
-    assert!(!world.path.exists());
+async fn socket_exists_while_the_agent_runs() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
+    agent.channel().await;
+    assert!(agent.readiness.missing().is_empty());
+    agent.tasks.stop().await;
+    assert!(!agent.path.exists());
 }

@@ -1,16 +1,16 @@
 //! The connection to a controller that relayed calls share: opened when it is needed, elsewhere when it has ended.
 
-use super::executor::Supervised;
-use super::relay::{STREAM_WINDOW, WINDOW};
-use super::replay::Telling;
+use super::executor::SupervisedExecutor;
+use super::relay::{CONNECTION_WINDOW, STREAM_WINDOW};
+use super::replay::ReplayBody;
 use crate::config::HostPort;
 use crate::control_plane::{
-    Backoff, Controllers, DialError, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_LIMIT, dial,
+    Backoff, Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial,
 };
 use crate::identity::Credentials;
-use crate::registration::Standing;
+use crate::registration::RegistrationState;
 use crate::supervise::Tasks;
-use crate::telemetry::{Pace, describe};
+use crate::telemetry::{LogThrottle, describe};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::sync::Arc;
@@ -21,17 +21,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// Between rounds over all controllers; who calls meanwhile is told at once. Envoy itself tries again within a second.
-pub(super) const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+pub(super) const RECONNECT_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(1));
 
 /// How long the workload may take to be registered once controllers are there: the longest pause between two attempts (5 s), and the call.
-const REGISTRATION: Duration = Duration::from_secs(7);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// There is no connection to any controller.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreachable {
+pub(super) enum UpstreamError {
     /// This one could not be reached; none of the others either.
     #[error(transparent)]
-    Dial(#[from] DialError),
+    Dial(#[from] SocketError),
     /// What answers there does not speak HTTP/2.
     #[error("HTTP/2 handshake with controller {controller} failed")]
     Handshake {
@@ -42,7 +43,7 @@ pub(super) enum Unreachable {
     },
     /// A round has just failed.
     #[error("waiting to retry; last error: {0}")]
-    Paused(String),
+    BackingOff(String),
     /// The agent is ending.
     #[error("the workload is withdrawn and the agent is shutting down")]
     Withdrawn,
@@ -50,17 +51,17 @@ pub(super) enum Unreachable {
 
 /// One connection to one controller.
 #[derive(Debug, Clone)]
-pub(super) struct Connection {
+pub(super) struct ControllerConnection {
     pub(super) controller: Arc<HostPort>,
-    pub(super) sender: http2::SendRequest<Telling>,
+    pub(super) sender: http2::SendRequest<ReplayBody>,
     /// Cancelled when it is over: every call on it ends.
-    pub(super) ended: CancellationToken,
+    pub(super) closed: CancellationToken,
     credentials: Arc<Credentials>,
 }
 
-impl Connection {
+impl ControllerConnection {
     /// What is said of it when it is over.
-    pub(super) fn gone(&self) -> String {
+    pub(super) fn close_reason(&self) -> String {
         let controller = &self.controller;
         format!("the connection to controller {controller} was closed")
     }
@@ -68,61 +69,63 @@ impl Connection {
 
 /// Where calls go.
 #[derive(Debug)]
-pub(super) struct Upstream {
+pub(super) struct RelayUpstream {
     controllers: Controllers,
-    standing: watch::Receiver<Standing>,
+    registration: watch::Receiver<RegistrationState>,
     /// Cancelled once the workload is withdrawn, and with it every connection.
     withdrawn: CancellationToken,
     tasks: Tasks,
-    state: Mutex<State>,
+    state: Mutex<UpstreamState>,
     /// Why controllers are not reached: each is tried every second.
-    unreached: Pace<String>,
+    failure_log: LogThrottle<String>,
 }
 
 #[derive(Debug)]
-struct State {
-    connection: Option<Connection>,
+struct UpstreamState {
+    connection: Option<ControllerConnection>,
     /// The controller of the connection before.
     last: Option<HostPort>,
     backoff: Backoff,
     /// Until when nothing is tried, and why.
-    paused: Option<(Instant, String)>,
+    retry_at: Option<(Instant, String)>,
 }
 
-impl Upstream {
+impl RelayUpstream {
     pub(super) fn new(
         controllers: Controllers,
-        standing: watch::Receiver<Standing>,
+        registration: watch::Receiver<RegistrationState>,
         tasks: Tasks,
     ) -> Self {
-        let state = State {
+        let state = UpstreamState {
             connection: None,
             last: None,
-            backoff: Backoff::new(PAUSE.0, PAUSE.1),
-            paused: None,
+            backoff: Backoff::new(RECONNECT_BACKOFF.0, RECONNECT_BACKOFF.1),
+            retry_at: None,
         };
         Self {
             controllers,
-            standing,
+            registration,
             withdrawn: CancellationToken::new(),
             tasks,
             state: Mutex::new(state),
-            unreached: Pace::default(),
+            failure_log: LogThrottle::default(),
         }
     }
 
     /// Waits until the workload is registered, or has had the time for it. To a program that returns before, controllers would say that all that is its own is gone.
-    pub(super) async fn registered(&self) {
-        let mut standing = self.standing.clone();
-        let settled = standing.wait_for(|standing| *standing != Standing::Unsure);
+    pub(super) async fn wait_registered(&self) {
+        let mut registration = self.registration.clone();
+        let settled =
+            registration.wait_for(|registration| *registration != RegistrationState::Unknown);
         // One that takes longer may be refused; the program hears of the mesh all the same.
-        drop(timeout(REGISTRATION, settled).await);
+        drop(timeout(REGISTRATION_TIMEOUT, settled).await);
     }
 
     /// Ends every connection once the workload is withdrawn: the program is to serve with what it has, until its callers know.
     pub(super) async fn follow_withdrawal(&self) {
-        let mut standing = self.standing.clone();
-        let withdrawn = standing.wait_for(|standing| *standing == Standing::Withdrawn);
+        let mut registration = self.registration.clone();
+        let withdrawn =
+            registration.wait_for(|registration| *registration == RegistrationState::Withdrawn);
         if withdrawn.await.is_ok() {
             self.withdrawn.cancel();
         }
@@ -133,44 +136,44 @@ impl Upstream {
     pub(super) async fn connection(
         &self,
         credentials: &Arc<Credentials>,
-    ) -> Result<Connection, Unreachable> {
+    ) -> Result<ControllerConnection, UpstreamError> {
         let mut state = self.state.lock().await;
         if self.withdrawn.is_cancelled() {
-            return Err(Unreachable::Withdrawn);
+            return Err(UpstreamError::Withdrawn);
         }
         if let Some(current) = &state.connection {
             let renewed = current.credentials.chain != credentials.chain;
-            if !renewed && !current.ended.is_cancelled() && !current.sender.is_closed() {
+            if !renewed && !current.closed.is_cancelled() && !current.sender.is_closed() {
                 return Ok(current.clone());
             }
             if renewed {
-                current.ended.cancel();
+                current.closed.cancel();
             }
             state.connection = None;
         }
-        if let Some((until, why)) = &state.paused
+        if let Some((until, reason)) = &state.retry_at
             && Instant::now() < *until
         {
-            return Err(Unreachable::Paused(why.clone()));
+            return Err(UpstreamError::BackingOff(reason.clone()));
         }
         match self.open(credentials, state.last.as_ref()).await {
             Ok(connection) => {
                 state.last = Some(HostPort::clone(&connection.controller));
                 state.backoff.reset();
-                state.paused = None;
+                state.retry_at = None;
                 state.connection = Some(connection.clone());
                 Ok(connection)
             }
             Err(error) => {
-                let until = Instant::now() + state.backoff.pause();
-                state.paused = Some((until, describe(&error)));
+                let until = Instant::now() + state.backoff.next_delay();
+                state.retry_at = Some((until, describe(&error)));
                 Err(error)
             }
         }
     }
 
     /// A call has failed on it: the next one goes elsewhere. What else is under way on it may go on.
-    pub(super) async fn forget(&self, connection: &Connection) {
+    pub(super) async fn evict(&self, connection: &ControllerConnection) {
         let mut state = self.state.lock().await;
         let current = state.connection.as_ref();
         if current.is_some_and(|current| Arc::ptr_eq(&current.controller, &connection.controller)) {
@@ -179,12 +182,13 @@ impl Upstream {
     }
 
     /// Ends the connection if it was made with another certificate than this.
-    pub(super) async fn renewed(&self, credentials: &Credentials) {
+    pub(super) async fn close_if_outdated(&self, credentials: &Credentials) {
         let mut state = self.state.lock().await;
-        let old = |current: &mut Connection| current.credentials.chain != credentials.chain;
+        let old =
+            |current: &mut ControllerConnection| current.credentials.chain != credentials.chain;
         if let Some(old) = state.connection.take_if(old) {
             info!(controller = %old.controller, "certificate renewed; reopening relayed streams");
-            old.ended.cancel();
+            old.closed.cancel();
         }
     }
 
@@ -192,13 +196,16 @@ impl Upstream {
         &self,
         credentials: &Arc<Credentials>,
         last: Option<&HostPort>,
-    ) -> Result<Connection, Unreachable> {
-        let mut failure = Unreachable::Paused("no controller is configured".to_owned());
+    ) -> Result<ControllerConnection, UpstreamError> {
+        let mut failure = UpstreamError::BackingOff("no controller is configured".to_owned());
         for controller in self.controllers.shuffled_after(last).await {
             match self.open_to(controller, credentials).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
-                    if self.unreached.due(describe(&error), Instant::now()) {
+                    if self
+                        .failure_log
+                        .should_log(describe(&error), Instant::now())
+                    {
                         let error_report = &error as &dyn std::error::Error;
                         warn!(error = error_report, "cannot reach controller");
                     }
@@ -213,38 +220,38 @@ impl Upstream {
         &self,
         controller: HostPort,
         credentials: &Arc<Credentials>,
-    ) -> Result<Connection, Unreachable> {
-        let stream = dial(&controller, credentials.controller()).await?;
-        let handshake = http2::Builder::new(Supervised(self.tasks.clone()))
+    ) -> Result<ControllerConnection, UpstreamError> {
+        let stream = dial(&controller, credentials.controller_tls()).await?;
+        let handshake = http2::Builder::new(SupervisedExecutor(self.tasks.clone()))
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .max_send_buf_size(STREAM_WINDOW as usize)
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_LIMIT)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .handshake(TokioIo::new(stream))
             .await;
-        let (sender, driving) = match handshake {
+        let (sender, connection) = match handshake {
             Ok(opened) => opened,
-            Err(source) => return Err(Unreachable::Handshake { controller, source }),
+            Err(source) => return Err(UpstreamError::Handshake { controller, source }),
         };
-        let ended = self.withdrawn.child_token();
-        let guard = ended.clone().drop_guard();
-        let until = ended.clone();
+        let closed = self.withdrawn.child_token();
+        let guard = closed.clone().drop_guard();
+        let on_close = closed.clone();
         self.tasks.spawn(async move {
             // However this ends, the calls hear of it.
             let _guard = guard;
             tokio::select! {
-                () = until.cancelled() => {}
-                _ = driving => {}
+                () = on_close.cancelled() => {}
+                _ = connection => {}
             }
         });
         info!(%controller, "connected to controller; relaying xDS");
-        Ok(Connection {
+        Ok(ControllerConnection {
             controller: Arc::new(controller),
             sender,
-            ended,
+            closed,
             credentials: Arc::clone(credentials),
         })
     }
@@ -254,19 +261,19 @@ impl Upstream {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fakes::{Authority, spiffe};
+    use crate::fakes::{TestCa, spiffe};
     use crate::supervise::tasks;
-    use crate::testing::Log;
-    use crate::testing::pair::free;
+    use crate::testing::LogCapture;
+    use crate::testing::pair::free_address;
     use tracing::Level;
 
     #[tokio::test]
-    async fn the_log_says_once_that_a_controller_is_not_reached() {
-        let log = Log::new(Level::INFO);
-        let away = Controllers::new(vec![free().to_string().parse().unwrap()]);
-        let (_registered, standing) = watch::channel(Standing::Registered);
-        let upstream = Upstream::new(away, standing, tasks().0);
-        let credentials = Authority::new().credentials(&spiffe("shop", "web"));
+    async fn unreachable_controller_is_logged_once() {
+        let log = LogCapture::new(Level::INFO);
+        let unreachable = Controllers::new(vec![free_address().to_string().parse().unwrap()]);
+        let (_registered, registration) = watch::channel(RegistrationState::Registered);
+        let upstream = RelayUpstream::new(unreachable, registration, tasks().0);
+        let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
         for _ in 0..3 {
             assert!(upstream.open(&credentials, None).await.is_err());
         }

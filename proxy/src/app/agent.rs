@@ -1,12 +1,12 @@
 //! Starts the agent's parts, leaves first, and waits for the end.
 
-use super::common::Common;
+use super::common::Components;
 use super::shutdown::Signals;
-use crate::agent::{self, Files, Loopback, Relay, Socket};
+use crate::agent::{self, AgentSocket, CertificateFiles, LoopbackListener, Relay};
 use crate::config::{AgentKind, Config};
 use crate::drain::Drain;
-use crate::net::Kept;
-use crate::registration::Standing;
+use crate::net::FdStore;
+use crate::registration::RegistrationState;
 use crate::supervise::Readiness;
 use crate::telemetry::LogLevel;
 use anyhow::Context;
@@ -24,49 +24,51 @@ pub(super) async fn serve(
     let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
     let certificate = readiness.wait_for("a certificate");
-    let served = readiness.wait_for("the socket");
-    let written = readiness.wait_for("the certificate's files");
+    let listening = readiness.wait_for("the socket");
+    let files_written = readiness.wait_for("the certificate's files");
     let envoy = (config.agent.kind == AgentKind::Envoy).then_some(envoy_admin);
-    let common = Common::start_one(config, envoy, log, readiness)?;
+    let common = Components::start_single(config, envoy, log, readiness)?;
 
     let settings = common.config.agent.clone();
-    let member = common.members.first().cloned();
-    let member = member.context("no workload is configured")?;
+    let workload = common.workloads.first().cloned();
+    let workload = workload.context("no workload is configured")?;
     let socket = match settings.abstract_socket() {
-        Some(name) => Socket::bind_abstract(name),
-        None => Socket::bind(&settings.socket),
+        Some(name) => AgentSocket::bind_abstract(name),
+        None => AgentSocket::bind(&settings.socket),
     };
     let socket = socket?;
-    let loopback = settings.port.map(Loopback::bind).transpose()?;
-    common.start_dns(&Kept::default()).await?;
-    common.tasks.spawn(member.clone().certified(certificate));
+    let loopback = settings.port.map(LoopbackListener::bind).transpose()?;
+    common.start_dns(&FdStore::default()).await?;
+    common
+        .tasks
+        .spawn(workload.clone().await_certificate(certificate));
     let mesh = match settings.kind {
         AgentKind::Envoy => Mesh::Envoy,
         AgentKind::Grpc => Mesh::Grpc,
     };
     let metrics = common.metrics.clone();
-    let parts = common.register(mesh, Drain::default());
+    let running = common.register(mesh, Drain::default());
 
-    let standing = match parts.registrations.first() {
-        Some(registration) => registration.standing(),
+    let registration_state = match running.registrations.first() {
+        Some(registration) => registration.state(),
         // Of a pod Kubernetes says that it is there.
-        None => watch::channel(Standing::Registered).1,
+        None => watch::channel(RegistrationState::Registered).1,
     };
-    let identity = member.identity;
+    let identity = workload.identity;
     let relay = Relay::new(
-        member.controllers,
+        workload.controllers,
         identity.clone(),
-        standing,
+        registration_state,
         &metrics,
-        &parts.tasks,
+        &running.tasks,
     );
-    let agent = agent::Settings {
+    let agent = agent::AgentSettings {
         socket,
         loopback,
         identity,
         relay,
-        files: settings.files.map(Files::new),
+        files: settings.files.map(CertificateFiles::new),
     };
-    agent::start(agent, served, written, &parts.tasks);
-    parts.run(signals).await
+    agent::start(agent, listening, files_written, &running.tasks);
+    running.run(signals).await
 }

@@ -1,21 +1,21 @@
 //! The accept loops of both directions, on one worker or several.
 
-use super::common::Common;
-use super::workload::Member;
+use super::common::Components;
+use super::workload::RunningWorkload;
 use crate::access_log::AccessLog;
-use crate::config::{Bind, Config, Egress};
+use crate::config::{BindAddress, Config, Egress};
 use crate::drain::Drain;
 use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
-use crate::inbound::{self, Arrivals, Inbound};
+use crate::inbound::{self, Inbound, InboundDemux};
 use crate::metrics::Metrics;
-use crate::net::{self, Kept};
-use crate::outbound::{self, Claims, Departures, Gate, Outbound};
-use crate::shared::{Process, Shared};
-use crate::snapshot::{Directory, Locality};
-use crate::supervise::{Pending, Tasks};
-use crate::telemetry::Pace;
-use crate::tls::{DenyList, Mesh};
+use crate::net::{self, FdStore};
+use crate::outbound::{self, Outbound, OutboundDemux, SourceResolver, UidMap};
+use crate::shared::{ProcessContext, WorkerContext};
+use crate::snapshot::{DestinationResolver, Locality};
+use crate::supervise::{ReadinessGuard, Tasks};
+use crate::telemetry::LogThrottle;
+use crate::tls::{DenyList, TlsContext};
 use anyhow::Context;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -29,62 +29,62 @@ use tracing::{info, warn};
 #[derive(Clone)]
 pub(super) struct DataPath {
     config: Arc<Config>,
-    workloads: Arc<Workloads>,
+    workloads: Arc<ServedWorkloads>,
     metrics: Metrics,
     access_log: AccessLog,
     tasks: Tasks,
-    kept: Arc<Kept>,
+    fd_store: Arc<FdStore>,
 }
 
 /// Whose connections it takes.
-enum Workloads {
+enum ServedWorkloads {
     /// Everything is one workload's.
-    One(Workload),
+    Single(ServedWorkload),
     /// Connections have to be told apart.
-    Several(Arc<Gate>, Vec<Workload>),
+    Multiple(Arc<SourceResolver>, Vec<ServedWorkload>),
 }
 
 /// A workload whose connections it takes.
-struct Workload {
+struct ServedWorkload {
     config: Arc<Config>,
     addresses: watch::Sender<Vec<IpAddr>>,
-    directory: Arc<dyn Directory>,
-    mesh: watch::Receiver<Option<Arc<Mesh>>>,
+    resolver: Arc<dyn DestinationResolver>,
+    tls: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
     tasks: Tasks,
-    refused: Arc<Pace<String>>,
+    rejection_log: Arc<LogThrottle<String>>,
 }
 
-impl From<&Member> for Workload {
-    fn from(member: &Member) -> Self {
+impl From<&RunningWorkload> for ServedWorkload {
+    fn from(state: &RunningWorkload) -> Self {
         Self {
-            config: member.config.clone(),
-            addresses: member.addresses.clone(),
-            directory: Arc::new(member.xds.clone()),
-            mesh: mesh(
-                &member.identity,
-                deny_list(&member.xds, &member.tasks),
-                &member.tasks,
+            config: state.config.clone(),
+            addresses: state.addresses.clone(),
+            resolver: Arc::new(state.xds.clone()),
+            tls: watch_tls_context(
+                &state.identity,
+                deny_list(&state.xds, &state.tasks),
+                &state.tasks,
             ),
-            metrics: member.metrics.clone(),
-            tasks: member.tasks.clone(),
-            refused: Arc::default(),
+            metrics: state.metrics.clone(),
+            tasks: state.tasks.clone(),
+            rejection_log: Arc::default(),
         }
     }
 }
 
 /// Whom the control plane says to refuse, as that changes.
-fn deny_list(directory: &impl Directory, tasks: &Tasks) -> Arc<DenyList> {
+fn deny_list(resolver: &impl DestinationResolver, tasks: &Tasks) -> Arc<DenyList> {
     let deny = Arc::new(DenyList::default());
-    let mut snapshots = directory.snapshots().clone();
-    let (stopping, kept) = (tasks.stopping(), deny.clone());
-    tasks.vital("deny list", async move {
+    let mut snapshots = resolver.snapshots().clone();
+    let (stopping, handle) = (tasks.stopping(), deny.clone());
+    tasks.spawn_vital("deny list", async move {
         loop {
             let roots = snapshots.borrow_and_update().roots.clone();
-            let ended = deny.replace(roots.values().map(|one| one.revoked.clone()).collect());
-            if ended > 0 {
+            let closed = deny.replace(roots.values().map(|root| root.revoked.clone()).collect());
+            if closed > 0 {
                 info!(
-                    connections = ended,
+                    connections = closed,
                     "closed connections that use revoked certificates"
                 );
             }
@@ -94,24 +94,28 @@ fn deny_list(directory: &impl Directory, tasks: &Tasks) -> Arc<DenyList> {
             }
         }
     });
-    kept
+    handle
 }
 
 /// The certificate in force, ready for handshakes.
-fn mesh(
+fn watch_tls_context(
     identity: &Identity,
     deny: Arc<DenyList>,
     tasks: &Tasks,
-) -> watch::Receiver<Option<Arc<Mesh>>> {
+) -> watch::Receiver<Option<Arc<TlsContext>>> {
     let mut credentials = identity.credentials();
     let (publish, receiver) = watch::channel(None);
     let stopping = tasks.stopping();
-    tasks.vital("mesh tls", async move {
+    tasks.spawn_vital("mesh tls", async move {
         loop {
             let current = credentials.borrow_and_update().clone();
-            match current.as_deref().map(|one| ready(one, &deny)).transpose() {
-                Ok(mesh) => {
-                    publish.send_replace(mesh.map(Arc::new));
+            match current
+                .as_deref()
+                .map(|credentials| tls_context(credentials, &deny))
+                .transpose()
+            {
+                Ok(context) => {
+                    publish.send_replace(context.map(Arc::new));
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
@@ -130,9 +134,12 @@ fn mesh(
     receiver
 }
 
-fn ready(credentials: &Credentials, deny: &Arc<DenyList>) -> Result<Mesh, crate::tls::TlsError> {
-    let roots = (**credentials.trust()).clone();
-    Mesh::new(
+fn tls_context(
+    credentials: &Credentials,
+    deny: &Arc<DenyList>,
+) -> Result<TlsContext, crate::tls::TlsError> {
+    let roots = (**credentials.root_store()).clone();
+    TlsContext::new(
         credentials.chain.clone(),
         &credentials.key(),
         roots,
@@ -141,34 +148,38 @@ fn ready(credentials: &Credentials, deny: &Arc<DenyList>) -> Result<Mesh, crate:
 }
 
 /// One worker's sockets, bound before anything is served.
-struct Listeners {
+struct WorkerListeners {
     mesh: Vec<TcpListener>,
     outbound: Vec<TcpListener>,
 }
 
 impl DataPath {
     /// Opens nothing yet.
-    pub(super) fn new(common: &Common, several: bool, kept: Arc<Kept>) -> anyhow::Result<Self> {
-        let workloads = match &common.members[..] {
-            [member] if !several => Workloads::One(Workload::from(member)),
-            members => {
-                let workloads = members.iter().map(Workload::from).collect();
-                Workloads::Several(gate(members, &common.metrics)?, workloads)
+    pub(super) fn new(
+        components: &Components,
+        multiple: bool,
+        fd_store: Arc<FdStore>,
+    ) -> anyhow::Result<Self> {
+        let workloads = match &components.workloads[..] {
+            [state] if !multiple => ServedWorkloads::Single(ServedWorkload::from(state)),
+            states => {
+                let workloads = states.iter().map(ServedWorkload::from).collect();
+                ServedWorkloads::Multiple(source_resolver(states, &components.metrics)?, workloads)
             }
         };
         Ok(Self {
-            config: common.config.clone(),
+            config: components.config.clone(),
             workloads: Arc::new(workloads),
-            metrics: common.metrics.clone(),
-            access_log: AccessLog::new(&common.metrics, &common.tasks),
-            tasks: common.tasks.clone(),
-            kept,
+            metrics: components.metrics.clone(),
+            access_log: AccessLog::new(&components.metrics, &components.tasks),
+            tasks: components.tasks.clone(),
+            fd_store,
         })
     }
 
     /// Binds every listener and starts the workers. Each workload's place in `listeners` is dropped once all of its own are
     /// open.
-    pub(super) fn start(self, drain: &Drain, listeners: Vec<Pending>) -> anyhow::Result<()> {
+    pub(super) fn start(self, drain: &Drain, listeners: Vec<ReadinessGuard>) -> anyhow::Result<()> {
         let listeners: Vec<_> = listeners.into_iter().map(Arc::new).collect();
         for worker in 1..self.config.workers {
             let (path, drain, pending) = (self.clone(), drain.clone(), listeners.clone());
@@ -207,38 +218,55 @@ impl DataPath {
             .context("a worker thread exited during startup")?
     }
 
-    fn start_worker(&self, drain: &Drain, mut pending: Vec<Arc<Pending>>) -> anyhow::Result<()> {
+    fn start_worker(
+        &self,
+        drain: &Drain,
+        mut pending: Vec<Arc<ReadinessGuard>>,
+    ) -> anyhow::Result<()> {
         let listeners = self.bind()?;
-        let is_passed_on = self.kept.is_passed_on();
+        let is_inherited = self.fd_store.is_active();
         match &*self.workloads {
-            Workloads::One(workload) => {
-                let (inbound, outbound) = self.sides(workload, drain, None);
-                self.accept_all("inbound", listeners.mesh, |one| inbound.clone().run(one));
-                self.accept_all("outbound", listeners.outbound, |one| {
-                    hand_over(outbound.clone().run(one), drain.clone(), is_passed_on)
+            ServedWorkloads::Single(workload) => {
+                let (inbound, outbound) = self.build_directions(workload, drain, None);
+                self.accept_all("inbound", listeners.mesh, |listener| {
+                    inbound.clone().run(listener)
+                });
+                self.accept_all("outbound", listeners.outbound, |listener| {
+                    accept_until_handover(
+                        outbound.clone().run(listener),
+                        drain.clone(),
+                        is_inherited,
+                    )
                 });
                 self.follow_upstreams(outbound, pending.pop());
             }
-            Workloads::Several(gate, workloads) => {
-                let side = |(place, workload)| {
-                    let gate = Some((gate.clone(), place));
-                    self.sides(workload, drain, gate)
+            ServedWorkloads::Multiple(source, workloads) => {
+                let build = |(index, workload)| {
+                    let source = Some((source.clone(), index));
+                    self.build_directions(workload, drain, source)
                 };
-                let sides = workloads.iter().enumerate().map(side);
-                let (inbounds, outbounds): (Vec<_>, Vec<_>) = sides.unzip();
+                let directions = workloads.iter().enumerate().map(build);
+                let (inbounds, outbounds): (Vec<_>, Vec<_>) = directions.unzip();
                 for (outbound, pending) in outbounds.iter().zip(pending) {
                     self.follow_upstreams(outbound.clone(), Some(pending));
                 }
-                let process = Process {
+                let process = ProcessContext {
                     metrics: self.metrics.clone(),
                     tasks: self.tasks.clone(),
                     drain: drain.clone(),
                 };
-                let arrivals = Arrivals::new(process.clone(), self.own(), &inbounds);
-                self.accept_all("inbound", listeners.mesh, |one| arrivals.clone().run(one));
-                let departures = Departures::new(process, gate.clone(), outbounds);
-                self.accept_all("outbound", listeners.outbound, |one| {
-                    hand_over(departures.clone().run(one), drain.clone(), is_passed_on)
+                let inbound_demux =
+                    InboundDemux::new(process.clone(), self.own_addresses(), &inbounds);
+                self.accept_all("inbound", listeners.mesh, |listener| {
+                    inbound_demux.clone().run(listener)
+                });
+                let outbound_demux = OutboundDemux::new(process, source.clone(), outbounds);
+                self.accept_all("outbound", listeners.outbound, |listener| {
+                    accept_until_handover(
+                        outbound_demux.clone().run(listener),
+                        drain.clone(),
+                        is_inherited,
+                    )
                 });
             }
         }
@@ -246,16 +274,16 @@ impl DataPath {
     }
 
     /// A workload's two sides. `gate`: its place among several.
-    fn sides(
+    fn build_directions(
         &self,
-        workload: &Workload,
+        workload: &ServedWorkload,
         drain: &Drain,
-        gate: Option<(Arc<Gate>, usize)>,
+        source: Option<(Arc<SourceResolver>, usize)>,
     ) -> (Arc<Inbound>, Arc<Outbound>) {
         let limits = self.config.http;
-        let shared = || Shared {
-            directory: workload.directory.clone(),
-            mesh: workload.mesh.clone(),
+        let shared = || WorkerContext {
+            resolver: workload.resolver.clone(),
+            tls_context: workload.tls.clone(),
             metrics: workload.metrics.clone(),
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),
@@ -265,28 +293,28 @@ impl DataPath {
             slots: SharedSlots::new(&limits),
         };
         let ports = workload.config.workload.ports.iter();
-        let inbound = inbound::Settings {
+        let inbound = inbound::InboundSettings {
             applications: ports.map(|port| (port.port, port.application)).collect(),
             addresses: workload.config.workload.addresses.clone(),
-            own: self.own(),
-            several: gate.is_some(),
+            listen_addresses: self.own_addresses(),
+            multi_workload: source.is_some(),
             client_address: self.config.client_address.clone(),
-            refused: workload.refused.clone(),
+            log_throttle: workload.rejection_log.clone(),
         };
         let locality = &workload.config.workload.locality;
         let (region, zone) = locality.split_once('/').unwrap_or((locality, ""));
         let metrics = self.config.listen.metrics.iter();
-        let outbound = outbound::Settings {
+        let outbound = outbound::OutboundSettings {
             egress: self.config.egress == Egress::Allow,
             virtual_ranges: self.config.virtual_ranges.clone(),
-            metrics: metrics.map(|bind| bind.address.port()).collect(),
+            metrics_ports: metrics.map(|bind| bind.address.port()).collect(),
             locality: Locality {
                 region: region.into(),
                 zone: zone.into(),
             },
             addresses: workload.addresses.clone(),
-            gate,
-            refused: workload.refused.clone(),
+            source_resolver: source,
+            log_throttle: workload.rejection_log.clone(),
         };
         (
             Inbound::new(shared(), inbound),
@@ -295,10 +323,11 @@ impl DataPath {
     }
 
     /// Keeps a workload's explicit listeners; `pending` is dropped once those that it is told first are open.
-    fn follow_upstreams(&self, outbound: Arc<Outbound>, pending: Option<Arc<Pending>>) {
+    fn follow_upstreams(&self, outbound: Arc<Outbound>, pending: Option<Arc<ReadinessGuard>>) {
         let (open, opened) = oneshot::channel();
-        let several = self.config.workers > 1;
-        self.tasks.spawn(outbound.follow_upstreams(several, open));
+        let multiple = self.config.workers > 1;
+        self.tasks
+            .spawn(outbound.reconcile_listeners(multiple, open));
         self.tasks.spawn(async move {
             // An error means that the drain came first; then nobody asks whether the process is ready.
             opened.await.ok();
@@ -322,7 +351,7 @@ impl DataPath {
     /// An inbound accept loop ends by itself when the drain begins; before that its end is the process's.
     fn accept(&self, name: &'static str, accepting: impl Future<Output = ()> + Send + 'static) {
         let stopping = self.tasks.stopping();
-        self.tasks.vital(name, async move {
+        self.tasks.spawn_vital(name, async move {
             tokio::select! {
                 () = stopping.cancelled() => return,
                 () = accepting => {}
@@ -331,23 +360,23 @@ impl DataPath {
         });
     }
 
-    fn bind(&self) -> anyhow::Result<Listeners> {
-        let several = self.config.workers > 1;
+    fn bind(&self) -> anyhow::Result<WorkerListeners> {
+        let multiple = self.config.workers > 1;
         let listen = &self.config.listen;
-        Ok(Listeners {
+        Ok(WorkerListeners {
             // Not kept for the next process: a drain closes it early, and peers that are refused go to another endpoint at once.
             mesh: bind("listen.mesh", &listen.mesh, |address| {
-                net::listen(address, several)
+                net::listen(address, multiple)
             })?,
             // The workload has nowhere else to go.
             outbound: bind("listen.outbound", &listen.outbound, |address| {
-                self.kept.listen(address, several)
+                self.fd_store.listen(address, multiple)
             })?,
         })
     }
 
     /// Where the proxy itself listens.
-    fn own(&self) -> Vec<SocketAddr> {
+    fn own_addresses(&self) -> Vec<SocketAddr> {
         let listen = &self.config.listen;
         let lists = [&listen.outbound, &listen.mesh, &listen.dns, &listen.metrics];
         let all = lists.into_iter().flatten().map(|bind| bind.address);
@@ -356,29 +385,36 @@ impl DataPath {
 }
 
 /// Accepts; where the socket `is_passed_on`, until the drain is over. Whoever comes then would be cut off here, and waits for the next process.
-async fn hand_over(accepting: impl Future<Output = ()>, drain: Drain, is_passed_on: bool) {
+async fn accept_until_handover(
+    accepting: impl Future<Output = ()>,
+    drain: Drain,
+    is_inherited: bool,
+) {
     // It holds the socket, also when it does not go on.
     let mut accepting = pin!(accepting);
     tokio::select! {
         biased;
-        () = drain.over(), if is_passed_on => std::future::pending::<()>().await,
+        () = drain.closing(), if is_inherited => std::future::pending::<()>().await,
         () = accepting.as_mut() => {}
     }
 }
 
 /// What tells the callers of several workloads apart.
-fn gate(members: &[Member], metrics: &Metrics) -> anyhow::Result<Arc<Gate>> {
-    let names = members.iter().map(Member::node).collect();
-    let users = members
+fn source_resolver(
+    states: &[RunningWorkload],
+    metrics: &Metrics,
+) -> anyhow::Result<Arc<SourceResolver>> {
+    let names = states.iter().map(RunningWorkload::node).collect();
+    let users = states
         .iter()
-        .map(|member| member.config.workload.users.ranges());
-    let gate = Gate::new(names, Claims::new(users), metrics.clone());
-    gate.context("several workloads cannot share this sidecar: the kernel does not report socket owners (SOCK_DIAG for TCP, modules inet_diag and tcp_diag); load the modules or run one sidecar per workload")
+        .map(|state| state.config.workload.users.ranges());
+    let source = SourceResolver::new(names, UidMap::new(users), metrics.clone());
+    source.context("several workloads cannot share this sidecar: the kernel does not report socket owners (SOCK_DIAG for TCP, modules inet_diag and tcp_diag); load the modules or run one sidecar per workload")
 }
 
 fn bind(
     field: &str,
-    binds: &[Bind],
+    binds: &[BindAddress],
     listen: impl Fn(SocketAddr) -> io::Result<TcpListener>,
 ) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
@@ -411,24 +447,28 @@ mod tests {
     use tokio::sync::mpsc;
 
     /// How many of two clients are accepted within this time: one comes before the end of a drain, and one after it.
-    async fn check(is_passed_on: bool, accepted: usize, within: Duration) {
+    async fn check(is_inherited: bool, accepted: usize, within: Duration) {
         let listener = net::listen("127.0.0.1:0".parse().unwrap(), false).unwrap();
         let address = listener.local_addr().unwrap();
-        let (take, mut taken) = mpsc::unbounded_channel();
-        let accepting = async move { while take.send(net::accept(&listener).await).is_ok() {} };
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let accepting = async move { while sender.send(net::accept(&listener).await).is_ok() {} };
         let drain = Drain::default();
-        tokio::spawn(hand_over(accepting, drain.clone(), is_passed_on));
+        tokio::spawn(accept_until_handover(
+            accepting,
+            drain.clone(),
+            is_inherited,
+        ));
         let _early = TcpStream::connect(address).await.unwrap();
-        let mut count = usize::from(taken.recv().await.is_some());
+        let mut count = usize::from(receiver.recv().await.is_some());
         drain.drain(Duration::from_secs(5)).await;
         let _late = TcpStream::connect(address).await.unwrap();
-        let next = tokio::time::timeout(within, taken.recv()).await;
+        let next = tokio::time::timeout(within, receiver.recv()).await;
         count += usize::from(next.is_ok_and(|next| next.is_some()));
-        assert_eq!(count, accepted, "passed on: {is_passed_on}");
+        assert_eq!(count, accepted, "passed on: {is_inherited}");
     }
 
     #[tokio::test]
-    async fn who_comes_after_a_drain_waits_for_the_process_that_gets_the_socket() {
+    async fn client_after_drain_waits_for_the_process_that_inherits_the_socket() {
         check(true, 1, Duration::from_millis(200)).await;
         check(false, 2, Duration::from_secs(20)).await;
     }

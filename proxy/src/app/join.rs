@@ -1,16 +1,16 @@
 //! What the configuration says of the way to the control plane: the join token and the controllers.
 
-use crate::config::{Config, HostPort, JoinToken as Where, Pod};
+use crate::config::{Config, HostPort, JoinTokenSource as Where, PodConfig};
 use crate::control_plane::Controllers;
-use crate::files::{self, Format};
-use crate::identity::{Joining, Projected, Tokens};
+use crate::files::{self, FileFormat};
+use crate::identity::{JoinMethod, PodIdentity, TokenSource};
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use xds_api::join_token::{JoinToken, JoinTokenError};
 
 /// What is stored of the last join token: a line for each controller that it names.
-const NAMED: Format = Format {
+const CONTROLLERS_FORMAT: FileFormat = FileFormat {
     magic: *b"MAILLECO",
     version: 1,
 };
@@ -47,10 +47,13 @@ pub enum JoinError {
 }
 
 /// How a first certificate is got, and whom to ask. A token's file may be gone once there is a certificate.
-pub(super) fn join(config: &Config) -> Result<(Joining, Controllers), JoinError> {
+pub(super) fn join(config: &Config) -> Result<(JoinMethod, Controllers), JoinError> {
     if let Some(pod) = &config.pod {
-        let joining = Joining::Pod(projected(config, pod));
-        return Ok((joining, known(config, config.controllers.clone())));
+        let joining = JoinMethod::Pod(projected_token(config, pod));
+        return Ok((
+            joining,
+            build_controllers(config, config.controllers.clone()),
+        ));
     }
     let token = match &config.join_token {
         None => None,
@@ -59,18 +62,22 @@ pub(super) fn join(config: &Config) -> Result<(Joining, Controllers), JoinError>
     };
     let mut controllers = config.controllers.clone();
     if controllers.is_empty() {
-        controllers = named(token.as_ref(), &config.data_directory.join("controllers"))?;
+        controllers =
+            token_controllers(token.as_ref(), &config.data_directory.join("controllers"))?;
     }
     if controllers.is_empty() {
         return Err(JoinError::NoControllers);
     }
-    Ok((Joining::Once(token), known(config, controllers)))
+    Ok((
+        JoinMethod::Token(token),
+        build_controllers(config, controllers),
+    ))
 }
 
 /// The controllers that the token names; where that is gone, for it is good once, those that it has named.
-fn named(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<HostPort>, JoinError> {
+fn token_controllers(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<HostPort>, JoinError> {
     let Some(token) = token else {
-        let text = files::read(stored, NAMED).unwrap_or_else(|error| {
+        let text = files::read(stored, CONTROLLERS_FORMAT).unwrap_or_else(|error| {
             let error = &error as &dyn Error;
             tracing::warn!(
                 error,
@@ -79,32 +86,39 @@ fn named(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<HostPort>, Join
             None
         });
         let text = String::from_utf8(text.unwrap_or_default()).unwrap_or_default();
-        return text.lines().map(address).collect();
+        return text.lines().map(parse_address).collect();
     };
-    let named = token.controllers.iter().map(|named| address(named));
-    let named = named.collect::<Result<_, _>>()?;
-    if let Err(error) = files::write(stored, NAMED, token.controllers.join("\n").as_bytes()) {
+    let addresses = token
+        .controllers
+        .iter()
+        .map(|addresses| parse_address(addresses));
+    let addresses = addresses.collect::<Result<_, _>>()?;
+    if let Err(error) = files::write(
+        stored,
+        CONTROLLERS_FORMAT,
+        token.controllers.join("\n").as_bytes(),
+    ) {
         let error = &error as &dyn Error;
         tracing::warn!(
             error,
             "cannot save the controller addresses; a restart will need the join token file"
         );
     }
-    Ok(named)
+    Ok(addresses)
 }
 
-fn known(config: &Config, controllers: Vec<HostPort>) -> Controllers {
+fn build_controllers(config: &Config, controllers: Vec<HostPort>) -> Controllers {
     Controllers::new(controllers)
-        .known_by(&config.controller_resolvers)
-        .kept_in(config.data_directory.join("members"))
+        .with_resolvers(&config.controller_resolvers)
+        .persisted_in(config.data_directory.join("members"))
 }
 
-fn projected(config: &Config, pod: &Pod) -> Projected {
+fn projected_token(config: &Config, pod: &PodConfig) -> PodIdentity {
     // Both are there where a pod is: the configuration has seen to that.
     let trust_domain = config.trust_domain.as_deref().unwrap_or_default();
     let account = config.workload.service_account.as_ref();
     let account = account.map_or("", |account| account.as_str());
-    Projected {
+    PodIdentity {
         identity: format!(
             "spiffe://{trust_domain}/ns/{}/sa/{account}",
             config.workload.namespace
@@ -115,44 +129,47 @@ fn projected(config: &Config, pod: &Pod) -> Projected {
 }
 
 /// The same for one of several workloads: its token is found when it is needed, and the controllers are in the configuration.
-pub(super) fn join_among_others(config: &Config) -> Result<(Joining, Controllers), JoinError> {
+pub(super) fn join_shared(config: &Config) -> Result<(JoinMethod, Controllers), JoinError> {
     let joining = match &config.join_token {
-        None => Joining::Again(Box::new(NoToken)),
+        None => JoinMethod::Source(Box::new(NoToken)),
         // What stands in the configuration itself does not heal.
-        Some(Where::Inline(text)) => Joining::Again(Box::new(Inline(text.parse()?))),
-        Some(Where::File(path)) => Joining::Again(Box::new(InFile(path.clone()))),
+        Some(Where::Inline(text)) => JoinMethod::Source(Box::new(InlineToken(text.parse()?))),
+        Some(Where::File(path)) => JoinMethod::Source(Box::new(FileToken(path.clone()))),
     };
-    Ok((joining, known(config, config.controllers.clone())))
+    Ok((
+        joining,
+        build_controllers(config, config.controllers.clone()),
+    ))
 }
 
 #[derive(Debug)]
 struct NoToken;
 
 #[derive(Debug)]
-struct Inline(JoinToken);
+struct InlineToken(JoinToken);
 
 #[derive(Debug)]
-struct InFile(PathBuf);
+struct FileToken(PathBuf);
 
-impl Tokens for NoToken {
+impl TokenSource for NoToken {
     fn read(&self) -> Result<Option<JoinToken>, Box<dyn Error + Send + Sync>> {
         Ok(None)
     }
 }
 
-impl Tokens for Inline {
+impl TokenSource for InlineToken {
     fn read(&self) -> Result<Option<JoinToken>, Box<dyn Error + Send + Sync>> {
         Ok(Some(self.0.clone()))
     }
 }
 
-impl Tokens for InFile {
+impl TokenSource for FileToken {
     fn read(&self) -> Result<Option<JoinToken>, Box<dyn Error + Send + Sync>> {
         let Self(path) = self;
         match std::fs::read_to_string(path) {
             Ok(text) => {
-                let wrong = |error: JoinTokenError| format!("{}: {error}", path.display());
-                Ok(Some(text.parse().map_err(wrong)?))
+                let with_path = |error: JoinTokenError| format!("{}: {error}", path.display());
+                Ok(Some(text.parse().map_err(with_path)?))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(format!("cannot read {}: {error}", path.display()).into()),
@@ -174,7 +191,7 @@ fn read(path: &PathBuf) -> Result<Option<JoinToken>, JoinError> {
     }
 }
 
-fn address(address: &str) -> Result<HostPort, JoinError> {
+fn parse_address(address: &str) -> Result<HostPort, JoinError> {
     address.parse().map_err(|problem| JoinError::Address {
         address: address.to_owned(),
         problem,
@@ -187,7 +204,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_controllers_that_the_release_stored_are_read() {
+    async fn controllers_saved_by_the_last_release_are_readable() {
         let directory = crate::testing::released_data_directory();
         let check = |found: Vec<HostPort>| {
             let mut found: Vec<String> = found.iter().map(HostPort::to_string).collect();
@@ -197,13 +214,13 @@ mod tests {
                 [1, 2, 3].map(|host| format!("127.61.16.{host}:4700"))
             );
         };
-        check(named(None, &directory.join("controllers")).unwrap());
-        let members = Controllers::new(Vec::new()).kept_in(directory.join("members"));
+        check(token_controllers(None, &directory.join("controllers")).unwrap());
+        let members = Controllers::new(Vec::new()).persisted_in(directory.join("members"));
         check(members.shuffled().await);
     }
 
     #[test]
-    fn controllers_are_known_when_the_token_that_named_them_is_gone() {
+    fn controllers_are_remembered_after_the_token_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("token");
         let text = format!(
@@ -212,8 +229,8 @@ mod tests {
             directory.path().display()
         );
         let config: Config = text.parse().unwrap();
-        let known = || join(&config).map(|(_, controllers)| controllers.to_string());
-        assert!(matches!(known(), Err(JoinError::NoControllers)));
+        let configured = || join(&config).map(|(_, controllers)| controllers.to_string());
+        assert!(matches!(configured(), Err(JoinError::NoControllers)));
         let token = JoinToken {
             id: "t1".to_owned(),
             secret: vec![7; 32],
@@ -222,8 +239,8 @@ mod tests {
             roots_sha256: vec![[9; 32]],
         };
         std::fs::write(&file, token.to_string()).unwrap();
-        assert_eq!(known().unwrap(), "c1:4700, [fd00::2]:4700");
+        assert_eq!(configured().unwrap(), "c1:4700, [fd00::2]:4700");
         std::fs::remove_file(&file).unwrap();
-        assert_eq!(known().unwrap(), "c1:4700, [fd00::2]:4700");
+        assert_eq!(configured().unwrap(), "c1:4700, [fd00::2]:4700");
     }
 }

@@ -14,7 +14,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE: u64 = 16 * 1_024;
 /// The longest wait for the registration: enough for an application that starts together with the
 /// sidecar, and a bounded delay for one that starts only after `await` returns.
-const REGISTRATION_LIMIT: Duration = Duration::from_secs(5);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sidecar did not become ready in time.
 #[derive(Debug, thiserror::Error)]
@@ -44,10 +44,15 @@ pub fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<Register
         limit,
         reason,
     })?;
-    let left = limit.saturating_sub(started.elapsed());
+    let remaining = limit.saturating_sub(started.elapsed());
     // A sidecar of the previous release has no such page.
     let done = ["200", "404"];
-    match poll(address, "/registered", &done, left.min(REGISTRATION_LIMIT)) {
+    match poll(
+        address,
+        "/registered",
+        &done,
+        remaining.min(REGISTRATION_TIMEOUT),
+    ) {
         Ok(()) => Ok(Registered::Yes),
         Err(_) => Ok(Registered::NotYet),
     }
@@ -93,7 +98,7 @@ mod tests {
     const OK: &str = "HTTP/1.1 200 OK\r\n\r\nready\n";
     const WAITING: &str = "HTTP/1.1 503 No\r\n\r\nwaiting for: a certificate\n";
     const NOT_FOUND: &str = "HTTP/1.1 404 No\r\n\r\n";
-    const LONG: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Runs `await` against a sidecar that expects exactly these requests.
     fn check(exchanges: &'static [(&str, &str)], limit: Duration) -> Result<Registered, NotReady> {
@@ -131,17 +136,17 @@ mod tests {
             ("/registered", WAITING),
             ("/registered", OK),
         ];
-        assert_eq!(check(exchanges, LONG).unwrap(), Registered::Yes);
+        assert_eq!(check(exchanges, TIMEOUT).unwrap(), Registered::Yes);
     }
 
     #[test]
     fn a_sidecar_of_the_previous_release_only_has_to_be_ready() {
         let exchanges = &[("/ready", OK), ("/registered", NOT_FOUND)];
-        assert_eq!(check(exchanges, LONG).unwrap(), Registered::Yes);
+        assert_eq!(check(exchanges, TIMEOUT).unwrap(), Registered::Yes);
     }
 
     #[test]
-    fn a_pending_registration_is_no_error() {
+    fn pending_registration_is_not_an_error() {
         let outcome = check(&[("/ready", OK), ("/registered", WAITING)], Duration::ZERO);
         assert_eq!(outcome.unwrap(), Registered::NotYet);
     }

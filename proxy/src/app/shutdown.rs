@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::drain::{Drain, DrainRequest};
 use crate::net;
 use crate::registration::Registration;
-use crate::supervise::{Endings, Readiness, Tasks};
+use crate::supervise::{Readiness, TaskExits, Tasks};
 use futures_util::future::join_all;
 use std::io;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 /// For the control plane to agree that the workload is gone. Past it its lease ends by itself.
-const WITHDRAW_LIMIT: Duration = Duration::from_secs(5);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// From one look whether the application still listens to the next.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// SIGTERM and SIGINT, which mean the same here.
 pub(super) struct Signals {
@@ -42,7 +42,7 @@ impl Signals {
 }
 
 /// What has to be stopped.
-pub(super) struct Parts {
+pub(super) struct RunningProxy {
     pub(super) config: Arc<Config>,
     pub(super) drain: Drain,
     pub(super) drain_request: DrainRequest,
@@ -50,35 +50,35 @@ pub(super) struct Parts {
     pub(super) registrations: Vec<Registration>,
     pub(super) readiness: Readiness,
     pub(super) tasks: Tasks,
-    pub(super) endings: Endings,
+    pub(super) task_exits: TaskExits,
 }
 
-impl Parts {
+impl RunningProxy {
     /// Waits until somebody wants the end, and brings it about.
     pub(super) async fn run(mut self, mut signals: Signals) -> anyhow::Result<()> {
-        let stays = tokio::select! {
+        let keep_running = tokio::select! {
             signal = signals.next() => {
                 info!(signal, "draining; send a second signal to exit immediately");
                 false
             }
-            stays = self.drain_request.made() => {
+            keep_running = self.drain_request.requested() => {
                 info!("drain requested; send a signal to exit immediately");
-                stays
+                keep_running
             }
-            ended = self.endings.next() => {
+            exit = self.task_exits.next() => {
                 self.tasks.stop().await;
-                return Err(ended.into());
+                return Err(exit.into());
             }
         };
         // From now on probes say so.
         let _draining = self.readiness.wait_for("the end of the drain");
         tokio::select! {
             () = self.drain() => {
-                if stays {
-                    self.drain_request.fulfil();
+                if keep_running {
+                    self.drain_request.complete();
                     tokio::select! {
                         _ = signals.next() => {}
-                        () = self.drain_request.end_asked() => {}
+                        () = self.drain_request.shutdown_requested() => {}
                     }
                 }
             }
@@ -90,17 +90,19 @@ impl Parts {
     }
 
     async fn drain(&self) {
-        let began = Instant::now();
+        let started = Instant::now();
         if self.config.pod.is_some() {
-            self.outlive_application().await;
+            self.wait_for_application().await;
         }
         // Who was never registered is called by nobody.
-        let registered = |one: &&Registration| *one.registered().borrow();
-        let told = self.registrations.iter().filter(registered);
-        let told: Vec<_> = told.map(|one| one.withdraw(WITHDRAW_LIMIT)).collect();
-        if !told.is_empty() {
-            let agreed = join_all(told).await;
-            if agreed.contains(&false) {
+        let registered = |registration: &&Registration| *registration.registered().borrow();
+        let withdrawals = self.registrations.iter().filter(registered);
+        let withdrawals: Vec<_> = withdrawals
+            .map(|registration| registration.withdraw(WITHDRAW_TIMEOUT))
+            .collect();
+        if !withdrawals.is_empty() {
+            let committed = join_all(withdrawals).await;
+            if committed.contains(&false) {
                 warn!(
                     "cannot notify the control plane of the drain; peers will notice only when their requests fail"
                 );
@@ -110,7 +112,7 @@ impl Parts {
         }
         let spent = match self.config.pod {
             // The kubelet's patience has begun with the signal.
-            Some(_) => began.elapsed(),
+            Some(_) => started.elapsed(),
             None => Duration::ZERO,
         };
         let limit = self.config.drain_timeout.saturating_sub(spent);
@@ -122,14 +124,14 @@ impl Parts {
 
     /// A pod's peers hear from Kubernetes that it goes. What still comes is served for as long as the application listens: a native sidecar is told to end
     /// after it, a classic one at the same time.
-    async fn outlive_application(&self) {
+    async fn wait_for_application(&self) {
         tokio::time::sleep(self.config.drain_delay).await;
-        let gone = async {
-            while net::others_listen().unwrap_or(false) {
-                tokio::time::sleep(LOOK_PAUSE).await;
+        let stopped = async {
+            while net::other_user_listens().unwrap_or(false) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(self.config.drain_timeout, gone).await.is_err() {
+        if timeout(self.config.drain_timeout, stopped).await.is_err() {
             let limit = self.config.drain_timeout;
             warn!(
                 ?limit,

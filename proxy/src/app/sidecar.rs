@@ -1,15 +1,15 @@
 //! Starts the sidecar's parts, leaves first, and waits for the end.
 
-use super::common::Common;
+use super::common::Components;
 use super::data_path::DataPath;
 use super::shutdown::Signals;
-use super::workload::Member;
-use crate::config::Hosted;
+use super::workload::RunningWorkload;
+use crate::config::ProxyConfig;
 use crate::drain::Drain;
-use crate::net::Kept;
+use crate::net::FdStore;
 use crate::registration::Registration;
-use crate::snapshot::Directory;
-use crate::supervise::{Pending, Readiness};
+use crate::snapshot::DestinationResolver;
+use crate::supervise::{Readiness, ReadinessGuard};
 use crate::telemetry::LogLevel;
 use anyhow::Context;
 use futures_util::future::join_all;
@@ -22,49 +22,62 @@ use xds_api::maille::v1::Mesh;
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
 /// From the first part to the last, and back.
-pub(super) async fn serve(hosted: Hosted, kept: Kept, log: LogLevel) -> anyhow::Result<()> {
+pub(super) async fn serve(
+    configs: ProxyConfig,
+    fd_store: FdStore,
+    log: LogLevel,
+) -> anyhow::Result<()> {
     let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
-    let configuration = hosted.resolved();
-    let waits = Waits::of(&hosted, &readiness);
-    let (common, several) = match hosted {
-        Hosted::One(config) => (Common::start_one(*config, None, log, readiness)?, false),
-        Hosted::Several(_, configs) => (
-            Common::start_several(configs, configuration, log, readiness)?,
+    let configuration = configs.to_yaml();
+    let conditions = ReadyConditions::for_workloads(&configs, &readiness);
+    let (components, multiple) = match configs {
+        ProxyConfig::Single(config) => (
+            Components::start_single(*config, None, log, readiness)?,
+            false,
+        ),
+        ProxyConfig::Multiple(_, configs) => (
+            Components::start_multiple(configs, configuration, log, readiness)?,
             true,
         ),
     };
 
     // Pending before `/ready` can succeed, because `await` queries the two in that order.
-    let registration = common.registration.wait_for("the workload's registration");
+    let registration = components
+        .registration
+        .wait_for("the workload's registration");
     let drain = Drain::default();
     let mut listeners = Vec::new();
-    for (member, waits) in common.members.iter().zip(waits) {
-        listeners.push(waits.listeners);
-        let told = ready_when_told(member.clone(), waits.certificate, waits.configuration);
-        member.tasks.spawn(told);
-        member.report_loads();
+    for (workload, conditions) in components.workloads.iter().zip(conditions) {
+        listeners.push(conditions.listeners);
+        let readiness_task = track_readiness(
+            workload.clone(),
+            conditions.certificate,
+            conditions.configuration,
+        );
+        workload.tasks.spawn(readiness_task);
+        workload.report_loads();
     }
-    let kept = Arc::new(kept);
-    DataPath::new(&common, several, kept.clone())?.start(&drain, listeners)?;
-    common.start_dns(&kept).await?;
+    let fd_store = Arc::new(fd_store);
+    DataPath::new(&components, multiple, fd_store.clone())?.start(&drain, listeners)?;
+    components.start_dns(&fd_store).await?;
     // Closes what the sidecar before has left and this one has no use for.
-    drop(kept);
-    let parts = common.register(Mesh::Native, drain);
-    if parts.registrations.is_empty() {
+    drop(fd_store);
+    let running = components.register(Mesh::Native, drain);
+    if running.registrations.is_empty() {
         // A pod does not register: Kubernetes publishes its endpoints.
         drop(registration);
     } else {
-        let propagated = release_when_propagated(&parts.registrations, registration);
-        parts.tasks.spawn(propagated);
+        let propagated = release_when_propagated(&running.registrations, registration);
+        running.tasks.spawn(propagated);
     }
-    parts.run(signals).await
+    running.run(signals).await
 }
 
 /// Drops `pending` once every workload is registered as healthy, and callers can have learnt it.
 fn release_when_propagated(
     registrations: &[Registration],
-    pending: Pending,
+    pending: ReadinessGuard,
 ) -> impl Future<Output = ()> + use<> {
     let registered = join_all(registrations.iter().map(Registration::registered_healthy));
     async move {
@@ -75,37 +88,46 @@ fn release_when_propagated(
 }
 
 /// What the process waits for, for one workload, before it is ready.
-struct Waits {
-    certificate: Pending,
-    configuration: Pending,
-    listeners: Pending,
+struct ReadyConditions {
+    certificate: ReadinessGuard,
+    configuration: ReadinessGuard,
+    listeners: ReadinessGuard,
 }
 
-impl Waits {
+impl ReadyConditions {
     /// For each workload; each by its name where there are several.
-    fn of(hosted: &Hosted, readiness: &Readiness) -> Vec<Self> {
-        let name = |config: &crate::config::Config| match hosted {
-            Hosted::One(_) => String::new(),
-            Hosted::Several(..) => format!(" of {}", config.workload.node()),
+    fn for_workloads(configs: &ProxyConfig, readiness: &Readiness) -> Vec<Self> {
+        let name = |config: &crate::config::Config| match configs {
+            ProxyConfig::Single(_) => String::new(),
+            ProxyConfig::Multiple(..) => format!(" of {}", config.workload.node()),
         };
-        let waits = |of: String| Self {
-            certificate: readiness.wait_for(format!("a certificate{of}")),
-            configuration: readiness.wait_for(format!("the control plane's configuration{of}")),
-            listeners: readiness.wait_for(format!("listeners{of}")),
+        let conditions = |suffix: String| Self {
+            certificate: readiness.wait_for(format!("a certificate{suffix}")),
+            configuration: readiness.wait_for(format!("the control plane's configuration{suffix}")),
+            listeners: readiness.wait_for(format!("listeners{suffix}")),
         };
-        hosted.workloads().iter().map(name).map(waits).collect()
+        configs
+            .workloads()
+            .iter()
+            .map(name)
+            .map(conditions)
+            .collect()
     }
 }
 
 /// Drops what readiness waits for as it comes. What has come once stays: a control plane that goes away stops nothing.
-async fn ready_when_told(member: Member, certificate: Pending, configuration: Pending) {
-    member.clone().certified(certificate).await;
-    let mut snapshots = member.xds.snapshots().clone();
-    let told = snapshots
+async fn track_readiness(
+    workload: RunningWorkload,
+    certificate: ReadinessGuard,
+    configuration: ReadinessGuard,
+) {
+    workload.clone().await_certificate(certificate).await;
+    let mut snapshots = workload.xds.snapshots().clone();
+    let result = snapshots
         .wait_for(|snapshot| snapshot.inbound.is_some())
         .await;
     // An error means that the client is gone, and with it the process.
-    if told.is_ok() {
+    if result.is_ok() {
         drop(configuration);
     }
 }

@@ -12,7 +12,7 @@ const SETTLED: Duration = Duration::from_secs(10);
 
 /// Once: what is touched after that is what the process works with.
 pub(super) async fn when_ready(readiness: Readiness) {
-    readiness.complete().await;
+    readiness.ready().await;
     tokio::time::sleep(SETTLED).await;
     match trim() {
         Ok(()) => debug!("released the binary's pages that were needed only at startup"),

@@ -1,15 +1,15 @@
 //! One workload beside the process: its identity, its conversation with the control plane, its health, its registration.
 
-use super::join::{join, join_among_others};
+use super::join::{join, join_shared};
 use crate::admin;
 use crate::config::Config;
 use crate::control_plane::Controllers;
-use crate::identity::{self, Identity, Joining};
+use crate::identity::{self, Identity, JoinMethod};
 use crate::metrics::Metrics;
 use crate::registration::{self, Registration};
-use crate::snapshot::{Directory, Snapshot};
-use crate::supervise::{Pending, Tasks};
-use crate::xds::{self, Xds};
+use crate::snapshot::{DestinationResolver, Snapshot};
+use crate::supervise::{ReadinessGuard, Tasks};
+use crate::xds::{self, XdsHandle};
 use crate::{files, health};
 use anyhow::Context;
 use std::net::IpAddr;
@@ -20,11 +20,11 @@ use xds_api::maille::v1::Mesh;
 
 /// What has been started for it.
 #[derive(Clone)]
-pub(super) struct Member {
+pub(super) struct RunningWorkload {
     pub(super) config: Arc<Config>,
     pub(super) controllers: Controllers,
     pub(super) identity: Identity,
-    pub(super) xds: Xds,
+    pub(super) xds: XdsHandle,
     /// Where others reach it: as the configuration says, or else as its registration finds out.
     pub(super) addresses: watch::Sender<Vec<IpAddr>>,
     /// Carry its name where there are several.
@@ -32,35 +32,35 @@ pub(super) struct Member {
     pub(super) tasks: Tasks,
 }
 
-impl Member {
+impl RunningWorkload {
     /// The only one: its end is the process's.
     pub(super) fn start(
         config: Arc<Config>,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
-        files::private_directory(&config.data_directory).context("dataDir")?;
+        files::ensure_private_directory(&config.data_directory).context("dataDir")?;
         let (joining, controllers) = join(&config)?;
         Self::start_joining(config, joining, controllers, metrics, tasks)
     }
 
     /// One of several.
-    pub(super) fn start_among_others(
+    pub(super) fn start_shared(
         config: Arc<Config>,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
         let node = config.workload.node();
-        files::private_directory(&config.data_directory)
+        files::ensure_private_directory(&config.data_directory)
             .with_context(|| format!("dataDir of {node}"))?;
-        let (joining, controllers) = join_among_others(&config).with_context(|| node.clone())?;
-        let (metrics, tasks) = (metrics.of_workload(&node), tasks.of_workload(&node));
+        let (joining, controllers) = join_shared(&config).with_context(|| node.clone())?;
+        let (metrics, tasks) = (metrics.for_workload(&node), tasks.for_workload(&node));
         Self::start_joining(config, joining, controllers, &metrics, &tasks)
     }
 
     fn start_joining(
         config: Arc<Config>,
-        joining: Joining,
+        joining: JoinMethod,
         controllers: Controllers,
         metrics: &Metrics,
         tasks: &Tasks,
@@ -68,9 +68,9 @@ impl Member {
         let workload = &config.workload;
         let (publish, snapshots) = watch::channel(Arc::new(Snapshot::default()));
         let account = workload.service_account.as_ref();
-        let settings = identity::Settings {
+        let settings = identity::IdentitySettings {
             controllers: controllers.clone(),
-            joining,
+            join_method: joining,
             trust_domain: config.trust_domain.clone(),
             namespace: workload.namespace.to_string(),
             service_account: account.map(|account| account.as_str().to_owned()),
@@ -78,9 +78,9 @@ impl Member {
             directory: config.data_directory.clone(),
         };
         let identity = identity::start(settings, snapshots, tasks)?;
-        let settings = xds::Settings {
+        let settings = xds::XdsSettings {
             controllers: controllers.clone(),
-            workload: told(&config),
+            workload: xds_workload(&config),
             directory: config.data_directory.clone(),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
@@ -101,21 +101,21 @@ impl Member {
     }
 
     /// What the administration's pages show of it.
-    pub(super) fn shown(&self) -> admin::Workload {
-        admin::Workload {
+    pub(super) fn admin_view(&self) -> admin::AdminWorkload {
+        admin::AdminWorkload {
             identity: self.identity.clone(),
             xds: self.xds.clone(),
         }
     }
 
     /// Drops what readiness waits for with the first certificate. Until then that says why there is none, where somebody has to do something about it.
-    pub(super) async fn certified(mut self, certificate: Pending) {
-        let mut trouble = self.identity.trouble();
+    pub(super) async fn await_certificate(mut self, certificate: ReadinessGuard) {
+        let mut problem = self.identity.last_error();
         loop {
             tokio::select! {
-                _ = self.identity.first() => return drop(certificate),
-                Ok(()) = trouble.changed() => {
-                    certificate.explain(trouble.borrow_and_update().clone());
+                _ = self.identity.wait_for_credentials() => return drop(certificate),
+                Ok(()) = problem.changed() => {
+                    certificate.set_reason(problem.borrow_and_update().clone());
                 }
             }
         }
@@ -123,9 +123,9 @@ impl Member {
 
     /// Tells the control plane what it called.
     pub(super) fn report_loads(&self) {
-        xds::report(
+        xds::start_load_reports(
             self.controllers.clone(),
-            told(&self.config),
+            xds_workload(&self.config),
             self.identity.clone(),
             self.xds.snapshots().clone(),
             self.metrics.loads().clone(),
@@ -143,15 +143,15 @@ impl Member {
         let mut health = health::start(&workload.ports, &self.addresses, &self.tasks);
         if mesh == Mesh::Envoy {
             let listeners = self.config.listen.mesh.iter();
-            let places = listeners.map(|bind| bind.address).collect();
-            health = health::behind_envoy(places, health, &self.tasks);
+            let addresses = listeners.map(|bind| bind.address).collect();
+            health = health::behind_envoy(addresses, health, &self.tasks);
         }
-        let settings = registration::Settings {
+        let settings = registration::RegistrationSettings {
             controllers: self.controllers.clone(),
             config: Arc::clone(&self.config),
             addresses: self.addresses.clone(),
             mesh,
-            told: (mesh == Mesh::Native).then(|| self.xds.snapshots().clone()),
+            snapshots: (mesh == Mesh::Native).then(|| self.xds.snapshots().clone()),
         };
         info!(workload = %self.node(), "registering");
         let identity = self.identity.clone();
@@ -160,8 +160,8 @@ impl Member {
 }
 
 /// As whom it speaks with the control plane.
-fn told(config: &Config) -> xds::Workload {
-    xds::Workload {
+fn xds_workload(config: &Config) -> xds::WorkloadInfo {
+    xds::WorkloadInfo {
         namespace: config.workload.namespace.to_string(),
         name: config.workload.name.to_string(),
         locality: config.workload.locality.clone(),

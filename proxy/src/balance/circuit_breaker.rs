@@ -1,6 +1,6 @@
 //! What is under way to one cluster, and how much more it takes.
 
-use crate::snapshot::{Limits, RetryBudget};
+use crate::snapshot::{ClusterLimits, RetryBudget};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -14,7 +14,7 @@ pub struct Overloaded {
 
 /// What is under way.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct InFlight {
     requests: AtomicU32,
     connections: AtomicU32,
     pending: AtomicU32,
@@ -23,42 +23,51 @@ pub(super) struct Counts {
 
 /// A request or a connection, counted until it is dropped.
 #[derive(Debug)]
-pub struct Permit {
-    counts: Arc<Counts>,
-    which: fn(&Counts) -> &AtomicU32,
+pub struct CircuitPermit {
+    counts: Arc<InFlight>,
+    counter: fn(&InFlight) -> &AtomicU32,
 }
 
-impl Drop for Permit {
+impl Drop for CircuitPermit {
     fn drop(&mut self) {
-        (self.which)(&self.counts).fetch_sub(1, Ordering::Relaxed);
+        (self.counter)(&self.counts).fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// A retry, counted from its decision until its end.
 #[derive(Debug)]
 pub struct RetryPermit {
-    _permit: Permit,
+    _permit: CircuitPermit,
 }
 
-impl Counts {
-    pub(super) fn request(self: &Arc<Self>, limits: &Limits) -> Result<Permit, Overloaded> {
-        self.take(
+impl InFlight {
+    pub(super) fn request(
+        self: &Arc<Self>,
+        limits: &ClusterLimits,
+    ) -> Result<CircuitPermit, Overloaded> {
+        self.acquire(
             |counts| &counts.requests,
             limits.max_requests,
             "maxRequests",
         )
     }
 
-    pub(super) fn connection(self: &Arc<Self>, limits: &Limits) -> Result<Permit, Overloaded> {
-        self.take(
+    pub(super) fn connection(
+        self: &Arc<Self>,
+        limits: &ClusterLimits,
+    ) -> Result<CircuitPermit, Overloaded> {
+        self.acquire(
             |counts| &counts.connections,
             limits.max_connections,
             "maxConnections",
         )
     }
 
-    pub(super) fn pending(self: &Arc<Self>, limits: &Limits) -> Result<Permit, Overloaded> {
-        self.take(
+    pub(super) fn pending(
+        self: &Arc<Self>,
+        limits: &ClusterLimits,
+    ) -> Result<CircuitPermit, Overloaded> {
+        self.acquire(
             |counts| &counts.pending,
             limits.max_pending_requests,
             "maxPendingRequests",
@@ -71,20 +80,20 @@ impl Counts {
         let share = (active * budget.percent.clamp(0.0, 100.0) / 100.0).floor();
         // The share of a u32 is never negative and never larger than one.
         let limit = (share as u32).max(budget.min_concurrency);
-        let permit = self.take(|counts| &counts.retries, Some(limit), "retries");
+        let permit = self.acquire(|counts| &counts.retries, Some(limit), "retries");
         permit.ok().map(|permit| RetryPermit { _permit: permit })
     }
 
-    fn take(
+    fn acquire(
         self: &Arc<Self>,
-        which: fn(&Counts) -> &AtomicU32,
+        counter: fn(&InFlight) -> &AtomicU32,
         limit: Option<u32>,
         what: &'static str,
-    ) -> Result<Permit, Overloaded> {
-        let before = which(self).fetch_add(1, Ordering::Relaxed);
-        let permit = Permit {
+    ) -> Result<CircuitPermit, Overloaded> {
+        let before = counter(self).fetch_add(1, Ordering::Relaxed);
+        let permit = CircuitPermit {
             counts: self.clone(),
-            which,
+            counter,
         };
         match limit {
             Some(limit) if before >= limit => Err(Overloaded { what, limit }),

@@ -1,8 +1,8 @@
 //! One endpoint: how long it takes, how much it has to do, whether it is left alone.
 
-use super::ejection::Record;
+use super::ejection::FailureRecord;
 use super::latency::PeakEwma;
-use crate::snapshot::{Endpoint, MeshAddress, Outlier};
+use crate::snapshot::{Endpoint, MeshAddress, OutlierConfig};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,21 +10,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What a failure counts as: an endpoint that refuses at once must not look like the fastest one.
-const FAILED: Duration = Duration::from_secs(1);
+const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 /// Latencies less than so many times apart are the same: on one machine the scheduler alone makes such a difference.
-const SAME: f64 = 2.0;
+const LATENCY_TOLERANCE: f64 = 2.0;
 
 /// What makes an endpoint the same one in the next snapshot. Pods take over each other's addresses: the next one is not judged by the last.
-pub(super) type Key = (SocketAddr, Arc<str>, Option<MeshAddress>);
+pub(super) type EndpointKey = (SocketAddr, Arc<str>, Option<MeshAddress>);
 
-pub(super) fn key(endpoint: &Endpoint) -> Key {
+pub(super) fn key(endpoint: &Endpoint) -> EndpointKey {
     let workload = endpoint.workload.clone();
     (endpoint.address, workload, endpoint.mesh.clone())
 }
 
 /// How a request or a connection went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum AttemptOutcome {
     /// It was answered, and not with a 5xx or a gRPC status that stands for one.
     Success,
     /// It was answered with a 5xx other than 502, 503, 504.
@@ -39,29 +39,29 @@ pub struct EndpointState<T> {
     /// As the snapshot has it.
     pub endpoint: Endpoint,
     /// What the caller keeps with it.
-    pub kept: Arc<T>,
-    learnt: Arc<Learnt>,
+    pub data: Arc<T>,
+    stats: Arc<EndpointStats>,
 }
 
 /// What outlives a change of the endpoint's other properties.
 #[derive(Debug)]
-struct Learnt {
-    pending: AtomicU32,
+struct EndpointStats {
+    in_flight: AtomicU32,
     latency: Mutex<PeakEwma>,
-    record: Mutex<Record>,
+    record: Mutex<FailureRecord>,
     /// Nanoseconds after `start` until which it is ejected.
     ejected_until: AtomicU64,
     start: Instant,
 }
 
 impl<T> EndpointState<T> {
-    pub(super) fn new(endpoint: Endpoint, kept: T) -> Self {
+    pub(super) fn new(endpoint: Endpoint, data: T) -> Self {
         let start = Instant::now();
         Self {
             endpoint,
-            kept: Arc::new(kept),
-            learnt: Arc::new(Learnt {
-                pending: AtomicU32::new(0),
+            data: Arc::new(data),
+            stats: Arc::new(EndpointStats {
+                in_flight: AtomicU32::new(0),
                 latency: Mutex::default(),
                 record: Mutex::default(),
                 ejected_until: AtomicU64::new(0),
@@ -71,24 +71,24 @@ impl<T> EndpointState<T> {
     }
 
     /// The same endpoint as a later snapshot has it.
-    pub(super) fn again(self: &Arc<Self>, endpoint: &Endpoint) -> Arc<Self> {
+    pub(super) fn with_endpoint(self: &Arc<Self>, endpoint: &Endpoint) -> Arc<Self> {
         if self.endpoint == *endpoint {
             return self.clone();
         }
         Arc::new(Self {
             endpoint: endpoint.clone(),
-            kept: self.kept.clone(),
-            learnt: self.learnt.clone(),
+            data: self.data.clone(),
+            stats: self.stats.clone(),
         })
     }
 
-    pub(super) fn key(&self) -> Key {
+    pub(super) fn key(&self) -> EndpointKey {
         key(&self.endpoint)
     }
 
-    pub(super) fn ejected(&self, now: Instant) -> bool {
-        let until = self.learnt.ejected_until.load(Ordering::Relaxed);
-        until != 0 && self.learnt.nanos(now) < until
+    pub(super) fn is_ejected(&self, now: Instant) -> bool {
+        let until = self.stats.ejected_until.load(Ordering::Relaxed);
+        until != 0 && self.stats.nanos(now) < until
     }
 
     fn weight(&self) -> f64 {
@@ -96,23 +96,25 @@ impl<T> EndpointState<T> {
     }
 
     /// Requests under way, for its weight.
-    pub(super) fn requests(&self) -> f64 {
-        f64::from(self.learnt.pending.load(Ordering::Relaxed)) / self.weight()
+    pub(super) fn weighted_load(&self) -> f64 {
+        f64::from(self.stats.in_flight.load(Ordering::Relaxed)) / self.weight()
     }
 
     /// Whether it is the better one of two: latency times load decides, or load alone where both are about as fast.
     pub(super) fn cheaper_than(&self, other: &Self, now: Instant) -> bool {
-        let ((latency, load), (theirs, their_load)) = (self.cost(now), other.cost(now));
-        if latency < theirs * SAME && theirs < latency * SAME {
+        let ((latency, load), (their_latency, their_load)) = (self.cost(now), other.cost(now));
+        if latency < their_latency * LATENCY_TOLERANCE
+            && their_latency < latency * LATENCY_TOLERANCE
+        {
             return load < their_load;
         }
-        latency * load < theirs * their_load
+        latency * load < their_latency * their_load
     }
 
     /// How long it takes, and what it has to do with one request more, for its weight.
     fn cost(&self, now: Instant) -> (f64, f64) {
-        let pending = self.learnt.pending.load(Ordering::Relaxed);
-        let latency = self.learnt.latency().get(now, pending > 0);
+        let pending = self.stats.in_flight.load(Ordering::Relaxed);
+        let latency = self.stats.latency().get(now, pending > 0);
         (latency, (f64::from(pending) + 1.0) / self.weight())
     }
 
@@ -122,27 +124,28 @@ impl<T> EndpointState<T> {
     }
 
     /// Counts the outcome; true where it is ejected now.
-    pub(super) fn judge(
+    pub(super) fn record_outcome(
         &self,
-        outlier: &Outlier,
-        outcome: Outcome,
+        outlier: &OutlierConfig,
+        outcome: AttemptOutcome,
         now: Instant,
-        room: impl FnOnce() -> bool,
+        can_eject: impl FnOnce() -> bool,
     ) -> bool {
-        let record = &self.learnt.record;
+        let record = &self.stats.record;
         let mut record = record.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(time) = record.judge(outlier, outcome, now, self.ejected(now), room) else {
+        let Some(time) = record.record(outlier, outcome, now, self.is_ejected(now), can_eject)
+        else {
             return false;
         };
-        let until = self.learnt.nanos(now + time);
-        self.learnt
+        let until = self.stats.nanos(now + time);
+        self.stats
             .ejected_until
             .store(until.max(1), Ordering::Relaxed);
         true
     }
 }
 
-impl Learnt {
+impl EndpointStats {
     fn latency(&self) -> std::sync::MutexGuard<'_, PeakEwma> {
         self.latency.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -155,76 +158,78 @@ impl Learnt {
 
 /// A picked endpoint, counted as busy until this is dropped.
 #[derive(Debug)]
-pub struct Lease<T> {
+pub struct EndpointLease<T> {
     /// Who was picked.
     pub state: Arc<EndpointState<T>>,
     since: Instant,
     /// Nanoseconds after `since` that it took to connect.
     connecting: AtomicU64,
     /// Whether it is known how it went.
-    judged: AtomicBool,
+    recorded: AtomicBool,
 }
 
-impl<T> Lease<T> {
+impl<T> EndpointLease<T> {
     /// Of an endpoint that gets a request, or a connection, now.
     pub fn new(state: Arc<EndpointState<T>>, since: Instant) -> Self {
-        state.learnt.pending.fetch_add(1, Ordering::Relaxed);
+        state.stats.in_flight.fetch_add(1, Ordering::Relaxed);
         Self {
             state,
             since,
             connecting: AtomicU64::new(0),
-            judged: AtomicBool::new(false),
+            recorded: AtomicBool::new(false),
         }
     }
 
     /// There is a connection now. That the first request had to wait for it says nothing of the next ones.
-    pub fn connected(&self, now: Instant) {
+    pub fn record_connected(&self, now: Instant) {
         let waited = now.saturating_duration_since(self.since).as_nanos();
         let waited = u64::try_from(waited).unwrap_or(u64::MAX);
         self.connecting.store(waited, Ordering::Relaxed);
     }
 
     /// The first byte of the answer is here.
-    pub fn answered(&self, now: Instant) {
-        self.learn(self.took(now), now);
+    pub fn record_response(&self, now: Instant) {
+        self.record_latency(self.elapsed(now), now);
     }
 
     /// There will be no answer.
-    pub fn failed(&self, now: Instant) {
-        self.learn(self.took(now).max(FAILED), now);
+    pub fn record_failure(&self, now: Instant) {
+        self.record_latency(self.elapsed(now).max(FAILURE_PENALTY), now);
     }
 
     /// What became of it says nothing of the endpoint.
-    pub fn excuse(&self) {
-        self.judged.store(true, Ordering::Relaxed);
+    pub fn skip_recording(&self) {
+        self.recorded.store(true, Ordering::Relaxed);
     }
 
-    fn took(&self, now: Instant) -> Duration {
+    fn elapsed(&self, now: Instant) -> Duration {
         let connecting = Duration::from_nanos(self.connecting.load(Ordering::Relaxed));
         now.saturating_duration_since(self.since)
             .saturating_sub(connecting)
     }
 
-    fn learn(&self, took: Duration, now: Instant) {
-        self.judged.store(true, Ordering::Relaxed);
-        self.state.learnt.latency().add(took.as_secs_f64(), now);
+    fn record_latency(&self, elapsed: Duration, now: Instant) {
+        self.recorded.store(true, Ordering::Relaxed);
+        self.state.stats.latency().add(elapsed.as_secs_f64(), now);
     }
 
     /// The caller has gone before there was an answer. An endpoint that hangs is known by nothing else: it takes at least this long.
-    fn given_up(&self, now: Instant) {
-        let waited = now.saturating_duration_since(self.since).min(FAILED);
-        let mut latency = self.state.learnt.latency();
+    fn record_cancelled(&self, now: Instant) {
+        let waited = now
+            .saturating_duration_since(self.since)
+            .min(FAILURE_PENALTY);
+        let mut latency = self.state.stats.latency();
         if waited.as_secs_f64() > latency.get(now, true) {
             latency.add(waited.as_secs_f64(), now);
         }
     }
 }
 
-impl<T> Drop for Lease<T> {
+impl<T> Drop for EndpointLease<T> {
     fn drop(&mut self) {
-        if !self.judged.load(Ordering::Relaxed) {
-            self.given_up(Instant::now());
+        if !self.recorded.load(Ordering::Relaxed) {
+            self.record_cancelled(Instant::now());
         }
-        self.state.learnt.pending.fetch_sub(1, Ordering::Relaxed);
+        self.state.stats.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }

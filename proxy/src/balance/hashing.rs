@@ -4,17 +4,17 @@ use super::EndpointState;
 use std::sync::Arc;
 
 /// Places on the ring for an endpoint of mean weight: with 160 the load differs by some 8 %.
-const RING_PLACES: u64 = 160;
+const RING_POINTS: u64 = 160;
 /// Places on the whole ring: 16 bytes each, for every cluster that hashes.
-const RING_LIMIT: u64 = 65_536;
+const MAX_RING_POINTS: u64 = 65_536;
 /// Slots of Maglev's table: a prime, a hundred times the endpoints of a large service.
 const MAGLEV_SLOTS: u64 = 65_537;
 /// A key whose endpoint cannot be used goes to the next; so many are asked before any is taken.
-const STEPS: usize = 1_024;
+const MAX_PROBES: usize = 1_024;
 
 /// Where keys go.
 #[derive(Debug)]
-pub(super) enum Table {
+pub(super) enum HashTable {
     /// Hashes in order, each with its endpoint's place.
     Ring(Vec<(u64, u32)>),
     /// Endpoints' places.
@@ -35,7 +35,7 @@ fn mix(mut value: u64) -> u64 {
 }
 
 /// The address alone is not enough: several workloads of one host may serve the same port, each behind its own proxy.
-fn name<T>(endpoint: &EndpointState<T>) -> u64 {
+fn endpoint_hash<T>(endpoint: &EndpointState<T>) -> u64 {
     let endpoint = &endpoint.endpoint;
     let (address, namespace, workload) =
         (endpoint.address, &endpoint.namespace, &endpoint.workload);
@@ -46,21 +46,21 @@ fn weight<T>(endpoint: &EndpointState<T>) -> u64 {
     u64::from(endpoint.endpoint.weight.max(1))
 }
 
-fn place(index: usize) -> u32 {
+fn to_u32(index: usize) -> u32 {
     u32::try_from(index)
         .expect("a cluster has fewer endpoints than fit the memory that four billion would take")
 }
 
-impl Table {
+impl HashTable {
     pub(super) fn ring<T>(endpoints: &[Arc<EndpointState<T>>]) -> Self {
         let count = (endpoints.len() as u64).max(1);
         let total: u64 = endpoints.iter().map(|endpoint| weight(endpoint)).sum();
-        let places = (RING_PLACES * count).min(RING_LIMIT.max(count));
+        let points = (RING_POINTS * count).min(MAX_RING_POINTS.max(count));
         let mut ring = Vec::new();
         for (index, endpoint) in endpoints.iter().enumerate() {
-            let own = (places * weight(endpoint) / total.max(1)).max(1);
-            let name = name(endpoint);
-            ring.extend((0..own).map(|number| (mix(name ^ mix(number + 1)), place(index))));
+            let own_points = (points * weight(endpoint) / total.max(1)).max(1);
+            let seed = endpoint_hash(endpoint);
+            ring.extend((0..own_points).map(|number| (mix(seed ^ mix(number + 1)), to_u32(index))));
         }
         ring.sort_unstable();
         Self::Ring(ring)
@@ -70,22 +70,22 @@ impl Table {
         if endpoints.is_empty() {
             return Self::Maglev(Vec::new());
         }
-        let heaviest = endpoints
+        let max_weight = endpoints
             .iter()
             .map(|endpoint| weight(endpoint))
             .max()
             .unwrap_or(1);
         // Each endpoint walks the slots in an order of its own; an endpoint of less weight is passed over in some rounds.
-        let mut walkers: Vec<_> = endpoints
+        let mut cursors: Vec<_> = endpoints
             .iter()
-            .map(|endpoint| Walker::new(endpoint))
+            .map(|endpoint| MaglevCursor::new(endpoint))
             .collect();
         let mut slots = vec![u32::MAX; usize::try_from(MAGLEV_SLOTS).unwrap_or(0)];
         let mut free = slots.len();
         while free > 0 {
-            for (index, walker) in walkers.iter_mut().enumerate() {
-                if free > 0 && walker.turn(heaviest) {
-                    walker.take(&mut slots, place(index));
+            for (index, cursor) in cursors.iter_mut().enumerate() {
+                if free > 0 && cursor.has_turn(max_weight) {
+                    cursor.claim_slot(&mut slots, to_u32(index));
                     free -= 1;
                 }
             }
@@ -102,49 +102,51 @@ impl Table {
                 slots.len(),
             ),
         };
-        let at = |step: usize| match self {
+        let endpoint_at = |step: usize| match self {
             Self::Ring(ring) => ring[(start + step) % length].1 as usize,
             Self::Maglev(slots) => slots[(start + step) % length] as usize,
         };
-        (0..length.min(STEPS)).map(at).find(|index| usable(*index))
+        (0..length.min(MAX_PROBES))
+            .map(endpoint_at)
+            .find(|index| usable(*index))
     }
 }
 
 /// One endpoint's walk over Maglev's slots.
-struct Walker {
+struct MaglevCursor {
     next: u64,
     step: u64,
     weight: u64,
     credit: u64,
 }
 
-impl Walker {
+impl MaglevCursor {
     fn new<T>(endpoint: &EndpointState<T>) -> Self {
-        let name = name(endpoint);
+        let seed = endpoint_hash(endpoint);
         let weight = weight(endpoint);
         Self {
-            next: name % MAGLEV_SLOTS,
-            step: mix(name.wrapping_add(1)) % (MAGLEV_SLOTS - 1) + 1,
+            next: seed % MAGLEV_SLOTS,
+            step: mix(seed.wrapping_add(1)) % (MAGLEV_SLOTS - 1) + 1,
             weight,
             credit: 0,
         }
     }
 
-    fn turn(&mut self, heaviest: u64) -> bool {
+    fn has_turn(&mut self, max_weight: u64) -> bool {
         self.credit += self.weight;
-        let turn = self.credit >= heaviest;
+        let turn = self.credit >= max_weight;
         if turn {
-            self.credit -= heaviest;
+            self.credit -= max_weight;
         }
         turn
     }
 
-    fn take(&mut self, slots: &mut [u32], place: u32) {
+    fn claim_slot(&mut self, slots: &mut [u32], index: u32) {
         loop {
             let slot = usize::try_from(self.next).unwrap_or(0);
             self.next = (self.next + self.step) % MAGLEV_SLOTS;
             if slots[slot] == u32::MAX {
-                slots[slot] = place;
+                slots[slot] = index;
                 return;
             }
         }

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::snapshot::{HashKey, Limits, Outlier, RetryBudget};
+use crate::snapshot::{ClusterLimits, HashKey, OutlierConfig, RetryBudget};
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn endpoint(number: u16) -> Endpoint {
         workload: format!("w{number}").into(),
         locality: Locality::default(),
         priority: 0,
-        health: Health::Healthy,
+        health: EndpointHealth::Healthy,
         weight: 1,
         mesh: None,
     }
@@ -28,7 +28,7 @@ fn endpoints(endpoints: Vec<Endpoint>) -> Arc<Endpoints> {
     })
 }
 
-fn many(count: u16) -> Arc<Endpoints> {
+fn n_endpoints(count: u16) -> Arc<Endpoints> {
     endpoints((1..=count).map(endpoint).collect())
 }
 
@@ -40,7 +40,7 @@ fn cluster(balancing: Balancing) -> Cluster {
         port: 80,
         connect_timeout: SECOND,
         balancing,
-        outlier: Some(Outlier {
+        outlier: Some(OutlierConfig {
             consecutive_5xx: 3,
             consecutive_gateway_failure: 2,
             interval: SECOND,
@@ -48,23 +48,23 @@ fn cluster(balancing: Balancing) -> Cluster {
             max_ejection_time: 25 * SECOND,
             max_ejection_percent: 50,
         }),
-        limits: Limits::default(),
+        limits: ClusterLimits::default(),
     }
 }
 
 fn balancer(balancing: Balancing, source: Arc<Endpoints>) -> Balancer<()> {
-    let here = Locality::default();
+    let locality = Locality::default();
     Balancer::new(
         Arc::new(cluster(balancing)),
         source,
-        here,
+        locality,
         Arc::default(),
         |_| (),
     )
 }
 
 /// How often each port is picked in `count` picks that end at once.
-fn spread<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u16, u64> {
+fn pick_counts<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u16, u64> {
     let mut picked = HashMap::new();
     for key in 0..count {
         let lease = balancer.pick(now, hash(&key.to_le_bytes()), &[]).unwrap();
@@ -75,7 +75,7 @@ fn spread<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u16, u
     picked
 }
 
-fn fail(balancer: &Balancer<()>, port: u16, outcome: Outcome, times: usize, now: Instant) {
+fn fail(balancer: &Balancer<()>, port: u16, outcome: AttemptOutcome, times: usize, now: Instant) {
     let state = balancer.state.load();
     let endpoint = state
         .endpoints
@@ -88,7 +88,7 @@ fn fail(balancer: &Balancer<()>, port: u16, outcome: Outcome, times: usize, now:
 }
 
 #[test]
-fn every_balancer_uses_every_endpoint_about_equally() {
+fn every_algorithm_spreads_load_about_evenly() {
     let hashed = || HashKey::Client;
     for balancing in [
         Balancing::PeakEwma,
@@ -97,19 +97,23 @@ fn every_balancer_uses_every_endpoint_about_equally() {
         Balancing::RingHash(hashed()),
         Balancing::Maglev(hashed()),
     ] {
-        let picked = spread(&balancer(balancing.clone(), many(4)), 8_000, Instant::now());
+        let picked = pick_counts(
+            &balancer(balancing.clone(), n_endpoints(4)),
+            8_000,
+            Instant::now(),
+        );
         let even = picked.len() == 4 && picked.values().all(|count| (1_300..2_700).contains(count));
         assert!(even, "{balancing:?}: {picked:?}");
     }
 }
 
 #[test]
-fn a_host_is_hashed_wherever_the_request_names_it() {
+fn host_is_hashed_from_the_authority_or_the_header() {
     let by_host = HashKey::Header(HOST);
-    let balancer = balancer(Balancing::RingHash(by_host), many(1));
+    let balancer = balancer(Balancing::RingHash(by_host), n_endpoints(1));
     let check = |request: http::request::Builder, expected: u64| {
         let (parts, ()) = request.body(()).unwrap().into_parts();
-        assert_eq!(balancer.key(7, &parts), expected, "{parts:?}");
+        assert_eq!(balancer.hash_key(7, &parts), expected, "{parts:?}");
     };
     let (get, shop) = (http::Request::get, hash(b"shop.example"));
     check(get("/").header(HOST, "shop.example"), shop);
@@ -118,54 +122,54 @@ fn a_host_is_hashed_wherever_the_request_names_it() {
 }
 
 #[test]
-fn a_slow_endpoint_gets_less() {
-    let balancer = balancer(Balancing::PeakEwma, many(2));
+fn slow_endpoint_gets_fewer_requests() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
     let now = Instant::now();
     for _ in 0..50 {
         let lease = balancer.pick(now, 0, &[]).unwrap();
         let slow = lease.state.endpoint.address.port() == 1;
-        lease.answered(now + if slow { SECOND } else { SECOND / 1_000 });
+        lease.record_response(now + if slow { SECOND } else { SECOND / 1_000 });
     }
-    let picked = spread(&balancer, 1_000, now + SECOND / 2);
+    let picked = pick_counts(&balancer, 1_000, now + SECOND / 2);
     assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
 }
 
 /// How often each port is picked in `count` requests one after the other, each answered after what `takes` says.
-fn in_turn(
+fn sequential_picks(
     balancer: &Balancer<()>,
     count: u32,
     mut now: Instant,
-    takes: impl Fn(u16) -> Duration,
+    latency: impl Fn(u16) -> Duration,
 ) -> HashMap<u16, u32> {
     let mut picked = HashMap::new();
     for _ in 0..count {
         let lease = balancer.pick(now, 0, &[]).unwrap();
         let port = lease.state.endpoint.address.port();
-        now += takes(port);
-        lease.answered(now);
+        now += latency(port);
+        lease.record_response(now);
         *picked.entry(port).or_default() += 1;
     }
     picked
 }
 
 #[test]
-fn an_endpoint_that_hangs_does_not_look_fast() {
-    let balancer = balancer(Balancing::PeakEwma, many(2));
+fn hung_endpoint_does_not_look_fast() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
     let start = Instant::now() - SECOND;
-    in_turn(&balancer, 40, start, |_| SECOND / 200);
+    sequential_picks(&balancer, 40, start, |_| SECOND / 200);
     let others = &balancer.state.load().endpoints[1..];
     let hanging = [(); 5].map(|()| balancer.pick(start, 0, others).unwrap());
     // Their callers give up after a second.
     drop(hanging);
-    let picked = spread(&balancer, 1_000, Instant::now());
+    let picked = pick_counts(&balancer, 1_000, Instant::now());
     assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
 }
 
 #[test]
-fn endpoints_that_are_about_as_fast_get_as_much_one_request_at_a_time() {
-    let balancer = balancer(Balancing::PeakEwma, many(3));
-    let takes = |port: u16| Duration::from_millis(u64::from(9 + port));
-    let picked = in_turn(&balancer, 900, Instant::now(), takes);
+fn similar_endpoints_share_sequential_requests_evenly() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(3));
+    let latency = |port: u16| Duration::from_millis(u64::from(9 + port));
+    let picked = sequential_picks(&balancer, 900, Instant::now(), latency);
     assert!(
         picked.len() == 3 && picked.values().all(|count| *count > 200),
         "{picked:?}"
@@ -173,8 +177,8 @@ fn endpoints_that_are_about_as_fast_get_as_much_one_request_at_a_time() {
 }
 
 #[test]
-fn a_slow_beginning_is_soon_forgotten() {
-    let balancer = balancer(Balancing::PeakEwma, many(3));
+fn slow_first_response_is_soon_forgotten() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(3));
     let now = Instant::now();
     let slow = |port: u16| Duration::from_millis(if port == 1 { 300 } else { 10 });
     // Drawn by chance, one of three may be left out for long: those that were tried are not drawn again.
@@ -182,15 +186,15 @@ fn a_slow_beginning_is_soon_forgotten() {
     for _ in 0..3 {
         let lease = balancer.pick(now, 0, &tried).unwrap();
         tried.push(lease.state.clone());
-        lease.answered(now + slow(lease.state.endpoint.address.port()));
+        lease.record_response(now + slow(lease.state.endpoint.address.port()));
     }
     let ports: HashSet<u16> = tried
         .iter()
-        .map(|one| one.endpoint.address.port())
+        .map(|state| state.endpoint.address.port())
         .collect();
     assert_eq!(ports.len(), 3, "each is tried once");
-    let takes = |_| Duration::from_millis(10);
-    let picked = in_turn(&balancer, 1_000, now + SECOND / 2, takes);
+    let latency = |_| Duration::from_millis(10);
+    let picked = sequential_picks(&balancer, 1_000, now + SECOND / 2, latency);
     assert!(
         picked.get(&1).is_some_and(|count| *count > 100),
         "{picked:?}"
@@ -198,25 +202,25 @@ fn a_slow_beginning_is_soon_forgotten() {
 }
 
 #[test]
-fn the_time_that_a_connection_took_is_not_the_endpoints() {
-    let balancer = balancer(Balancing::PeakEwma, many(1));
+fn connect_time_does_not_count_as_latency() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(1));
     let now = Instant::now();
     let lease = balancer.pick(now, 0, &[]).unwrap();
-    lease.connected(now + SECOND);
-    lease.answered(now + SECOND + SECOND / 100);
+    lease.record_connected(now + SECOND);
+    lease.record_response(now + SECOND + SECOND / 100);
     let state = lease.state.clone();
     drop(lease);
     assert!((0.009..0.011).contains(&state.latency(now + SECOND)));
 }
 
 #[test]
-fn a_busy_endpoint_gets_less() {
-    let balancer = balancer(Balancing::LeastRequest, many(2));
+fn busy_endpoint_gets_fewer_requests() {
+    let balancer = balancer(Balancing::LeastRequest, n_endpoints(2));
     let now = Instant::now();
-    let held: Vec<_> = (0..10)
+    let leases: Vec<_> = (0..10)
         .map(|_| balancer.pick(now, 0, &[]).unwrap())
         .collect();
-    let first = held
+    let first = leases
         .iter()
         .filter(|lease| lease.state.endpoint.address.port() == 1)
         .count();
@@ -224,10 +228,10 @@ fn a_busy_endpoint_gets_less() {
 }
 
 #[test]
-fn what_was_learnt_survives_a_change_of_the_snapshot() {
-    let balancer = balancer(Balancing::PeakEwma, many(2));
+fn endpoint_statistics_survive_a_snapshot_update() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
     let now = Instant::now();
-    fail(&balancer, 1, Outcome::ServerError, 3, now);
+    fail(&balancer, 1, AttemptOutcome::ServerError, 3, now);
     let mut changed = vec![endpoint(1), endpoint(2), endpoint(3)];
     changed[0].weight = 7;
     balancer.refresh(
@@ -235,7 +239,7 @@ fn what_was_learnt_survives_a_change_of_the_snapshot() {
         &endpoints(changed),
         |_| (),
     );
-    let picked = spread(&balancer, 300, now);
+    let picked = pick_counts(&balancer, 300, now);
     assert!(
         !picked.contains_key(&1) && picked.contains_key(&3),
         "{picked:?}"
@@ -243,80 +247,84 @@ fn what_was_learnt_survives_a_change_of_the_snapshot() {
 }
 
 #[test]
-fn another_time_to_connect_concerns_the_endpoints_that_are_known() {
-    let (mut cluster, source) = (cluster(Balancing::PeakEwma), many(1));
-    let (first, here) = (Arc::new(cluster.clone()), Locality::default());
-    let balancer = Balancer::new(first, source.clone(), here, Arc::default(), |_| "first");
-    let kept = || *balancer.pick(Instant::now(), 0, &[]).unwrap().state.kept;
+fn connect_timeout_change_rebuilds_endpoint_data() {
+    let (mut cluster, source) = (cluster(Balancing::PeakEwma), n_endpoints(1));
+    let (first, locality) = (Arc::new(cluster.clone()), Locality::default());
+    let balancer = Balancer::new(first, source.clone(), locality, Arc::default(), |_| "first");
+    let data = || *balancer.pick(Instant::now(), 0, &[]).unwrap().state.data;
     cluster.outlier = None;
     balancer.refresh(&Arc::new(cluster.clone()), &source, |_| "second");
-    assert_eq!(kept(), "first");
+    assert_eq!(data(), "first");
     cluster.connect_timeout = 2 * SECOND;
     balancer.refresh(&Arc::new(cluster), &source, |_| "third");
-    assert_eq!(kept(), "third");
+    assert_eq!(data(), "third");
 }
 
 #[test]
-fn failures_in_a_row_eject_for_longer_each_time_and_it_returns() {
-    let balancer = balancer(Balancing::RoundRobin, many(2));
+fn consecutive_failures_eject_for_longer_each_time() {
+    let balancer = balancer(Balancing::RoundRobin, n_endpoints(2));
     let mut now = Instant::now();
-    fail(&balancer, 1, Outcome::ServerError, 2, now);
-    fail(&balancer, 1, Outcome::Success, 1, now);
-    fail(&balancer, 1, Outcome::ServerError, 2, now);
+    fail(&balancer, 1, AttemptOutcome::ServerError, 2, now);
+    fail(&balancer, 1, AttemptOutcome::Success, 1, now);
+    fail(&balancer, 1, AttemptOutcome::ServerError, 2, now);
     assert_eq!(
-        spread(&balancer, 10, now).len(),
+        pick_counts(&balancer, 10, now).len(),
         2,
         "a success in between starts anew"
     );
     for time in [10, 20, 25] {
-        fail(&balancer, 1, Outcome::GatewayFailure, 2, now);
-        assert_eq!(spread(&balancer, 10, now).len(), 1);
+        fail(&balancer, 1, AttemptOutcome::GatewayFailure, 2, now);
+        assert_eq!(pick_counts(&balancer, 10, now).len(), 1);
         now += time * SECOND - SECOND / 10;
         assert_eq!(
-            spread(&balancer, 10, now).len(),
+            pick_counts(&balancer, 10, now).len(),
             1,
             "still out before {time} s"
         );
         now += SECOND / 5;
-        assert_eq!(spread(&balancer, 10, now).len(), 2, "back after {time} s");
+        assert_eq!(
+            pick_counts(&balancer, 10, now).len(),
+            2,
+            "back after {time} s"
+        );
     }
     assert_eq!(balancer.ejections.get(), 3);
 }
 
 #[test]
-fn no_more_than_a_part_is_ejected() {
-    let balancer = balancer(Balancing::RoundRobin, many(4));
+fn ejection_is_capped_at_the_max_percentage() {
+    let balancer = balancer(Balancing::RoundRobin, n_endpoints(4));
     let now = Instant::now();
     for port in 1..=4 {
-        fail(&balancer, port, Outcome::ServerError, 3, now);
+        fail(&balancer, port, AttemptOutcome::ServerError, 3, now);
     }
-    assert_eq!(spread(&balancer, 100, now).len(), 2);
+    assert_eq!(pick_counts(&balancer, 100, now).len(), 2);
 }
 
 #[test]
-fn unhealthy_endpoints_get_nothing_unless_all_are() {
-    let mut sick = endpoint(1);
-    sick.health = Health::Unhealthy;
+fn unhealthy_endpoints_are_used_only_if_all_are_unhealthy() {
+    let mut unhealthy = endpoint(1);
+    unhealthy.health = EndpointHealth::Unhealthy;
     let one = balancer(
         Balancing::PeakEwma,
-        endpoints(vec![sick.clone(), endpoint(2)]),
+        endpoints(vec![unhealthy.clone(), endpoint(2)]),
     );
-    assert_eq!(spread(&one, 50, Instant::now()).len(), 1);
-    let all = balancer(Balancing::PeakEwma, endpoints(vec![sick]));
-    assert_eq!(spread(&all, 5, Instant::now()).len(), 1);
+    assert_eq!(pick_counts(&one, 50, Instant::now()).len(), 1);
+    let all = balancer(Balancing::PeakEwma, endpoints(vec![unhealthy]));
+    assert_eq!(pick_counts(&all, 5, Instant::now()).len(), 1);
     let none = balancer(Balancing::PeakEwma, endpoints(vec![]));
     assert!(none.pick(Instant::now(), 0, &[]).is_none());
 }
 
 #[test]
-fn a_key_stays_with_its_endpoint_and_few_move_when_another_goes() {
+fn keys_are_sticky_and_few_move_when_an_endpoint_is_removed() {
     for balancing in [
         Balancing::RingHash(HashKey::Client),
         Balancing::Maglev(HashKey::Client),
     ] {
         let (five, four) = (
-            balancer(balancing.clone(), many(5)),
-            balancer(balancing.clone(), many(4)),
+            balancer(balancing.clone(), n_endpoints(5)),
+            balancer(balancing.clone(), n_endpoints(4)),
         );
         let port = |balancer: &Balancer<()>, key: u64| {
             let lease = balancer
@@ -337,12 +345,12 @@ fn a_key_stays_with_its_endpoint_and_few_move_when_another_goes() {
 }
 
 #[test]
-fn workloads_at_one_address_have_keys_of_their_own() {
+fn workloads_at_one_address_hash_separately() {
     let at_one_address = |number: u16| Endpoint {
         address: ([10, 0, 0, 1], 80).into(),
         mesh: Some(crate::snapshot::MeshAddress {
             port: number,
-            form: crate::snapshot::MeshForm::Native,
+            protocol: crate::snapshot::MeshProtocol::Native,
             identity: "spiffe://mesh.test/ns/demo/sa/api".into(),
         }),
         ..endpoint(number)
@@ -357,60 +365,69 @@ fn workloads_at_one_address_have_keys_of_their_own() {
             let lease = balancer.pick(Instant::now(), hash(&key.to_le_bytes()), &[]);
             lease.unwrap().state.endpoint.workload.clone()
         };
-        let met: std::collections::HashSet<_> = (0..100).map(workload).collect();
-        assert_eq!(met.len(), 3);
+        let workloads: std::collections::HashSet<_> = (0..100).map(workload).collect();
+        assert_eq!(workloads.len(), 3);
     }
 }
 
 #[test]
-fn the_own_zone_comes_first_and_spills_over_as_it_shrinks() {
-    let place = |zone: &str| Locality {
+fn local_zone_is_preferred_and_spills_over_as_it_shrinks() {
+    let zone_locality = |zone: &str| Locality {
         region: "r".into(),
         zone: zone.into(),
     };
-    let at = |number: u16, zone: &str| Endpoint {
-        locality: place(zone),
+    let endpoint_at = |number: u16, zone: &str| Endpoint {
+        locality: zone_locality(zone),
         ..endpoint(number)
     };
-    let source = endpoints(vec![at(1, "a"), at(2, "a"), at(3, "b"), at(4, "b")]);
+    let source = endpoints(vec![
+        endpoint_at(1, "a"),
+        endpoint_at(2, "a"),
+        endpoint_at(3, "b"),
+        endpoint_at(4, "b"),
+    ]);
     let cluster = Arc::new(cluster(Balancing::RoundRobin));
-    let balancer = Balancer::new(cluster, source, place("a"), Arc::default(), |_| ());
+    let balancer = Balancer::new(cluster, source, zone_locality("a"), Arc::default(), |_| ());
     let now = Instant::now();
-    let picked = spread(&balancer, 1_000, now);
+    let picked = pick_counts(&balancer, 1_000, now);
     assert!(picked.keys().all(|port| *port <= 2), "{picked:?}");
-    fail(&balancer, 1, Outcome::ServerError, 3, now);
-    let picked = spread(&balancer, 1_000, now);
+    fail(&balancer, 1, AttemptOutcome::ServerError, 3, now);
+    let picked = pick_counts(&balancer, 1_000, now);
     let near = picked[&2];
     assert!(
         (600..800).contains(&near),
         "one of two left takes 70 %: {picked:?}"
     );
-    fail(&balancer, 2, Outcome::ServerError, 3, now);
-    let picked = spread(&balancer, 1_000, now);
+    fail(&balancer, 2, AttemptOutcome::ServerError, 3, now);
+    let picked = pick_counts(&balancer, 1_000, now);
     assert!(picked.keys().all(|port| *port >= 3), "{picked:?}");
 }
 
 #[test]
-fn what_the_control_plane_calls_near_is_near() {
-    let at = |number: u16, priority: u32| Endpoint {
+fn control_plane_priorities_override_locality() {
+    let endpoint_at = |number: u16, priority: u32| Endpoint {
         priority,
         ..endpoint(number)
     };
-    let source = endpoints(vec![at(1, 2), at(2, 0), at(3, 1)]);
+    let source = endpoints(vec![
+        endpoint_at(1, 2),
+        endpoint_at(2, 0),
+        endpoint_at(3, 1),
+    ]);
     let cluster = Arc::new(cluster(Balancing::RoundRobin));
-    let here = Locality::default();
-    let balancer = Balancer::new(cluster, source, here, Arc::default(), |_| ());
+    let locality = Locality::default();
+    let balancer = Balancer::new(cluster, source, locality, Arc::default(), |_| ());
     let now = Instant::now();
-    let picked = spread(&balancer, 100, now);
+    let picked = pick_counts(&balancer, 100, now);
     assert!(picked.keys().eq([&2]), "{picked:?}");
-    fail(&balancer, 2, Outcome::ServerError, 3, now);
-    let picked = spread(&balancer, 100, now);
+    fail(&balancer, 2, AttemptOutcome::ServerError, 3, now);
+    let picked = pick_counts(&balancer, 100, now);
     assert!(picked.keys().eq([&3]), "{picked:?}");
 }
 
 #[test]
-fn a_second_try_goes_elsewhere() {
-    let balancer = balancer(Balancing::PeakEwma, many(2));
+fn retry_picks_another_endpoint() {
+    let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
     let now = Instant::now();
     for _ in 0..20 {
         let first = balancer.pick(now, 0, &[]).unwrap();
@@ -422,12 +439,15 @@ fn a_second_try_goes_elsewhere() {
 }
 
 #[test]
-fn where_all_that_is_near_was_tried_the_next_try_goes_further() {
-    let at = |number: u16, priority: u32| Endpoint {
+fn retry_goes_to_a_farther_tier_once_the_nearest_is_tried() {
+    let endpoint_at = |number: u16, priority: u32| Endpoint {
         priority,
         ..endpoint(number)
     };
-    let balancer = balancer(Balancing::PeakEwma, endpoints(vec![at(1, 0), at(2, 1)]));
+    let balancer = balancer(
+        Balancing::PeakEwma,
+        endpoints(vec![endpoint_at(1, 0), endpoint_at(2, 1)]),
+    );
     let now = Instant::now();
     let near = balancer.pick(now, 0, &[]).unwrap();
     let tried = std::slice::from_ref(&near.state);
@@ -436,8 +456,8 @@ fn where_all_that_is_near_was_tried_the_next_try_goes_further() {
 }
 
 #[test]
-fn who_was_ejected_is_asked_before_the_same_endpoint_again() {
-    let at = |number: u16, priority: u32| Endpoint {
+fn retry_prefers_an_ejected_endpoint_to_the_one_that_failed() {
+    let endpoint_at = |number: u16, priority: u32| Endpoint {
         priority,
         ..endpoint(number)
     };
@@ -446,10 +466,10 @@ fn who_was_ejected_is_asked_before_the_same_endpoint_again() {
         (Balancing::RoundRobin, 1),
         (Balancing::Maglev(HashKey::Client), 1),
     ] {
-        let source = endpoints(vec![at(1, 0), at(2, far)]);
+        let source = endpoints(vec![endpoint_at(1, 0), endpoint_at(2, far)]);
         let balancer = balancer(balancing.clone(), source);
         let now = Instant::now();
-        fail(&balancer, 2, Outcome::ServerError, 3, now);
+        fail(&balancer, 2, AttemptOutcome::ServerError, 3, now);
         for key in 0..20 {
             let key = hash(&[key]);
             let first = balancer.pick(now, key, &[]).unwrap();
@@ -462,9 +482,9 @@ fn who_was_ejected_is_asked_before_the_same_endpoint_again() {
 }
 
 #[test]
-fn limits_and_the_budget_hold_and_are_given_back() {
+fn limits_and_retry_budget_are_enforced_and_released() {
     let mut limited = cluster(Balancing::PeakEwma);
-    limited.limits = Limits {
+    limited.limits = ClusterLimits {
         max_connections: Some(1),
         max_pending_requests: None,
         max_requests: Some(20),
@@ -473,20 +493,26 @@ fn limits_and_the_budget_hold_and_are_given_back() {
             min_concurrency: 2,
         },
     };
-    let here = Locality::default();
-    let balancer = Balancer::new(Arc::new(limited), many(1), here, Arc::default(), |_| ());
-    let connection = balancer.connection().unwrap();
+    let locality = Locality::default();
+    let balancer = Balancer::new(
+        Arc::new(limited),
+        n_endpoints(1),
+        locality,
+        Arc::default(),
+        |_| (),
+    );
+    let connection = balancer.try_connection().unwrap();
     assert_eq!(
-        balancer.connection().unwrap_err().to_string(),
+        balancer.try_connection().unwrap_err().to_string(),
         "the maxConnections limit of 1 is reached"
     );
     drop(connection);
-    assert!(balancer.connection().is_ok());
-    let idle: Vec<_> = (0..5).map_while(|_| balancer.retry()).collect();
+    assert!(balancer.try_connection().is_ok());
+    let idle: Vec<_> = (0..5).map_while(|_| balancer.try_retry()).collect();
     assert_eq!(idle.len(), 2, "the minimum");
     drop(idle);
-    let requests: Vec<_> = (0..30).map_while(|_| balancer.request().ok()).collect();
+    let requests: Vec<_> = (0..30).map_while(|_| balancer.try_request().ok()).collect();
     assert_eq!(requests.len(), 20);
-    let busy: Vec<_> = (0..30).map_while(|_| balancer.retry()).collect();
+    let busy: Vec<_> = (0..30).map_while(|_| balancer.try_retry()).collect();
     assert_eq!(busy.len(), 4, "a fifth of twenty");
 }

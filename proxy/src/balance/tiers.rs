@@ -10,23 +10,23 @@ const OVERPROVISIONING_PERCENT: u64 = 140;
 
 /// Places of endpoints, nearest tier first, and all of them.
 #[derive(Debug)]
-pub(super) struct Tiers {
+pub(super) struct LocalityTiers {
     tiers: Vec<Vec<usize>>,
     all: Vec<usize>,
 }
 
-impl Tiers {
+impl LocalityTiers {
     pub(super) fn new<'a>(
         endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
-        here: &Locality,
+        local: &Locality,
     ) -> Self {
-        let is_told = endpoints.clone().any(|endpoint| endpoint.priority > 0);
+        let has_priorities = endpoints.clone().any(|endpoint| endpoint.priority > 0);
         let mut tiers: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
         let mut all = Vec::new();
         for (index, endpoint) in endpoints.enumerate() {
-            let distance = match is_told {
+            let distance = match has_priorities {
                 true => endpoint.priority,
-                false => distance(here, &endpoint.locality),
+                false => distance(local, &endpoint.locality),
             };
             tiers.entry(distance).or_default().push(index);
             all.push(index);
@@ -67,9 +67,9 @@ impl Tiers {
 }
 
 /// 0: the same zone; 1: the same region; 2: elsewhere. Who does not know where it stands is near to all.
-fn distance(here: &Locality, there: &Locality) -> u32 {
-    if here.region.is_empty() || *here == *there {
+fn distance(local: &Locality, remote: &Locality) -> u32 {
+    if local.region.is_empty() || *local == *remote {
         return 0;
     }
-    if here.region == there.region { 1 } else { 2 }
+    if local.region == remote.region { 1 } else { 2 }
 }

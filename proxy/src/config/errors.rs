@@ -5,14 +5,14 @@ use std::fmt;
 
 /// One mistake: where it stands and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct FieldError {
     /// The field's path, for example `workload.ports[0].port`.
     pub path: String,
     /// What is wrong and what to do.
     pub message: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for FieldError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.path.is_empty() {
             write!(out, "{}", self.message)
@@ -26,16 +26,16 @@ impl fmt::Display for Problem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidConfig {
     /// All of them, in the order of the fields.
-    pub problems: Vec<Problem>,
+    pub errors: Vec<FieldError>,
 }
 
 impl fmt::Display for InvalidConfig {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, problem) in self.problems.iter().enumerate() {
+        for (index, error) in self.errors.iter().enumerate() {
             if index > 0 {
                 writeln!(out)?;
             }
-            write!(out, "{problem}")?;
+            write!(out, "{error}")?;
         }
         Ok(())
     }
@@ -45,23 +45,23 @@ impl std::error::Error for InvalidConfig {}
 
 /// Where the readers of the fields put what they find.
 #[derive(Debug, Default)]
-pub(super) struct Problems {
-    found: RefCell<Vec<Problem>>,
+pub(super) struct ConfigErrors {
+    errors: RefCell<Vec<FieldError>>,
 }
 
-impl Problems {
+impl ConfigErrors {
     pub(super) fn add(&self, path: impl Into<String>, message: impl Into<String>) {
-        self.found.borrow_mut().push(Problem {
+        self.errors.borrow_mut().push(FieldError {
             path: path.into(),
             message: message.into(),
         });
     }
 
     pub(super) fn into_result<T>(self, value: Option<T>) -> Result<T, InvalidConfig> {
-        let problems = self.found.into_inner();
+        let errors = self.errors.into_inner();
         match value {
-            Some(value) if problems.is_empty() => Ok(value),
-            _ => Err(InvalidConfig { problems }),
+            Some(value) if errors.is_empty() => Ok(value),
+            _ => Err(InvalidConfig { errors }),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the fields of one mapping by name and type, and reports every field that nobody asked for.
 
-use super::errors::Problems;
-use super::values::Span;
+use super::errors::ConfigErrors;
+use super::values::ConfigDuration;
 use serde_json::{Map, Value};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -9,24 +9,24 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// One mapping of the file. `finish` must be called: it reports the fields that are left.
-pub(super) struct Fields<'a> {
+pub(super) struct FieldReader<'a> {
     path: String,
     map: Map<String, Value>,
     known: Vec<&'static str>,
-    problems: &'a Problems,
+    errors: &'a ConfigErrors,
 }
 
-impl<'a> Fields<'a> {
-    pub(super) fn root(value: Value, problems: &'a Problems) -> Self {
-        Self::of(String::new(), value, problems)
+impl<'a> FieldReader<'a> {
+    pub(super) fn root(value: Value, errors: &'a ConfigErrors) -> Self {
+        Self::new(String::new(), value, errors)
     }
 
-    fn of(path: String, value: Value, problems: &'a Problems) -> Self {
+    fn new(path: String, value: Value, errors: &'a ConfigErrors) -> Self {
         let map = match value {
             Value::Object(map) => map,
             Value::Null => Map::new(),
             other => {
-                problems.add(
+                errors.add(
                     path.clone(),
                     format!("must be a mapping, not {}", kind_of(&other)),
                 );
@@ -37,12 +37,12 @@ impl<'a> Fields<'a> {
             path,
             map,
             known: Vec::new(),
-            problems,
+            errors,
         }
     }
 
     /// The path of a field of this mapping.
-    pub(super) fn at(&self, name: &str) -> String {
+    pub(super) fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() {
             name.to_owned()
         } else {
@@ -50,8 +50,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    pub(super) fn problem(&self, name: &str, message: impl Into<String>) {
-        self.problems.add(self.at(name), message);
+    pub(super) fn error(&self, name: &str, message: impl Into<String>) {
+        self.errors.add(self.path_of(name), message);
     }
 
     fn take(&mut self, name: &'static str) -> Option<Value> {
@@ -65,18 +65,18 @@ impl<'a> Fields<'a> {
     }
 
     /// A mapping inside; an absent one reads as empty.
-    pub(super) fn mapping(&mut self, name: &'static str) -> Fields<'a> {
-        let path = self.at(name);
+    pub(super) fn mapping(&mut self, name: &'static str) -> FieldReader<'a> {
+        let path = self.path_of(name);
         let value = self.take(name).unwrap_or(Value::Null);
-        Self::of(path, value, self.problems)
+        Self::new(path, value, self.errors)
     }
 
     /// A list of mappings; an absent one reads as empty.
-    pub(super) fn mappings(&mut self, name: &'static str) -> Vec<Fields<'a>> {
-        let path = self.at(name);
+    pub(super) fn mappings(&mut self, name: &'static str) -> Vec<FieldReader<'a>> {
+        let path = self.path_of(name);
         let values = self.values(name).unwrap_or_default();
-        let problems = self.problems;
-        let item = |(index, value)| Self::of(format!("{path}[{index}]"), value, problems);
+        let errors = self.errors;
+        let item = |(index, value)| Self::new(format!("{path}[{index}]"), value, errors);
         values.into_iter().enumerate().map(item).collect()
     }
 
@@ -84,24 +84,24 @@ impl<'a> Fields<'a> {
         match self.take(name)? {
             Value::Array(values) => Some(values),
             other => {
-                self.problem(name, format!("must be a list, not {}", kind_of(&other)));
+                self.error(name, format!("must be a list, not {}", kind_of(&other)));
                 None
             }
         }
     }
 
     /// Text that `T` can be read from.
-    pub(super) fn text<T>(&mut self, name: &'static str) -> Option<T>
+    pub(super) fn string<T>(&mut self, name: &'static str) -> Option<T>
     where
         T: FromStr,
         T::Err: Display,
     {
         let value = self.take(name)?;
-        self.parse(self.at(name), value)
+        self.parse(self.path_of(name), value)
     }
 
     /// The same for a setting that can be `off`, which YAML 1.1 reads as a boolean.
-    pub(super) fn text_or_off<T>(&mut self, name: &'static str) -> Option<T>
+    pub(super) fn string_or_off<T>(&mut self, name: &'static str) -> Option<T>
     where
         T: FromStr,
         T::Err: Display,
@@ -109,18 +109,18 @@ impl<'a> Fields<'a> {
         if let Some(value @ Value::Bool(false)) = self.map.get_mut(name) {
             *value = "off".into();
         }
-        self.text(name)
+        self.string(name)
     }
 
     /// A list of texts, or one text alone. `None` where the field is absent.
-    pub(super) fn texts<T>(&mut self, name: &'static str) -> Option<Vec<T>>
+    pub(super) fn strings<T>(&mut self, name: &'static str) -> Option<Vec<T>>
     where
         T: FromStr,
         T::Err: Display,
     {
-        let path = self.at(name);
+        let path = self.path_of(name);
         if self.map.get(name).is_some_and(Value::is_string) {
-            return self.text(name).map(|one| vec![one]);
+            return self.string(name).map(|value| vec![value]);
         }
         let values = self.values(name)?;
         let item = |(index, value)| self.parse(format!("{path}[{index}]"), value);
@@ -128,22 +128,22 @@ impl<'a> Fields<'a> {
     }
 
     /// The same, where whole numbers may stand for themselves.
-    pub(super) fn words<T>(&mut self, name: &'static str) -> Option<Vec<T>>
+    pub(super) fn strings_or_numbers<T>(&mut self, name: &'static str) -> Option<Vec<T>>
     where
         T: FromStr,
         T::Err: Display,
     {
-        let word = |value: &mut Value| {
+        let stringify = |value: &mut Value| {
             if value.is_u64() {
                 *value = Value::String(value.to_string());
             }
         };
         match self.map.get_mut(name) {
-            Some(Value::Array(values)) => values.iter_mut().for_each(word),
-            Some(value) => word(value),
+            Some(Value::Array(values)) => values.iter_mut().for_each(stringify),
+            Some(value) => stringify(value),
             None => {}
         }
-        self.texts(name)
+        self.strings(name)
     }
 
     /// A mapping of texts.
@@ -164,7 +164,7 @@ impl<'a> Fields<'a> {
     {
         let Value::String(text) = value else {
             let kind = kind_of(&value);
-            self.problems.add(
+            self.errors.add(
                 path,
                 format!("must be a string, not {kind}; put it in quotes"),
             );
@@ -173,7 +173,7 @@ impl<'a> Fields<'a> {
         match text.parse() {
             Ok(parsed) => Some(parsed),
             Err(error) => {
-                self.problems.add(path, format!("{text:?}: {error}"));
+                self.errors.add(path, format!("{text:?}: {error}"));
                 None
             }
         }
@@ -186,7 +186,7 @@ impl<'a> Fields<'a> {
         if number.is_none() {
             let (low, high) = (range.start(), range.end());
             let text = format!("{value}: must be an integer from {low} to {high}");
-            self.problem(name, text);
+            self.error(name, text);
         }
         number
     }
@@ -197,13 +197,13 @@ impl<'a> Fields<'a> {
         name: &'static str,
         range: RangeInclusive<Duration>,
     ) -> Option<Duration> {
-        let duration = self.text::<Span>(name)?.0;
+        let duration = self.string::<ConfigDuration>(name)?.0;
         if range.contains(&duration) {
             return Some(duration);
         }
         let (low, high) = (range.start(), range.end());
         let text = format!("{duration:?}: must be between {low:?} and {high:?}");
-        self.problem(name, text);
+        self.error(name, text);
         None
     }
 
@@ -214,7 +214,7 @@ impl<'a> Fields<'a> {
             let name = name.split_inclusive([':', '=', ' ']).next().unwrap_or(name);
             let known = self.known.join(", ");
             let text = format!("unknown field; valid fields are: {known}");
-            self.problems.add(self.at(name), text);
+            self.errors.add(self.path_of(name), text);
         }
     }
 }

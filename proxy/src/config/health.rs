@@ -1,6 +1,6 @@
 //! How the health of a port is asked for.
 
-use super::fields::Fields;
+use super::fields::FieldReader;
 use super::values::span;
 use serde::Serialize;
 use std::ops::RangeInclusive;
@@ -10,13 +10,13 @@ use std::time::Duration;
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(300);
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
 /// More checks than these would damp a failure away.
-const CHECKS: RangeInclusive<u64> = 1..=20;
+const THRESHOLD: RangeInclusive<u64> = 1..=20;
 /// What goes further belongs into a script.
-const WORDS: usize = 64;
+const MAX_COMMAND_ARGS: usize = 64;
 /// Longer than any name of a service in a `.proto`.
-const SERVICE: usize = 256;
+const MAX_SERVICE_LEN: usize = 256;
 /// The forms of a question, in the order in which they are named when several stand together.
-const FORMS: [&str; 4] = ["http", "grpc", "exec", "tcp"];
+const PROBE_KINDS: [&str; 4] = ["http", "grpc", "exec", "tcp"];
 
 /// How a port's health is found out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -24,7 +24,7 @@ const FORMS: [&str; 4] = ["http", "grpc", "exec", "tcp"];
 pub struct HealthCheck {
     /// What is asked.
     #[serde(flatten)]
-    pub probe: Probe,
+    pub probe: HealthProbe,
     /// From the end of one check to the next; at most a second while the application does not serve.
     #[serde(serialize_with = "span")]
     pub interval: Duration,
@@ -40,7 +40,7 @@ pub struct HealthCheck {
 /// One health question.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Probe {
+pub enum HealthProbe {
     /// A connection is accepted.
     Tcp {},
     /// `GET path` is answered with 200 to 399.
@@ -62,14 +62,14 @@ pub enum Probe {
 
 impl HealthCheck {
     /// Reads an absent mapping as a TCP check with defaults; the caller drops that.
-    pub(super) fn read(mut fields: Fields<'_>) -> Option<Self> {
-        let probe = Probe::read(&mut fields);
+    pub(super) fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+        let probe = HealthProbe::read(&mut fields);
         let interval = fields.duration("interval", INTERVAL);
         let interval = interval.unwrap_or(Duration::from_secs(5));
         let timeout = fields.duration("timeout", TIMEOUT);
         let timeout = timeout.unwrap_or(interval.min(Duration::from_secs(1)));
-        let healthy_after = fields.number("healthyAfter", CHECKS).unwrap_or(1);
-        let unhealthy_after = fields.number("unhealthyAfter", CHECKS).unwrap_or(3);
+        let healthy_after = fields.number("healthyAfter", THRESHOLD).unwrap_or(1);
+        let unhealthy_after = fields.number("unhealthyAfter", THRESHOLD).unwrap_or(3);
         fields.finish();
         Some(Self {
             probe,
@@ -81,24 +81,27 @@ impl HealthCheck {
     }
 }
 
-impl Probe {
+impl HealthProbe {
     /// All forms are read, so that every mistake in them is found; a TCP check where none is named.
-    fn read(fields: &mut Fields<'_>) -> Self {
-        let named: Vec<&str> = FORMS.into_iter().filter(|form| fields.has(form)).collect();
-        if let [first, others @ ..] = named.as_slice()
+    fn read(fields: &mut FieldReader<'_>) -> Self {
+        let present: Vec<&str> = PROBE_KINDS
+            .into_iter()
+            .filter(|kind| fields.has(kind))
+            .collect();
+        if let [first, others @ ..] = present.as_slice()
             && !others.is_empty()
         {
             let text = format!(
                 "cannot be combined with {}; remove one of them",
                 others.join(" and ")
             );
-            fields.problem(first, text);
+            fields.error(first, text);
         }
         let http = read_http(fields.mapping("http"));
         let grpc = read_grpc(fields.mapping("grpc"));
-        let exec = read_exec(fields.mapping("exec"), named.contains(&"exec"));
+        let exec = read_exec(fields.mapping("exec"), present.contains(&"exec"));
         fields.mapping("tcp").finish();
-        match named.first() {
+        match present.first() {
             Some(&"http") => http,
             Some(&"grpc") => grpc,
             Some(&"exec") => exec,
@@ -107,39 +110,41 @@ impl Probe {
     }
 }
 
-fn read_http(mut fields: Fields<'_>) -> Probe {
-    let path = fields.text::<String>("path").unwrap_or_else(|| "/".into());
+fn read_http(mut fields: FieldReader<'_>) -> HealthProbe {
+    let path = fields
+        .string::<String>("path")
+        .unwrap_or_else(|| "/".into());
     if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
         let text = format!("{path:?}: must start with / and be plain ASCII");
-        fields.problem("path", text);
+        fields.error("path", text);
     }
     fields.finish();
-    Probe::Http { path }
+    HealthProbe::Http { path }
 }
 
-fn read_grpc(mut fields: Fields<'_>) -> Probe {
-    let service = fields.text::<String>("service").unwrap_or_default();
-    if service.len() > SERVICE || !service.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let text = format!("{service:?}: must be plain ASCII of at most {SERVICE} bytes");
-        fields.problem("service", text);
+fn read_grpc(mut fields: FieldReader<'_>) -> HealthProbe {
+    let service = fields.string::<String>("service").unwrap_or_default();
+    if service.len() > MAX_SERVICE_LEN || !service.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let text = format!("{service:?}: must be plain ASCII of at most {MAX_SERVICE_LEN} bytes");
+        fields.error("service", text);
     }
     fields.finish();
-    Probe::Grpc { service }
+    HealthProbe::Grpc { service }
 }
 
-fn read_exec(mut fields: Fields<'_>, named: bool) -> Probe {
-    let command: Vec<String> = fields.texts("command").unwrap_or_default();
-    for text in wrong_command(&command).filter(|_| named) {
-        fields.problem("command", text);
+fn read_exec(mut fields: FieldReader<'_>, present: bool) -> HealthProbe {
+    let command: Vec<String> = fields.strings("command").unwrap_or_default();
+    for text in validate_command(&command).filter(|_| present) {
+        fields.error("command", text);
     }
     fields.finish();
-    Probe::Exec { command }
+    HealthProbe::Exec { command }
 }
 
-fn wrong_command(command: &[String]) -> impl Iterator<Item = String> {
+fn validate_command(command: &[String]) -> impl Iterator<Item = String> {
     let program = command.first().map_or("", String::as_str);
     let relative = program.contains('/') && !program.starts_with('/');
-    let wrong = [
+    let errors = [
         program
             .is_empty()
             .then(|| "must be a program followed by its arguments".to_owned()),
@@ -149,11 +154,11 @@ fn wrong_command(command: &[String]) -> impl Iterator<Item = String> {
         (command.len() == 1 && program.contains(' ')).then(|| {
             format!("{program:?}: must be a list with one entry per argument; the command is not run by a shell")
         }),
-        (command.len() > WORDS).then(|| format!("has {} entries; the limit is {WORDS}", command.len())),
+        (command.len() > MAX_COMMAND_ARGS).then(|| format!("has {} entries; the limit is {MAX_COMMAND_ARGS}", command.len())),
         command
             .iter()
-            .any(|word| word.contains('\0'))
+            .any(|arg| arg.contains('\0'))
             .then(|| "must not contain a NUL byte".to_owned()),
     ];
-    wrong.into_iter().flatten()
+    errors.into_iter().flatten()
 }

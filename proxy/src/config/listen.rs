@@ -1,7 +1,7 @@
 //! Where the proxy listens. Every address can be set, so that several sidecars can share a host.
 
-use super::fields::Fields;
-use super::values::Address;
+use super::fields::FieldReader;
+use super::values::ConfigAddress;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,14 +19,14 @@ pub(super) const METRICS_PORT: u16 = 4791;
 
 /// One address to listen on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bind {
+pub struct BindAddress {
     /// What to bind.
     pub address: SocketAddr,
     /// False for the v6 half of a default: a host without IPv6 goes without it.
     pub required: bool,
 }
 
-impl Serialize for Bind {
+impl Serialize for BindAddress {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&self.address)
     }
@@ -34,26 +34,26 @@ impl Serialize for Bind {
 
 /// Every address that the proxy listens on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Listen {
+pub struct ListenConfig {
     /// Connections that leave the application by redirection. Empty: there is no redirection.
-    pub outbound: Vec<Bind>,
+    pub outbound: Vec<BindAddress>,
     /// Mesh TLS, and connections redirected from the application's own ports.
-    pub mesh: Vec<Bind>,
+    pub mesh: Vec<BindAddress>,
     /// DNS over UDP and TCP. Empty: no DNS.
-    pub dns: Vec<Bind>,
+    pub dns: Vec<BindAddress>,
     /// Administration.
     pub admin: SocketAddr,
     /// `/ready`, `/live`, `/metrics`.
-    pub metrics: Vec<Bind>,
+    pub metrics: Vec<BindAddress>,
 }
 
-impl Listen {
-    pub(super) fn read(mut fields: Fields<'_>) -> Self {
-        let outbound = binds(&mut fields, "outbound", loopback(OUTBOUND_PORT));
-        let mesh = binds(&mut fields, "mesh", everywhere(MESH_PORT));
-        let dns = binds(&mut fields, "dns", loopback(DNS_PORT));
-        let metrics = binds(&mut fields, "metrics", everywhere(METRICS_PORT));
-        let admin = fields.text("admin").map(|Address(address)| address);
+impl ListenConfig {
+    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+        let outbound = read_binds(&mut fields, "outbound", loopback(OUTBOUND_PORT));
+        let mesh = read_binds(&mut fields, "mesh", unspecified(MESH_PORT));
+        let dns = read_binds(&mut fields, "dns", loopback(DNS_PORT));
+        let metrics = read_binds(&mut fields, "metrics", unspecified(METRICS_PORT));
+        let admin = fields.string("admin").map(|ConfigAddress(address)| address);
         let admin = admin.unwrap_or(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ADMIN_PORT));
         let listen = Self {
             outbound,
@@ -62,68 +62,72 @@ impl Listen {
             admin,
             metrics,
         };
-        listen.check(&fields);
+        listen.validate(&fields);
         fields.finish();
         listen
     }
 
-    fn check(&self, fields: &Fields<'_>) {
+    fn validate(&self, fields: &FieldReader<'_>) {
         if !self.admin.ip().is_loopback() {
             let text = format!("{}: must be a loopback address", self.admin);
-            fields.problem("admin", text);
+            fields.error("admin", text);
         }
-        let admin = [Bind {
+        let admin = [BindAddress {
             address: self.admin,
             required: true,
         }];
-        let all = [
+        let listeners = [
             ("outbound", &self.outbound[..]),
             ("mesh", &self.mesh),
             ("dns", &self.dns),
             ("admin", &admin),
             ("metrics", &self.metrics),
         ];
-        let mut taken: BTreeMap<SocketAddr, &str> = BTreeMap::new();
-        for (name, binds) in all {
+        let mut used: BTreeMap<SocketAddr, &str> = BTreeMap::new();
+        for (name, binds) in listeners {
             for bind in binds {
-                let Some(other) = taken.insert(bind.address, name) else {
+                let Some(other) = used.insert(bind.address, name) else {
                     continue;
                 };
                 let text = format!("{} is already used by listen.{other}", bind.address);
-                fields.problem(name, text);
+                fields.error(name, text);
             }
         }
     }
 }
 
-fn binds(fields: &mut Fields<'_>, name: &'static str, default: Vec<Bind>) -> Vec<Bind> {
+fn read_binds(
+    fields: &mut FieldReader<'_>,
+    name: &'static str,
+    default: Vec<BindAddress>,
+) -> Vec<BindAddress> {
     let required = true;
-    let bind = |Address(address)| Bind { address, required };
-    let Some(addresses) = fields.texts(name) else {
+    let bind = |ConfigAddress(address)| BindAddress { address, required };
+    let Some(addresses) = fields.strings(name) else {
         return default;
     };
-    let binds: Vec<Bind> = addresses.into_iter().map(bind).collect();
+    let binds: Vec<BindAddress> = addresses.into_iter().map(bind).collect();
     for zero in binds.iter().filter(|bind| bind.address.port() == 0) {
         let text = format!("{}: the port must not be 0", zero.address);
-        fields.problem(name, text);
+        fields.error(name, text);
     }
     binds
 }
 
-fn loopback(port: u16) -> Vec<Bind> {
-    both(Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), port)
+fn loopback(port: u16) -> Vec<BindAddress> {
+    dual_stack(Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), port)
 }
 
-fn everywhere(port: u16) -> Vec<Bind> {
-    both(
+fn unspecified(port: u16) -> Vec<BindAddress> {
+    dual_stack(
         Ipv4Addr::UNSPECIFIED.into(),
         Ipv6Addr::UNSPECIFIED.into(),
         port,
     )
 }
 
-fn both(v4: IpAddr, v6: IpAddr, port: u16) -> Vec<Bind> {
-    let bind = |ip, required| Bind {
+fn dual_stack(v4: IpAddr, v6: IpAddr, port: u16) -> Vec<BindAddress> {
+    let bind = |ip, required| BindAddress {
         address: SocketAddr::new(ip, port),
         required,
     };

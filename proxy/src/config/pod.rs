@@ -1,13 +1,13 @@
 //! What a workload has that is a Kubernetes pod: who it is and whom it trusts first is mounted, and nobody has to register it.
 
-use super::fields::Fields;
-use super::{HostPort, JoinToken};
+use super::fields::FieldReader;
+use super::{HostPort, JoinTokenSource};
 use serde::Serialize;
 use std::path::PathBuf;
 
 /// How a pod gets its first certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Pod {
+pub struct PodConfig {
     /// The token of its service account, for the audience `maille`. The kubelet changes it in time: it is read at each use.
     #[serde(rename = "serviceAccountTokenFile")]
     pub token: PathBuf,
@@ -16,20 +16,20 @@ pub struct Pod {
     pub roots: PathBuf,
 }
 
-impl Pod {
-    pub(super) fn read(fields: &mut Fields<'_>) -> Option<Self> {
-        let token = fields.text("serviceAccountTokenFile");
-        let roots = fields.text("rootsFile");
+impl PodConfig {
+    pub(super) fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
+        let token = fields.string("serviceAccountTokenFile");
+        let roots = fields.string("rootsFile");
         match (token, roots) {
             (Some(token), Some(roots)) => Some(Self { token, roots }),
             (Some(_), None) => {
                 let text = "is missing; a pod needs the root certificates to verify the first controller that it contacts";
-                fields.problem("rootsFile", text);
+                fields.error("rootsFile", text);
                 None
             }
             (None, Some(_)) => {
                 let text = "is only valid with serviceAccountTokenFile; a join token identifies the root CA itself";
-                fields.problem("rootsFile", text);
+                fields.error("rootsFile", text);
                 None
             }
             (None, None) => None,
@@ -37,29 +37,29 @@ impl Pod {
     }
 
     /// Everything that others read from a join token stands in the configuration.
-    pub(super) fn check(
+    pub(super) fn validate(
         &self,
-        fields: &Fields<'_>,
+        fields: &FieldReader<'_>,
         controllers: &[HostPort],
-        join_token: Option<&JoinToken>,
+        join_token: Option<&JoinTokenSource>,
         has_trust_domain: bool,
-        several: bool,
+        multiple: bool,
     ) {
         if join_token.is_some() {
             let text = "cannot be combined with a join token; remove one of them";
-            fields.problem("serviceAccountTokenFile", text);
+            fields.error("serviceAccountTokenFile", text);
         }
-        if several {
+        if multiple {
             let text = "cannot be combined with workloads, because a pod is a single workload; use workload";
-            fields.problem("serviceAccountTokenFile", text);
+            fields.error("serviceAccountTokenFile", text);
         }
         if controllers.is_empty() {
             let text = "is missing; it is required with serviceAccountTokenFile";
-            fields.problem("controllers", text);
+            fields.error("controllers", text);
         }
         if !has_trust_domain {
             let text = "is missing; it is required with serviceAccountTokenFile";
-            fields.problem("trustDomain", text);
+            fields.error("trustDomain", text);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The probes of a pod's containers, which the kubelet asks the proxy for: it would be plain text from outside, which strict mode refuses.
 
-use super::fields::Fields;
-use super::values::{Label, span};
+use super::fields::FieldReader;
+use super::values::{DnsLabel, span};
 use http::{HeaderName, HeaderValue};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
@@ -11,19 +11,19 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// A pod has few containers, each with three probes at most.
-const PROBES: usize = 192;
-const HEADERS: usize = 64;
+const MAX_PROBES: usize = 192;
+const MAX_HEADERS: usize = 64;
 /// What Kubernetes takes as `timeoutSeconds`, as far as anybody waits.
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
 const PORT: RangeInclusive<u64> = 1..=65_535;
 /// The forms of a question, in the order in which they are named when several stand together.
-const FORMS: [&str; 3] = ["http", "grpc", "tcp"];
+const ACTION_KINDS: [&str; 3] = ["http", "grpc", "tcp"];
 
 /// One probe of one container: served as `/probe/<container>/<kind>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ContainerProbe {
     /// The container that it is of.
-    pub container: Label,
+    pub container: DnsLabel,
     /// What Kubernetes does with the answer.
     pub kind: ProbeKind,
     /// How long the kubelet waits for the answer.
@@ -31,7 +31,7 @@ pub struct ContainerProbe {
     pub timeout: Duration,
     /// What is asked.
     #[serde(flatten)]
-    pub question: Question,
+    pub question: ProbeAction,
 }
 
 /// What Kubernetes does with a probe's answers.
@@ -53,9 +53,9 @@ pub enum ProbeKind {
 /// What the kubelet would ask the application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Question {
+pub enum ProbeAction {
     /// A request that is answered with 200 to 399.
-    Http(HttpQuestion),
+    Http(HttpGetAction),
     /// A connection that is accepted.
     Tcp {
         /// Where the application listens.
@@ -72,13 +72,13 @@ pub enum Question {
 
 /// Kubernetes' `httpGet`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct HttpQuestion {
+pub struct HttpGetAction {
     /// Where the application listens.
     pub port: u16,
     /// With its query.
     pub path: String,
     /// Whether it is over TLS.
-    pub scheme: Scheme,
+    pub scheme: ProbeScheme,
     /// Another host than the pod. Empty: the pod.
     pub host: String,
     /// Sent beside the kubelet's own.
@@ -89,7 +89,7 @@ pub struct HttpQuestion {
 /// As Kubernetes writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Scheme {
+pub enum ProbeScheme {
     /// In the clear.
     #[default]
     Http,
@@ -97,7 +97,7 @@ pub enum Scheme {
     Https,
 }
 
-impl Scheme {
+impl ProbeScheme {
     /// As it stands in a URL.
     pub fn name(self) -> &'static str {
         match self {
@@ -107,7 +107,7 @@ impl Scheme {
     }
 }
 
-impl FromStr for Scheme {
+impl FromStr for ProbeScheme {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -147,39 +147,39 @@ impl fmt::Display for ProbeKind {
 }
 
 /// Reads `probes`.
-pub(super) fn read(fields: &mut Fields<'_>) -> Vec<ContainerProbe> {
+pub(super) fn read(fields: &mut FieldReader<'_>) -> Vec<ContainerProbe> {
     let entries = fields.mappings("probes");
     let probes: Vec<_> = entries
         .into_iter()
         .filter_map(ContainerProbe::read)
         .collect();
-    if probes.len() > PROBES {
-        fields.problem("probes", format!("must have at most {PROBES} entries"));
+    if probes.len() > MAX_PROBES {
+        fields.error("probes", format!("must have at most {MAX_PROBES} entries"));
     }
-    let mut known = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for ContainerProbe {
         container, kind, ..
     } in &probes
     {
-        if !known.insert((container.as_str(), kind)) {
+        if !seen.insert((container.as_str(), kind)) {
             let text = format!("the {kind} probe of {container} is listed twice");
-            fields.problem("probes", text);
+            fields.error("probes", text);
         }
     }
     probes
 }
 
 impl ContainerProbe {
-    fn read(mut fields: Fields<'_>) -> Option<Self> {
+    fn read(mut fields: FieldReader<'_>) -> Option<Self> {
         for required in ["container", "kind"] {
             if !fields.has(required) {
-                fields.problem(required, "is missing");
+                fields.error(required, "is missing");
             }
         }
-        let container = fields.text("container");
-        let kind = fields.text("kind");
+        let container = fields.string("container");
+        let kind = fields.string("kind");
         let timeout = fields.duration("timeout", TIMEOUT);
-        let question = Question::read(&mut fields);
+        let question = ProbeAction::read(&mut fields);
         fields.finish();
         Some(Self {
             container: container?,
@@ -191,18 +191,21 @@ impl ContainerProbe {
     }
 }
 
-impl Question {
-    fn read(fields: &mut Fields<'_>) -> Option<Self> {
-        let named: Vec<&str> = FORMS.into_iter().filter(|form| fields.has(form)).collect();
-        match named.as_slice() {
+impl ProbeAction {
+    fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
+        let configured: Vec<&str> = ACTION_KINDS
+            .into_iter()
+            .filter(|form| fields.has(form))
+            .collect();
+        match configured.as_slice() {
             [_] => {}
-            [] => fields.problem("http", "is missing; set one of http, grpc and tcp"),
+            [] => fields.error("http", "is missing; set one of http, grpc and tcp"),
             [first, others @ ..] => {
                 let text = format!(
                     "cannot be combined with {}; remove one of them",
                     others.join(" and ")
                 );
-                fields.problem(first, text);
+                fields.error(first, text);
             }
         }
         let mut form = |name: &'static str| {
@@ -210,10 +213,10 @@ impl Question {
             Some(fields.mapping(name)).filter(|_| present)
         };
         let (http, grpc, tcp) = (form("http"), form("grpc"), form("tcp"));
-        let http = http.and_then(HttpQuestion::read).map(Self::Http);
+        let http = http.and_then(HttpGetAction::read).map(Self::Http);
         let grpc = grpc.and_then(|mut fields| {
-            let port = port(&mut fields);
-            let service = fields.text("service").unwrap_or_default();
+            let port = read_port(&mut fields);
+            let service = fields.string("service").unwrap_or_default();
             fields.finish();
             Some(Self::Grpc {
                 port: port?,
@@ -221,7 +224,7 @@ impl Question {
             })
         });
         let tcp = tcp.and_then(|mut fields| {
-            let port = port(&mut fields);
+            let port = read_port(&mut fields);
             fields.finish();
             Some(Self::Tcp { port: port? })
         });
@@ -229,11 +232,11 @@ impl Question {
     }
 }
 
-impl HttpQuestion {
-    fn read(mut fields: Fields<'_>) -> Option<Self> {
-        let port = port(&mut fields);
+impl HttpGetAction {
+    fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+        let port = read_port(&mut fields);
         let path = fields
-            .text::<String>("path")
+            .string::<String>("path")
             .filter(|path| !path.is_empty());
         // Kubernetes takes a path without its slash.
         let path = match path {
@@ -242,19 +245,22 @@ impl HttpQuestion {
             None => "/".to_owned(),
         };
         if path.parse::<http::uri::PathAndQuery>().is_err() {
-            fields.problem("path", format!("{path:?}: is not a valid request path"));
+            fields.error("path", format!("{path:?}: is not a valid request path"));
         }
-        let scheme = fields.text("scheme").unwrap_or_default();
-        let host = fields.text("host").unwrap_or_default();
+        let scheme = fields.string("scheme").unwrap_or_default();
+        let host = fields.string("host").unwrap_or_default();
         let headers = fields.labels("headers");
-        if headers.len() > HEADERS {
-            fields.problem("headers", format!("must have at most {HEADERS} entries"));
+        if headers.len() > MAX_HEADERS {
+            fields.error(
+                "headers",
+                format!("must have at most {MAX_HEADERS} entries"),
+            );
         }
         let header = |(name, value): (String, String)| match (name.parse(), value.parse()) {
             (Ok(name), Ok(value)) => Some((name, value)),
             _ => {
                 let text = format!("{name}: {value:?} is not a valid header");
-                fields.problem("headers", text);
+                fields.error("headers", text);
                 None
             }
         };
@@ -270,9 +276,9 @@ impl HttpQuestion {
     }
 }
 
-fn port(fields: &mut Fields<'_>) -> Option<u16> {
+fn read_port(fields: &mut FieldReader<'_>) -> Option<u16> {
     if !fields.has("port") {
-        fields.problem("port", "is missing");
+        fields.error("port", "is missing");
     }
     u16::try_from(fields.number("port", PORT)?).ok()
 }

@@ -2,14 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 use super::{ClientAddress, ForwardedFor};
-use super::{Config, Hosted};
+use super::{Config, ProxyConfig};
 
 mod pods;
 mod multiple_workloads;
 
 const WORKLOAD: &str = "workload: {namespace: shop, name: web-1, addresses: [10.0.0.1]}";
 
-fn full() -> &'static str {
+fn full_config() -> &'static str {
     "
 controllers: [c1:4700, '[fd00::1]:4700']
 controllerResolvers: 10.96.0.10
@@ -47,48 +47,48 @@ agent: {socket: '@shop-web', kind: grpc, files: /run/maille/files, port: 4795}
 }
 
 #[test]
-fn the_resolved_value_shows_every_default() {
+fn resolved_config_shows_every_default() {
     let config: Config = format!("controllers: [c1:4700]\n{WORKLOAD}")
         .parse()
         .unwrap();
-    insta::assert_snapshot!(config.resolved());
+    insta::assert_snapshot!(config.to_yaml());
 }
 
 #[test]
-fn the_resolved_value_shows_every_setting() {
-    let config: Config = full().parse().unwrap();
-    insta::assert_snapshot!(config.resolved());
+fn resolved_config_shows_every_setting() {
+    let config: Config = full_config().parse().unwrap();
+    insta::assert_snapshot!(config.to_yaml());
 }
 
 #[test]
-fn the_resolved_value_reads_as_itself() {
-    let config: Config = full().parse().unwrap();
-    let again: Config = config.resolved().parse().unwrap();
-    assert_eq!(config.resolved(), again.resolved());
-    assert_eq!(config.workload, again.workload);
+fn resolved_config_round_trips() {
+    let config: Config = full_config().parse().unwrap();
+    let reparsed: Config = config.to_yaml().parse().unwrap();
+    assert_eq!(config.to_yaml(), reparsed.to_yaml());
+    assert_eq!(config.workload, reparsed.workload);
 }
 
 #[test]
 fn the_join_token_is_never_printed() {
     let text = format!("joinToken: maille1.c2VjcmV0\n{WORKLOAD}");
     let config: Config = text.parse().unwrap();
-    assert!(!config.resolved().contains("c2VjcmV0"));
+    assert!(!config.to_yaml().contains("c2VjcmV0"));
     assert!(!format!("{config:?}").contains("c2VjcmV0"));
 }
 
 /// The text must be refused with exactly these lines.
 fn check(text: &str, expected: &[&str]) {
-    let refused = text.parse::<Config>().unwrap_err();
-    let lines: Vec<String> = refused.problems.iter().map(ToString::to_string).collect();
+    let error = text.parse::<Config>().unwrap_err();
+    let lines: Vec<String> = error.errors.iter().map(ToString::to_string).collect();
     assert_eq!(lines, expected, "for {text}");
 }
 
 #[test]
-fn a_host_may_leave_its_addresses_out() {
+fn addresses_are_optional_on_a_host() {
     let text = "controllers: [c1:4700]\nworkload: {namespace: shop, name: web-1}";
     let config: Config = text.parse().unwrap();
     assert!(config.workload.addresses.is_empty());
-    assert!(!config.resolved().contains("addresses"));
+    assert!(!config.to_yaml().contains("addresses"));
     check(
         &format!("{text}\nredirection: required"),
         &[
@@ -98,7 +98,7 @@ fn a_host_may_leave_its_addresses_out() {
 }
 
 #[test]
-fn every_mistake_is_reported_at_once() {
+fn all_errors_are_reported_together() {
     check(
         "
 controllers: [nowhere, 'fd00::1:4700']
@@ -127,7 +127,7 @@ colour: red
 }
 
 #[test]
-fn relations_between_fields_are_checked() {
+fn cross_field_constraints_are_validated() {
     let text = "
 workload:
   namespace: shop
@@ -164,21 +164,21 @@ listen: {mesh: []}
 }
 
 #[test]
-fn a_health_check_has_one_form_and_says_what_is_wrong_with_it() {
+fn health_check_has_one_probe_and_is_validated() {
     let text = |health: &str| {
         format!(
             "controllers: [c1:4700]\nworkload: {{namespace: shop, name: web-1, addresses: [10.0.0.1], ports: [{{port: 80, health: {health}}}]}}"
         )
     };
-    let at = "workload.ports[0].health";
+    let path = "workload.ports[0].health";
     check(
         &text("{grpc: {service: 'a b', name: x}, exec: {command: [bin/up]}, tcp: {}}"),
         &[
-            &format!("{at}.grpc: cannot be combined with exec and tcp; remove one of them"),
-            &format!("{at}.grpc.service: \"a b\": must be plain ASCII of at most 256 bytes"),
-            &format!("{at}.grpc.name: unknown field; valid fields are: service"),
+            &format!("{path}.grpc: cannot be combined with exec and tcp; remove one of them"),
+            &format!("{path}.grpc.service: \"a b\": must be plain ASCII of at most 256 bytes"),
+            &format!("{path}.grpc.name: unknown field; valid fields are: service"),
             &format!(
-                "{at}.exec.command: \"bin/up\": must be an absolute path, or a name to look up in PATH"
+                "{path}.exec.command: \"bin/up\": must be an absolute path, or a name to look up in PATH"
             ),
         ],
     );
@@ -194,19 +194,19 @@ fn a_health_check_has_one_form_and_says_what_is_wrong_with_it() {
         ),
         ("{command: [echo, \"a\\0\"]}", "must not contain a NUL byte"),
     ] {
-        let expected = format!("{at}.exec.command: {expected}");
+        let expected = format!("{path}.exec.command: {expected}");
         let health = format!("{{exec: {command}}}");
-        let refused = text(&health).parse::<Config>().unwrap_err().to_string();
-        assert!(refused.contains(&expected), "{command} gave {refused}");
+        let error = text(&health).parse::<Config>().unwrap_err().to_string();
+        assert!(error.contains(&expected), "{command} gave {error}");
     }
     let config: Config = text("{grpc: {}}").parse().unwrap();
     let health = config.workload.ports[0].health.as_ref().unwrap();
     let service = String::new();
-    assert_eq!(health.probe, super::Probe::Grpc { service });
+    assert_eq!(health.probe, super::HealthProbe::Grpc { service });
 }
 
 #[test]
-fn an_agent_for_grpc_keeps_files_and_one_for_envoy_does_not() {
+fn only_a_grpc_agent_writes_certificate_files() {
     let text =
         |agent: &str| format!("controllers: [c1:4700]\ndataDir: /data\n{WORKLOAD}\nagent: {agent}");
     let grpc: Config = text("{kind: grpc}").parse().unwrap();
@@ -241,7 +241,7 @@ fn an_agent_for_grpc_keeps_files_and_one_for_envoy_does_not() {
 }
 
 #[test]
-fn a_grpc_programs_agent_has_an_abstract_socket_of_its_own() {
+fn grpc_agent_gets_a_unique_abstract_socket() {
     let name = |directory: &str, workload: &str| -> String {
         let text = format!(
             "controllers: [c1:4700]\ndataDir: {directory}\nagent: {{kind: grpc}}\nworkload: {{namespace: shop, name: {workload}, addresses: [10.0.0.1]}}"
@@ -273,7 +273,7 @@ fn a_grpc_programs_agent_has_an_abstract_socket_of_its_own() {
 }
 
 #[test]
-fn what_is_not_a_mapping_is_refused() {
+fn non_mapping_document_is_rejected() {
     check(
         "- a",
         &[
@@ -286,13 +286,13 @@ fn what_is_not_a_mapping_is_refused() {
 }
 
 #[test]
-fn a_key_that_stands_twice_is_refused() {
-    let refused = "workers: 1\nworkers: 2".parse::<Config>().unwrap_err();
-    assert!(refused.to_string().contains("duplicate"), "{refused}");
+fn duplicate_key_is_rejected() {
+    let error = "workers: 1\nworkers: 2".parse::<Config>().unwrap_err();
+    assert!(error.to_string().contains("duplicate"), "{error}");
 }
 
 #[test]
-fn the_settings_of_the_data_path_are_read_and_checked() {
+fn data_path_settings_are_parsed_and_validated() {
     let base = "controllers: [c1:4700]\nworkload: {namespace: shop, name: web}\n";
     let settings = "http: {maxHeaders: 200}\nclientAddress: {forwardedFor: off, preservePorts: [3306], proxyProtocolPorts: 25}";
     let config: Config = format!("{base}{settings}").parse().unwrap();
@@ -303,7 +303,7 @@ fn the_settings_of_the_data_path_are_read_and_checked() {
         proxy_protocol_ports: [25].into(),
     };
     assert_eq!(config.client_address, expected);
-    let printed: Config = config.resolved().parse().unwrap();
+    let printed: Config = config.to_yaml().parse().unwrap();
     assert_eq!(printed.client_address, expected);
     check(
         &format!(

@@ -1,6 +1,6 @@
 //! Settings of the data path: HTTP limits, and how the application learns its client's address.
 
-use super::fields::Fields;
+use super::fields::FieldReader;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -40,7 +40,7 @@ impl Default for HttpLimits {
 }
 
 impl HttpLimits {
-    pub(super) fn read(mut fields: Fields<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
         let default = Self::default();
         let mut number = |name, range, default| {
             let number = fields.number(name, range);
@@ -78,15 +78,15 @@ pub struct ClientAddress {
 }
 
 impl ClientAddress {
-    pub(super) fn read(mut fields: Fields<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
         let mut ports = |name| {
-            let ports: Vec<PortNumber> = fields.words(name).unwrap_or_default();
+            let ports: Vec<PortNumber> = fields.strings_or_numbers(name).unwrap_or_default();
             ports.into_iter().map(|port| port.0.get()).collect()
         };
         let settings = Self {
             preserve_ports: ports("preservePorts"),
             proxy_protocol_ports: ports("proxyProtocolPorts"),
-            forwarded_for: fields.text_or_off("forwardedFor").unwrap_or_default(),
+            forwarded_for: fields.string_or_off("forwardedFor").unwrap_or_default(),
         };
         fields.finish();
         settings

@@ -20,16 +20,16 @@ impl FromStr for HostPort {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "must be host:port, with an IPv6 address in brackets";
-        let (host, port) = text.rsplit_once(':').ok_or(WANTED)?;
-        let port = port.parse().map_err(|_| WANTED)?;
+        const EXPECTED: &str = "must be host:port, with an IPv6 address in brackets";
+        let (host, port) = text.rsplit_once(':').ok_or(EXPECTED)?;
+        let port = port.parse().map_err(|_| EXPECTED)?;
         let host = match host.strip_prefix('[') {
-            Some(inner) => inner.strip_suffix(']').ok_or(WANTED)?,
+            Some(inner) => inner.strip_suffix(']').ok_or(EXPECTED)?,
             None => host,
         };
         let bare_v6 = !text.starts_with('[') && host.contains(':');
         if host.is_empty() || port == 0 || bare_v6 || host.contains(['/', ' ']) {
-            return Err(WANTED);
+            return Err(EXPECTED);
         }
         let host = host.to_owned();
         Ok(Self { host, port })
@@ -55,28 +55,29 @@ impl Serialize for HostPort {
 /// A name as Kubernetes takes it for namespaces and services (RFC 1123 label).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct Label(String);
+pub struct DnsLabel(String);
 
-impl Label {
+impl DnsLabel {
     /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Display for Label {
+impl fmt::Display for DnsLabel {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0)
     }
 }
 
-impl FromStr for Label {
+impl FromStr for DnsLabel {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let legal = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        let edges = text.starts_with('-') || text.ends_with('-');
-        if text.is_empty() || text.len() > 63 || edges || !text.bytes().all(legal) {
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        let dash_at_edge = text.starts_with('-') || text.ends_with('-');
+        if text.is_empty() || text.len() > 63 || dash_at_edge || !text.bytes().all(is_allowed) {
             return Err(
                 "must be 1 to 63 characters of a-z, 0-9 and -, and must not start or end with -",
             );
@@ -88,33 +89,33 @@ impl FromStr for Label {
 /// A name as Kubernetes takes it for service accounts and pods (RFC 1123 subdomain).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct Subdomain(String);
+pub struct DnsSubdomain(String);
 
-impl Subdomain {
+impl DnsSubdomain {
     /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Display for Subdomain {
+impl fmt::Display for DnsSubdomain {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0)
     }
 }
 
-impl From<Label> for Subdomain {
-    fn from(label: Label) -> Self {
+impl From<DnsLabel> for DnsSubdomain {
+    fn from(label: DnsLabel) -> Self {
         Self(label.0)
     }
 }
 
-impl FromStr for Subdomain {
+impl FromStr for DnsSubdomain {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let labels = text.split('.').all(|part| part.parse::<Label>().is_ok());
-        if text.len() > 253 || !labels {
+        let valid_labels = text.split('.').all(|part| part.parse::<DnsLabel>().is_ok());
+        if text.len() > 253 || !valid_labels {
             return Err(
                 "must be 1 to 253 characters of a-z, 0-9, - and ., and each dot-separated part must start and end with a letter or digit",
             );
@@ -126,7 +127,7 @@ impl FromStr for Subdomain {
 /// How the bytes of a port are understood; the words of the mesh's own language.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Protocol {
+pub enum ProtocolSetting {
     /// From the first bytes.
     #[default]
     Detect,
@@ -142,7 +143,7 @@ pub enum Protocol {
     Tls,
 }
 
-impl FromStr for Protocol {
+impl FromStr for ProtocolSetting {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -228,9 +229,9 @@ impl FromStr for LogFormat {
 }
 
 /// An IP address with a port. The host `localhost` stands for 127.0.0.1.
-pub(super) struct Address(pub(super) SocketAddr);
+pub(super) struct ConfigAddress(pub(super) SocketAddr);
 
-impl FromStr for Address {
+impl FromStr for ConfigAddress {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -248,9 +249,9 @@ impl FromStr for Address {
 }
 
 /// A duration such as `500ms`, `1.5s` or `1m30s`.
-pub(super) struct Span(pub(super) Duration);
+pub(super) struct ConfigDuration(pub(super) Duration);
 
-impl FromStr for Span {
+impl FromStr for ConfigDuration {
     type Err = DurationError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {

@@ -1,11 +1,11 @@
 //! What stands behind the proxy: the workload and its ports.
 
-use super::JoinToken;
-use super::fields::Fields;
+use super::JoinTokenSource;
+use super::fields::FieldReader;
 use super::health::HealthCheck;
-use super::users::Users;
-use super::values::{Address, Label, Protocol, Subdomain};
-use super::workloads::Form;
+use super::users::UidSet;
+use super::values::{ConfigAddress, DnsLabel, DnsSubdomain, ProtocolSetting};
+use super::workloads::WorkloadLayout;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{AddrParseError, IpAddr, SocketAddr};
@@ -18,17 +18,17 @@ pub(super) const PORT: RangeInclusive<u64> = 1..=65_535;
 /// A workload that this proxy stands beside.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Workload {
+pub struct WorkloadConfig {
     /// Must be the namespace of the identity.
-    pub namespace: Label,
+    pub namespace: DnsLabel,
     /// Unique within the namespace. A host's is a label.
-    pub name: Subdomain,
+    pub name: DnsSubdomain,
     /// What the identity's must be. None: what the join token or the stored certificate says.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub service_account: Option<Subdomain>,
+    pub service_account: Option<DnsSubdomain>,
     /// Whose connections are this workload's, where the host has several.
-    #[serde(skip_serializing_if = "Users::is_empty")]
-    pub users: Users,
+    #[serde(skip_serializing_if = "UidSet::is_empty")]
+    pub users: UidSet,
     /// What Services select by.
     pub labels: BTreeMap<String, String>,
     /// Where other hosts reach it. Empty: at the address from which its host calls controllers. A pod's are always there.
@@ -37,18 +37,18 @@ pub struct Workload {
     /// `<region>/<zone>`, may be empty.
     pub locality: String,
     /// What the application serves. Empty: a pure client.
-    pub ports: Vec<Port>,
+    pub ports: Vec<PortConfig>,
 }
 
 /// One port of the application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Port {
+pub struct PortConfig {
     /// May be empty.
     pub name: String,
     /// The port by which the mesh names it.
     pub port: u16,
     /// What its bytes are.
-    pub protocol: Protocol,
+    pub protocol: ProtocolSetting,
     /// Where the application listens. None: the original destination, or `127.0.0.1:<port>`.
     pub application: Option<SocketAddr>,
     /// None: taken as healthy while the proxy runs.
@@ -56,9 +56,9 @@ pub struct Port {
 }
 
 /// A workload, and what stands with it where the host has several.
-pub(super) struct Read {
-    pub(super) workload: Workload,
-    pub(super) join_token: Option<JoinToken>,
+pub(super) struct ParsedWorkload {
+    pub(super) workload: WorkloadConfig,
+    pub(super) join_token: Option<JoinTokenSource>,
     pub(super) data_directory: Option<PathBuf>,
 }
 
@@ -69,56 +69,68 @@ impl FromStr for Addresses {
     type Err = AddrParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let all = text.split(',').map(|one| one.trim().parse());
-        all.collect::<Result<_, _>>().map(Self)
+        let items = text.split(',').map(|item| item.trim().parse());
+        items.collect::<Result<_, _>>().map(Self)
     }
 }
 
-impl Workload {
-    pub(super) fn read(mut fields: Fields<'_>, form: Form) -> Option<Read> {
+impl WorkloadConfig {
+    pub(super) fn read(
+        mut fields: FieldReader<'_>,
+        layout: WorkloadLayout,
+    ) -> Option<ParsedWorkload> {
         for required in ["namespace", "name"] {
             if !fields.has(required) {
-                fields.problem(required, "is missing");
+                fields.error(required, "is missing");
             }
         }
-        let is_placed = fields.has("addresses");
-        if form == Form::Pod && !is_placed {
-            fields.problem(
+        let has_addresses = fields.has("addresses");
+        if layout == WorkloadLayout::Pod && !has_addresses {
+            fields.error(
                 "addresses",
                 "is missing; set it to the pod's IP addresses (status.podIPs)",
             );
         }
-        let namespace = fields.text("namespace");
-        let name = match form {
-            Form::Pod => fields.text("name"),
-            Form::One | Form::Several => fields.text::<Label>("name").map(Subdomain::from),
+        let namespace = fields.string("namespace");
+        let name = match layout {
+            WorkloadLayout::Pod => fields.string("name"),
+            WorkloadLayout::Single | WorkloadLayout::Multiple => {
+                fields.string::<DnsLabel>("name").map(DnsSubdomain::from)
+            }
         };
-        if form == Form::Pod && !fields.has("serviceAccount") {
-            fields.problem(
+        if layout == WorkloadLayout::Pod && !fields.has("serviceAccount") {
+            fields.error(
                 "serviceAccount",
                 "is missing; it determines the pod's identity",
             );
         }
-        let service_account = fields.text("serviceAccount");
-        let (users, join_token, data_directory) = match form {
-            Form::One | Form::Pod => Default::default(),
-            Form::Several => (
-                Users::read(&mut fields),
+        let service_account = fields.string("serviceAccount");
+        let (users, join_token, data_directory) = match layout {
+            WorkloadLayout::Single | WorkloadLayout::Pod => Default::default(),
+            WorkloadLayout::Multiple => (
+                UidSet::read(&mut fields),
                 super::read_join_token(&mut fields),
-                fields.text("dataDir"),
+                fields.string("dataDir"),
             ),
         };
         let labels = fields.labels("labels").into_iter().collect();
-        let addresses: Option<Vec<Addresses>> = fields.texts("addresses");
-        let addresses =
-            addresses.map(|all| all.into_iter().flat_map(|one| one.0).collect::<Vec<_>>());
+        let addresses: Option<Vec<Addresses>> = fields.strings("addresses");
+        let addresses = addresses.map(|items| {
+            items
+                .into_iter()
+                .flat_map(|item| item.0)
+                .collect::<Vec<_>>()
+        });
         if addresses.as_ref().is_some_and(Vec::is_empty) {
-            fields.problem("addresses", "must contain at least one address");
+            fields.error("addresses", "must contain at least one address");
         }
-        let locality = fields.text::<String>("locality").unwrap_or_default();
-        let ports = fields.mappings("ports").into_iter().filter_map(Port::read);
-        let ports: Vec<Port> = ports.collect();
-        check_ports(&fields, &ports);
+        let locality = fields.string::<String>("locality").unwrap_or_default();
+        let ports = fields
+            .mappings("ports")
+            .into_iter()
+            .filter_map(PortConfig::read);
+        let ports: Vec<PortConfig> = ports.collect();
+        validate_ports(&fields, &ports);
         fields.finish();
         let workload = Self {
             namespace: namespace?,
@@ -126,14 +138,14 @@ impl Workload {
             service_account,
             users,
             labels,
-            addresses: match is_placed {
+            addresses: match has_addresses {
                 true => addresses?,
                 false => Vec::new(),
             },
             locality,
             ports,
         };
-        Some(Read {
+        Some(ParsedWorkload {
             workload,
             join_token,
             data_directory,
@@ -146,28 +158,30 @@ impl Workload {
     }
 }
 
-fn check_ports(fields: &Fields<'_>, ports: &[Port]) {
+fn validate_ports(fields: &FieldReader<'_>, ports: &[PortConfig]) {
     let mut numbers = BTreeSet::new();
     let mut names = BTreeSet::new();
     for port in ports {
         if !numbers.insert(port.port) {
-            fields.problem("ports", format!("port {} is listed twice", port.port));
+            fields.error("ports", format!("port {} is listed twice", port.port));
         }
         if !port.name.is_empty() && !names.insert(&port.name) {
-            fields.problem("ports", format!("name {:?} is listed twice", port.name));
+            fields.error("ports", format!("name {:?} is listed twice", port.name));
         }
     }
 }
 
-impl Port {
-    fn read(mut fields: Fields<'_>) -> Option<Self> {
+impl PortConfig {
+    fn read(mut fields: FieldReader<'_>) -> Option<Self> {
         if !fields.has("port") {
-            fields.problem("port", "is missing");
+            fields.error("port", "is missing");
         }
-        let name = fields.text::<String>("name").unwrap_or_default();
+        let name = fields.string::<String>("name").unwrap_or_default();
         let port = fields.number("port", PORT);
-        let protocol = fields.text("protocol").unwrap_or_default();
-        let application = fields.text("application").map(|Address(address)| address);
+        let protocol = fields.string("protocol").unwrap_or_default();
+        let application = fields
+            .string("application")
+            .map(|ConfigAddress(address)| address);
         let health = fields.has("health");
         let health = HealthCheck::read(fields.mapping("health")).filter(|_| health);
         fields.finish();

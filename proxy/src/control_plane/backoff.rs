@@ -7,25 +7,25 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct Backoff {
     base: Duration,
-    longest: Duration,
+    max: Duration,
     range: Duration,
 }
 
 impl Backoff {
     /// The first pause is drawn from 0 to `base`, each further one from twice the range, up to `longest`.
-    pub fn new(base: Duration, longest: Duration) -> Self {
+    pub fn new(base: Duration, max: Duration) -> Self {
         Self {
             base,
-            longest,
+            max,
             range: base,
         }
     }
 
     /// The next pause.
-    pub fn pause(&mut self) -> Duration {
-        let pause = rand::rng().random_range(Duration::ZERO..=self.range);
-        self.range = (self.range * 2).min(self.longest);
-        pause
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = rand::rng().random_range(Duration::ZERO..=self.range);
+        self.range = (self.range * 2).min(self.max);
+        delay
     }
 
     /// After a success the pauses are short again.
@@ -39,17 +39,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_up_to_a_limit_and_are_short_again_after_a_success() {
+    fn delays_grow_to_the_maximum_and_reset() {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         let mut longest = Duration::ZERO;
         for attempt in 0..200u32 {
-            let pause = backoff.pause();
+            let delay = backoff.next_delay();
             let range = Duration::from_millis(100 * 2u64.pow(attempt.min(10)));
-            assert!(pause <= range.min(Duration::from_secs(1)));
-            longest = longest.max(pause);
+            assert!(delay <= range.min(Duration::from_secs(1)));
+            longest = longest.max(delay);
         }
         assert!(longest > Duration::from_millis(500), "{longest:?}");
         backoff.reset();
-        assert!(backoff.pause() <= Duration::from_millis(100));
+        assert!(backoff.next_delay() <= Duration::from_millis(100));
     }
 }

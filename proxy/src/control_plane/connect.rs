@@ -18,23 +18,23 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tower_service::Service;
 
 /// TCP and TLS together. A controller that takes longer is not worth waiting for while there are others.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// TCP alone. A host that is gone answers nothing at all; one lost packet is sent again within this time.
-const TCP_LIMIT: Duration = Duration::from_millis(1_500);
+const TCP_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The kernel asks a controller that says nothing after this time, and then every second.
-const PROBE_IDLE: Duration = Duration::from_secs(2);
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A host that is gone, or to which nothing gets through, is given up after this time. A controller that is only busy answers all
 /// the same: its kernel does.
-const GONE_LIMIT: Duration = Duration::from_secs(4);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A controller that is there and does nothing any more is noticed after interval plus timeout.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-pub(crate) const KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// TCP or TLS to a controller failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open a connection to controller {controller}")]
-pub struct DialError {
+pub struct SocketError {
     /// Which one.
     controller: HostPort,
     source: io::Error,
@@ -43,7 +43,7 @@ pub struct DialError {
 /// A controller could not be reached.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to controller {controller}")]
-pub struct ConnectError {
+pub struct ChannelError {
     /// Which one.
     controller: HostPort,
     source: tonic::transport::Error,
@@ -53,32 +53,35 @@ pub struct ConnectError {
 pub async fn connect(
     controller: &HostPort,
     tls: Arc<ClientConfig>,
-) -> Result<Channel, ConnectError> {
-    let failed = |source| ConnectError {
+) -> Result<Channel, ChannelError> {
+    let to_error = |source| ChannelError {
         controller: controller.clone(),
         source,
     };
     let endpoint = Endpoint::from_shared(format!("https://{controller}"))
-        .map_err(failed)?
-        .connect_timeout(CONNECT_LIMIT)
+        .map_err(to_error)?
+        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_LIMIT)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .http2_adaptive_window(true);
-    let dial = Dial {
+    let connector = ControllerConnector {
         controller: controller.clone(),
         tls: TlsConnector::from(tls),
     };
-    endpoint.connect_with_connector(dial).await.map_err(failed)
+    endpoint
+        .connect_with_connector(connector)
+        .await
+        .map_err(to_error)
 }
 
 /// Opens the connection for tonic, which calls again after the first one is lost.
-struct Dial {
+struct ControllerConnector {
     controller: HostPort,
     tls: TlsConnector,
 }
 
-impl Service<Uri> for Dial {
+impl Service<Uri> for ControllerConnector {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
@@ -98,15 +101,17 @@ async fn open(controller: &HostPort, tls: TlsConnector) -> io::Result<TlsStream<
     let name = ServerName::try_from(controller.host.trim_end_matches('.').to_owned());
     let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
     let address = (controller.host.as_str(), controller.port);
-    let connecting = tokio::time::timeout(TCP_LIMIT, TcpStream::connect(address));
-    let stream = connecting.await.map_err(|_| silent(TCP_LIMIT))??;
+    let connecting = tokio::time::timeout(TCP_CONNECT_TIMEOUT, TcpStream::connect(address));
+    let stream = connecting
+        .await
+        .map_err(|_| timed_out(TCP_CONNECT_TIMEOUT))??;
     stream.set_nodelay(true)?;
-    let probes = TcpKeepalive::new()
-        .with_time(PROBE_IDLE)
-        .with_interval(PROBE_INTERVAL);
+    let keepalive = TcpKeepalive::new()
+        .with_time(TCP_KEEPALIVE_IDLE)
+        .with_interval(TCP_KEEPALIVE_INTERVAL);
     let socket = SockRef::from(&stream);
-    socket.set_tcp_keepalive(&probes)?;
-    socket.set_tcp_user_timeout(Some(GONE_LIMIT))?;
+    socket.set_tcp_keepalive(&keepalive)?;
+    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
     tls.connect(name, stream).await
 }
 
@@ -114,16 +119,18 @@ async fn open(controller: &HostPort, tls: TlsConnector) -> io::Result<TlsStream<
 pub async fn dial(
     controller: &HostPort,
     tls: Arc<ClientConfig>,
-) -> Result<TlsStream<TcpStream>, DialError> {
-    let opening = tokio::time::timeout(CONNECT_LIMIT, open(controller, tls.into()));
-    let opened = opening.await.unwrap_or_else(|_| Err(silent(CONNECT_LIMIT)));
-    opened.map_err(|source| DialError {
+) -> Result<TlsStream<TcpStream>, SocketError> {
+    let opening = tokio::time::timeout(CONNECT_TIMEOUT, open(controller, tls.into()));
+    let opened = opening
+        .await
+        .unwrap_or_else(|_| Err(timed_out(CONNECT_TIMEOUT)));
+    opened.map_err(|source| SocketError {
         controller: controller.clone(),
         source,
     })
 }
 
-fn silent(limit: Duration) -> io::Error {
+fn timed_out(limit: Duration) -> io::Error {
     let text = format!("connection timed out after {limit:?}");
     io::Error::new(io::ErrorKind::TimedOut, text)
 }

@@ -5,7 +5,7 @@ use super::is_token;
 use std::io;
 
 /// What the last word of a request line begins with (RFC 9112 §3).
-const VERSION: &[u8] = b"HTTP/";
+const VERSION_PREFIX: &[u8] = b"HTTP/";
 
 /// Why a connection is cut whose first line is a request's after all.
 #[derive(Debug, thiserror::Error)]
@@ -15,13 +15,13 @@ pub struct HiddenRequest;
 /// How far the line has come, as two kinds of servers read it. However long it is, nothing of it is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirstLine {
-    line: Line,
-    third: ThirdWord,
+    line: LineState,
+    third: ThirdWordState,
 }
 
 /// To most it is a request's where it begins with a method and its last word is a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Line {
+enum LineState {
     /// Not begun: servers skip empty lines, and some of them spaces.
     Empty,
     /// In its first word.
@@ -36,19 +36,19 @@ enum Line {
         versioned: bool,
     },
     /// It has ended, or it never was a request's.
-    Over,
+    Done,
 }
 
 /// To gunicorn before 22 it is one where its third word begins with a version, whatever stands before and behind. A line feed alone does not end
 /// it, but parts words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ThirdWord {
+enum ThirdWordState {
     /// Behind so many words.
-    Behind(u8),
+    AfterWord(u8),
     /// In the first, or in the second.
-    Before(u8),
+    InWord(u8),
     /// In the third, or behind it: so many bytes of it are those of a version.
-    Begun(u8),
+    InThird(u8),
     /// It is no version.
     Other,
 }
@@ -56,83 +56,87 @@ enum ThirdWord {
 impl FirstLine {
     /// Nothing was said yet.
     pub const EMPTY: Self = Self {
-        line: Line::Empty,
-        third: ThirdWord::Behind(0),
+        line: LineState::Empty,
+        third: ThirdWordState::AfterWord(0),
     };
     /// There is nothing to look for.
-    pub const OVER: Self = Self {
-        line: Line::Over,
-        third: ThirdWord::Other,
+    pub const DONE: Self = Self {
+        line: LineState::Done,
+        third: ThirdWordState::Other,
     };
 
     /// Looks at what the client says next. An error: with these bytes the line would be a request's, so they must not pass.
     pub fn check(&mut self, bytes: &[u8]) -> io::Result<()> {
         for byte in bytes {
-            if *self == Self::OVER {
+            if *self == Self::DONE {
                 break;
             }
             if *byte == b'\n' && (self.line.is_request() || self.third.is_version()) {
                 return Err(io::Error::other(HiddenRequest));
             }
-            self.line = self.line.after(*byte);
-            self.third = self.third.after(*byte);
+            self.line = self.line.advance(*byte);
+            self.third = self.third.advance(*byte);
         }
         Ok(())
     }
 }
 
-impl Line {
+impl LineState {
     /// Whether it is one if it ends here.
     fn is_request(self) -> bool {
         match self {
             Self::Word(matched) => is_version(matched),
             Self::Blank { versioned } => versioned,
-            Self::Empty | Self::Method | Self::Other | Self::Over => false,
+            Self::Empty | Self::Method | Self::Other | Self::Done => false,
         }
     }
 
-    fn after(self, byte: u8) -> Self {
+    fn advance(self, byte: u8) -> Self {
         match self {
             Self::Empty if byte == b'\n' || is_blank(byte) => Self::Empty,
             Self::Empty | Self::Method if is_token(byte) => Self::Method,
-            Self::Empty | Self::Over => Self::Over,
-            _ if byte == b'\n' => Self::Over,
+            Self::Empty | Self::Done => Self::Done,
+            _ if byte == b'\n' => Self::Done,
             _ if is_blank(byte) => Self::Blank {
                 versioned: self.is_request(),
             },
-            Self::Method => Self::Over,
+            Self::Method => Self::Done,
             Self::Other => Self::Other,
-            Self::Blank { .. } => Self::Word(0).after(byte),
-            Self::Word(matched) => matched_after(matched, byte).map_or(Self::Other, Self::Word),
+            Self::Blank { .. } => Self::Word(0).advance(byte),
+            Self::Word(matched) => {
+                match_version_byte(matched, byte).map_or(Self::Other, Self::Word)
+            }
         }
     }
 }
 
-impl ThirdWord {
+impl ThirdWordState {
     fn is_version(self) -> bool {
-        matches!(self, Self::Begun(matched) if is_version(matched))
+        matches!(self, Self::InThird(matched) if is_version(matched))
     }
 
-    fn after(self, byte: u8) -> Self {
+    fn advance(self, byte: u8) -> Self {
         let is_blank = matches!(byte, b'\t'..=b'\r' | b' ');
         match self {
-            Self::Behind(2) if !is_blank => Self::Begun(0).after(byte),
-            Self::Behind(words) if !is_blank => Self::Before(words + 1),
-            Self::Before(words) if is_blank => Self::Behind(words),
-            Self::Begun(matched) => matched_after(matched, byte).map_or(Self::Other, Self::Begun),
-            Self::Behind(_) | Self::Before(_) | Self::Other => self,
+            Self::AfterWord(2) if !is_blank => Self::InThird(0).advance(byte),
+            Self::AfterWord(words) if !is_blank => Self::InWord(words + 1),
+            Self::InWord(words) if is_blank => Self::AfterWord(words),
+            Self::InThird(matched) => {
+                match_version_byte(matched, byte).map_or(Self::Other, Self::InThird)
+            }
+            Self::AfterWord(_) | Self::InWord(_) | Self::Other => self,
         }
     }
 }
 
 /// Whether so many bytes are all that a version begins with.
 fn is_version(matched: u8) -> bool {
-    usize::from(matched) == VERSION.len()
+    usize::from(matched) == VERSION_PREFIX.len()
 }
 
 /// How many they are with one more. None: the word is no version.
-fn matched_after(matched: u8, byte: u8) -> Option<u8> {
-    match VERSION.get(usize::from(matched)) {
+fn match_version_byte(matched: u8, byte: u8) -> Option<u8> {
+    match VERSION_PREFIX.get(usize::from(matched)) {
         None => Some(matched),
         Some(expected) => (*expected == byte).then_some(matched + 1),
     }
@@ -157,12 +161,12 @@ mod tests {
             bytes.escape_ascii()
         );
         let mut line = FirstLine::EMPTY;
-        let all = bytes.chunks(1).all(|byte| line.check(byte).is_ok());
-        assert_eq!(all, passes, "{}", bytes.escape_ascii());
+        let bytewise = bytes.chunks(1).all(|byte| line.check(byte).is_ok());
+        assert_eq!(bytewise, passes, "{}", bytes.escape_ascii());
     }
 
     #[test]
-    fn no_line_passes_that_a_server_takes_for_a_requests() {
+    fn anything_a_server_parses_as_a_request_line_is_blocked() {
         let long = [&[b'A'; 25][..], b" / HTTP/1.1\r\n"].concat();
         let target = [&b"get /"[..], &[b'a'; 9000], b" HTTP/1.1\n"].concat();
         for bytes in [
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_passes() {
+    fn other_lines_pass() {
         for bytes in [
             &b""[..],
             b"get / HTTP/1.1",

@@ -1,7 +1,7 @@
 //! The name that a client asks for when it opens TLS (SNI). Only that is read: the rest is between the application and its server.
 
 /// The longest ClientHello that is waited for. Those with post-quantum keys have about 2 KiB.
-const LONGEST: usize = 16 * 1024;
+const MAX_HELLO_LEN: usize = 16 * 1024;
 /// The content type of a handshake's records (RFC 8446 §5.1).
 const HANDSHAKE: usize = 22;
 /// The type of a ClientHello (RFC 8446 §4).
@@ -12,40 +12,40 @@ const HOST_NAME: usize = 0;
 
 /// What the first bytes of a connection ask for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum SniResult {
     /// More bytes are needed.
-    Unknown,
+    Incomplete,
     /// A server by its name, in lower case.
-    For(String),
+    Found(String),
     /// None in particular, or it is no TLS.
-    Nobody,
+    Absent,
 }
 
 /// Reads a ClientHello, which may come in several records.
-pub fn asked(bytes: &[u8]) -> Asked {
+pub fn parse_sni(bytes: &[u8]) -> SniResult {
     let mut records = Reader(bytes);
     let mut message = Vec::new();
     loop {
         let mut hello = Reader(&message);
         match (hello.number(1), hello.vector(3)) {
             (Some(CLIENT_HELLO), Some(hello)) => {
-                return server_name(hello).map_or(Asked::Nobody, Asked::For);
+                return server_name(hello).map_or(SniResult::Absent, SniResult::Found);
             }
-            (Some(CLIENT_HELLO) | None, None) if message.len() < LONGEST => {}
-            _ => return Asked::Nobody,
+            (Some(CLIENT_HELLO) | None, None) if message.len() < MAX_HELLO_LEN => {}
+            _ => return SniResult::Absent,
         }
         let kind = records.number(1);
         if kind.is_some_and(|kind| kind != HANDSHAKE) {
-            return Asked::Nobody;
+            return SniResult::Absent;
         }
         let version = records.take(2);
-        let Some(part) = version.and_then(|_| records.vector(2)) else {
-            return Asked::Unknown;
+        let Some(fragment) = version.and_then(|_| records.vector(2)) else {
+            return SniResult::Incomplete;
         };
-        if part.0.is_empty() {
-            return Asked::Nobody;
+        if fragment.0.is_empty() {
+            return SniResult::Absent;
         }
-        message.extend_from_slice(part.0);
+        message.extend_from_slice(fragment.0);
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
     use std::sync::Arc;
 
     /// What rustls opens with.
-    fn hello(name: &str) -> Vec<u8> {
+    fn client_hello(name: &str) -> Vec<u8> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -118,42 +118,46 @@ mod tests {
     }
 
     /// The same handshake in records of one byte each.
-    fn scattered(record: &[u8]) -> Vec<u8> {
+    fn fragmented(record: &[u8]) -> Vec<u8> {
         let (head, message) = record.split_at(5);
         let byte = |byte: &u8| [head[0], head[1], head[2], 0, 1, *byte];
         message.iter().flat_map(byte).collect()
     }
 
     #[test]
-    fn a_name_is_found_once_all_of_the_hello_is_there() {
-        let whole = hello("DB.example");
-        for bytes in [whole.clone(), scattered(&whole)] {
+    fn sni_is_found_once_the_hello_is_complete() {
+        let record = client_hello("DB.example");
+        for bytes in [record.clone(), fragmented(&record)] {
             for length in 0..bytes.len() {
-                assert_eq!(asked(&bytes[..length]), Asked::Unknown, "{length}");
+                assert_eq!(
+                    parse_sni(&bytes[..length]),
+                    SniResult::Incomplete,
+                    "{length}"
+                );
             }
-            assert_eq!(asked(&bytes), Asked::For("db.example".to_owned()));
+            assert_eq!(parse_sni(&bytes), SniResult::Found("db.example".to_owned()));
         }
         // Addresses are not asked for.
-        assert_eq!(asked(&hello("192.0.2.1")), Asked::Nobody);
+        assert_eq!(parse_sni(&client_hello("192.0.2.1")), SniResult::Absent);
     }
 
     #[test]
-    fn what_is_no_hello_asks_for_nobody() {
-        assert_eq!(asked(b"GET / HTTP/1.1\r\n"), Asked::Nobody);
-        assert_eq!(asked(b"\x16\x03\x01\x00\x00"), Asked::Nobody);
+    fn invalid_hello_has_no_sni() {
+        assert_eq!(parse_sni(b"GET / HTTP/1.1\r\n"), SniResult::Absent);
+        assert_eq!(parse_sni(b"\x16\x03\x01\x00\x00"), SniResult::Absent);
         assert_eq!(
-            asked(b"\x16\x03\x01\x00\x04\x02\x00\x00\x00"),
-            Asked::Nobody
+            parse_sni(b"\x16\x03\x01\x00\x04\x02\x00\x00\x00"),
+            SniResult::Absent
         );
         let endless = [&[22, 3, 1, 0x40, 0, 1, 0xff, 0, 0][..], &[0; 0x3ffc]].concat();
-        assert_eq!(asked(&endless), Asked::Nobody);
+        assert_eq!(parse_sni(&endless), SniResult::Absent);
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            asked(&bytes);
-            asked(&[&[22, 3, 1, 0, 200, 1, 0, 0, 196][..], &bytes].concat());
+        fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+            parse_sni(&bytes);
+            parse_sni(&[&[22, 3, 1, 0, 200, 1, 0, 0, 196][..], &bytes].concat());
         }
     }
 }

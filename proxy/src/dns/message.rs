@@ -13,15 +13,15 @@ const ZONE: &str = "mesh";
 /// How long a resolver may remember that a name has no answer. A service that is made is found soon after.
 const NEGATIVE_TTL: u32 = 5;
 /// What fits into a UDP answer where the asker does not say (RFC 1035).
-const PLAIN_UDP: usize = 512;
+const DEFAULT_UDP_SIZE: usize = 512;
 /// What we take over UDP where we say (DNS flag day 2020).
-const OUR_UDP: u16 = 1_232;
+const EDNS_UDP_SIZE: u16 = 1_232;
 /// The half of a cookie that its asker has made; the other half is a server's (RFC 7873 §4).
-const CLIENT_COOKIE: u16 = 8;
+const CLIENT_COOKIE_LEN: u16 = 8;
 
 /// A question that can be answered.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct DnsQuery {
     message: Message,
     name: Name,
     kind: RecordType,
@@ -29,35 +29,35 @@ pub(crate) struct Question {
 
 /// Where the answer is to be found.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum QueryTarget {
     /// `<service>.<namespace>` of the mesh.
     Service(String),
     /// The mesh's zone itself or a namespace: the name exists and holds nothing.
-    Node,
+    EmptyNode,
     /// In the mesh's zone, and no name of a service.
-    Nothing,
+    Nonexistent,
     /// An address is given, and its name asked for (RFC 1035 §3.5).
-    Address(IpAddr),
+    Reverse(IpAddr),
     /// Not ours.
-    Elsewhere,
+    Upstream,
 }
 
 /// What is known about a name in the zone.
 #[derive(Debug)]
-pub(super) enum Known<'a> {
+pub(super) enum DnsLookup<'a> {
     Host(&'a Host),
     /// Who has the address that was given.
-    Named(&'a Host),
-    Nothing,
-    Missing,
+    Pointer(&'a Host),
+    NoData,
+    NxDomain,
     Unavailable,
 }
 
 /// Reads a packet. The error is the answer to give, if one can be given at all.
-pub(crate) fn read(packet: &[u8]) -> Result<Question, Option<Vec<u8>>> {
-    let whole = Message::from_vec(packet).ok();
-    let Some(message) = whole.or_else(|| beginning(packet)) else {
-        return Err(unreadable(packet));
+pub(crate) fn parse_query(packet: &[u8]) -> Result<DnsQuery, Option<Vec<u8>>> {
+    let parsed = Message::from_vec(packet).ok();
+    let Some(message) = parsed.or_else(|| parse_questions(packet)) else {
+        return Err(format_error(packet));
     };
     let meta = &message.metadata;
     if meta.message_type != MessageType::Query {
@@ -66,14 +66,16 @@ pub(crate) fn read(packet: &[u8]) -> Result<Question, Option<Vec<u8>>> {
     }
     let query = match message.queries.as_slice() {
         // A name server may understand what we do not: updates, keys, and what is asked of itself.
-        [query] if !is_ours(&query.name) => query,
-        _ if meta.op_code != OpCode::Query => return Err(error(&message, ResponseCode::NotImp)),
+        [query] if !is_mesh_name(&query.name) => query,
+        _ if meta.op_code != OpCode::Query => {
+            return Err(error_response(&message, ResponseCode::NotImp));
+        }
         [query] if query.query_class == DNSClass::IN => query,
-        [_] => return Err(error(&message, ResponseCode::Refused)),
-        _ => return Err(error(&message, ResponseCode::FormErr)),
+        [_] => return Err(error_response(&message, ResponseCode::Refused)),
+        _ => return Err(error_response(&message, ResponseCode::FormErr)),
     };
     let (name, kind) = (query.name.clone(), query.query_type);
-    Ok(Question {
+    Ok(DnsQuery {
         message,
         name,
         kind,
@@ -81,7 +83,7 @@ pub(crate) fn read(packet: &[u8]) -> Result<Question, Option<Vec<u8>>> {
 }
 
 /// The header and the questions, where something behind them cannot be read.
-fn beginning(packet: &[u8]) -> Option<Message> {
+fn parse_questions(packet: &[u8]) -> Option<Message> {
     let mut decoder = BinDecoder::new(packet);
     let header = Header::read(&mut decoder).ok()?;
     let mut message = Message::query();
@@ -90,61 +92,61 @@ fn beginning(packet: &[u8]) -> Option<Message> {
     Some(message)
 }
 
-fn is_ours(name: &Name) -> bool {
+fn is_mesh_name(name: &Name) -> bool {
     let zone = name.iter().next_back();
     zone.is_some_and(|zone| zone.eq_ignore_ascii_case(ZONE.as_bytes()))
 }
 
 /// The header of a query alone is enough to say that the rest was not understood.
-fn unreadable(packet: &[u8]) -> Option<Vec<u8>> {
+fn format_error(packet: &[u8]) -> Option<Vec<u8>> {
     let id = u16::from_be_bytes([*packet.first()?, *packet.get(1)?]);
-    let is_answer = packet.get(2)? & 0x80 != 0;
+    let is_response = packet.get(2)? & 0x80 != 0;
     let complete = packet.len() >= 12;
     let form_error = || Message::error_msg(id, OpCode::Query, ResponseCode::FormErr);
-    (complete && !is_answer).then(|| form_error().to_vec().ok())?
+    (complete && !is_response).then(|| form_error().to_vec().ok())?
 }
 
-fn error(request: &Message, code: ResponseCode) -> Option<Vec<u8>> {
+fn error_response(request: &Message, code: ResponseCode) -> Option<Vec<u8>> {
     let mut message = Message::error_msg(request.metadata.id, request.metadata.op_code, code);
     message.queries.clone_from(&request.queries);
     message.to_vec().ok()
 }
 
-impl Question {
+impl DnsQuery {
     /// Where the answer is to be found.
-    pub(crate) fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> QueryTarget {
         if self.kind == RecordType::PTR
             && let Ok(net) = self.name.parse_arpa_name()
             && net.prefix_len() == net.max_prefix_len()
         {
-            return Target::Address(net.addr());
+            return QueryTarget::Reverse(net.addr());
         }
-        if !is_ours(&self.name) {
-            return Target::Elsewhere;
+        if !is_mesh_name(&self.name) {
+            return QueryTarget::Upstream;
         }
         let labels: Vec<_> = self.name.iter().collect();
         let text = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
         match labels.as_slice() {
             [service, namespace, _] => {
-                Target::Service(format!("{}.{}", text(service), text(namespace)))
+                QueryTarget::Service(format!("{}.{}", text(service), text(namespace)))
             }
-            [_] | [_, _] => Target::Node,
-            _ => Target::Nothing,
+            [_] | [_, _] => QueryTarget::EmptyNode,
+            _ => QueryTarget::Nonexistent,
         }
     }
 
     /// The answer's bytes; over UDP cut to what the asker takes.
-    pub(super) fn answer(&self, known: Known<'_>, udp: bool) -> Option<Vec<u8>> {
+    pub(super) fn encode_response(&self, lookup: DnsLookup<'_>, udp: bool) -> Option<Vec<u8>> {
         let mut message = self.response();
-        match known {
-            Known::Host(host) => self.add_addresses(&mut message, host),
-            Known::Named(host) => message.answers.push(self.name_of(host)?),
-            Known::Nothing => add_soa(&mut message),
-            Known::Missing => {
+        match lookup {
+            DnsLookup::Host(host) => self.add_addresses(&mut message, host),
+            DnsLookup::Pointer(host) => message.answers.push(self.ptr_record(host)?),
+            DnsLookup::NoData => add_soa(&mut message),
+            DnsLookup::NxDomain => {
                 message.metadata.response_code = ResponseCode::NXDomain;
                 add_soa(&mut message);
             }
-            Known::Unavailable => {
+            DnsLookup::Unavailable => {
                 message.metadata.authoritative = false;
                 message.metadata.response_code = ResponseCode::ServFail;
             }
@@ -157,10 +159,10 @@ impl Question {
     }
 
     fn response(&self) -> Message {
-        let asked = &self.message.metadata;
-        let mut message = Message::response(asked.id, asked.op_code);
+        let request = &self.message.metadata;
+        let mut message = Message::response(request.id, request.op_code);
         message.metadata.authoritative = true;
-        message.metadata.recursion_desired = asked.recursion_desired;
+        message.metadata.recursion_desired = request.recursion_desired;
         message.metadata.recursion_available = true;
         message.queries.clone_from(&self.message.queries);
         message.edns = self.message.edns.as_ref().map(response_edns);
@@ -182,7 +184,7 @@ impl Question {
         }
     }
 
-    fn name_of(&self, host: &Host) -> Option<Record> {
+    fn ptr_record(&self, host: &Host) -> Option<Record> {
         let name = format!("{}.{}.{ZONE}.", host.service, host.namespace);
         let data = RData::PTR(PTR(Name::from_ascii(name).ok()?));
         Some(Record::from_rdata(
@@ -193,19 +195,21 @@ impl Question {
     }
 
     fn udp_limit(&self) -> usize {
-        let asked = self.message.edns.as_ref().map(Edns::max_payload);
-        asked.map_or(PLAIN_UDP, usize::from).max(PLAIN_UDP)
+        let advertised = self.message.edns.as_ref().map(Edns::max_payload);
+        advertised
+            .map_or(DEFAULT_UDP_SIZE, usize::from)
+            .max(DEFAULT_UDP_SIZE)
     }
 }
 
 /// To the asker we are one server with those that we pass questions on to. systemd-resolved asks a server that forgets `DO` for no signatures any more, and
 /// c-ares drops answers without a cookie from one that has given it a cookie before.
-fn response_edns(asked: &Edns) -> Edns {
+fn response_edns(request: &Edns) -> Edns {
     let mut edns = Edns::new();
-    edns.set_max_payload(OUR_UDP);
-    edns.set_dnssec_ok(asked.flags().dnssec_ok);
-    let cookie = asked.option(EdnsCode::Cookie);
-    if let Some(cookie) = cookie.filter(|cookie| cookie.len() > CLIENT_COOKIE) {
+    edns.set_max_payload(EDNS_UDP_SIZE);
+    edns.set_dnssec_ok(request.flags().dnssec_ok);
+    let cookie = request.option(EdnsCode::Cookie);
+    if let Some(cookie) = cookie.filter(|cookie| cookie.len() > CLIENT_COOKIE_LEN) {
         edns.options_mut().insert(cookie.clone());
     }
     edns

@@ -1,14 +1,14 @@
 //! The sockets: UDP and TCP on each address.
 
-use super::message::{Known, Question, Target, read};
-use super::{Counters, Outcome};
-use crate::config::Bind;
-use crate::dns_upstream::Resolvers;
+use super::message::{DnsLookup, DnsQuery, QueryTarget, parse_query};
+use super::{DnsMetrics, QueryOutcome};
+use crate::config::BindAddress;
+use crate::dns_upstream::DnsUpstreams;
 use crate::metrics::Metrics;
-use crate::net::{self, Kept};
-use crate::snapshot::{Directory, Host};
+use crate::net::{self, FdStore};
+use crate::snapshot::{DestinationResolver, Host};
 use crate::supervise::Tasks;
-use crate::xds::{Answer, Xds};
+use crate::xds::{XdsHandle, XdsLookup};
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use ipnet::IpNet;
@@ -25,26 +25,26 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 /// Questions at once, over both transports. A host asks a few at a time; more than this is a loop or a flood.
-const QUESTIONS: usize = 1_024;
+const MAX_QUERIES: usize = 1_024;
 /// Of them, those that are passed on: silent name servers must not keep out the names of the mesh.
-const PASSED_ON: usize = 768;
+const MAX_FORWARDED: usize = 768;
 /// TCP connections at once.
-const CONNECTIONS: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 /// Questions of one connection at once: a resolver may send all that it has over one.
-const PIPELINED: usize = 32;
+const MAX_PIPELINED: usize = 32;
 /// A connection without a question for so long is closed.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the control plane to say what a name is; the C library asks again after 5 s.
-const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Updates of a hundred records and Kerberos' tickets need less. Over UDP what is larger is cut, over TCP it ends its connection: thousands may wait at once.
-const PACKET: usize = 8_192;
+const MAX_PACKET_LEN: usize = 8_192;
 
 /// An address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen on {address} for DNS ({transport}); check whether another process uses the address, or set listen.dns to a free one, or to [] to disable DNS"
 )]
-pub struct BindError {
+pub struct DnsBindError {
     address: SocketAddr,
     transport: &'static str,
     source: io::Error,
@@ -53,30 +53,30 @@ pub struct BindError {
 /// Binds every address and starts answering from what any of the host's workloads is told. A v6 address that is only there by default may be missing.
 /// Of a family without `virtual_ranges` no address is told: it is not redirected, and a program that tries it first would wait in vain.
 pub async fn start(
-    binds: &[Bind],
-    kept: &Kept,
-    told: Vec<Xds>,
-    resolvers: Resolvers,
+    binds: &[BindAddress],
+    fd_store: &FdStore,
+    clients: Vec<XdsHandle>,
+    resolvers: DnsUpstreams,
     virtual_ranges: &[IpNet],
     metrics: &Metrics,
     tasks: &Tasks,
-) -> Result<(), BindError> {
-    let server = Server {
-        told: told.into(),
+) -> Result<(), DnsBindError> {
+    let server = DnsServer {
+        clients: clients.into(),
         resolvers,
         virtual_ranges: virtual_ranges.into(),
-        counters: Counters::new(metrics),
-        questions: Arc::new(Semaphore::new(QUESTIONS)),
-        passed_on: Arc::new(Semaphore::new(PASSED_ON)),
-        connections: Arc::new(Semaphore::new(CONNECTIONS)),
+        counters: DnsMetrics::new(metrics),
+        queries: Arc::new(Semaphore::new(MAX_QUERIES)),
+        forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
+        connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         tasks: tasks.clone(),
     };
     for bind in binds {
-        match sockets(bind.address, kept).await {
+        match bind_sockets(bind.address, fd_store).await {
             Ok((udp, tcp)) => {
                 info!(address = %bind.address, "listening for DNS queries");
-                tasks.vital("dns over udp", server.clone().serve_udp(udp));
-                tasks.vital("dns over tcp", server.clone().serve_tcp(tcp));
+                tasks.spawn_vital("dns over udp", server.clone().serve_udp(udp));
+                tasks.spawn_vital("dns over tcp", server.clone().serve_tcp(tcp));
             }
             Err(error) if !bind.required => {
                 warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
@@ -87,55 +87,61 @@ pub async fn start(
     Ok(())
 }
 
-async fn sockets(address: SocketAddr, kept: &Kept) -> Result<(UdpSocket, TcpListener), BindError> {
-    let failed = |transport| {
-        move |source| BindError {
+async fn bind_sockets(
+    address: SocketAddr,
+    fd_store: &FdStore,
+) -> Result<(UdpSocket, TcpListener), DnsBindError> {
+    let bind_error = |transport| {
+        move |source| DnsBindError {
             address,
             transport,
             source,
         }
     };
-    let udp = kept.bind_udp(address).await.map_err(failed("UDP"))?;
-    let tcp = kept.listen(address, false).map_err(failed("TCP"))?;
+    let udp = fd_store
+        .bind_udp(address)
+        .await
+        .map_err(bind_error("UDP"))?;
+    let tcp = fd_store.listen(address, false).map_err(bind_error("TCP"))?;
     Ok((udp, tcp))
 }
 
 #[derive(Clone)]
-struct Server {
-    told: Arc<[Xds]>,
-    resolvers: Resolvers,
+struct DnsServer {
+    clients: Arc<[XdsHandle]>,
+    resolvers: DnsUpstreams,
     virtual_ranges: Arc<[IpNet]>,
-    counters: Counters,
-    questions: Arc<Semaphore>,
-    passed_on: Arc<Semaphore>,
+    counters: DnsMetrics,
+    queries: Arc<Semaphore>,
+    forwarded: Arc<Semaphore>,
     connections: Arc<Semaphore>,
     tasks: Tasks,
 }
 
-impl Server {
+impl DnsServer {
     async fn serve_udp(self, socket: UdpSocket) {
         let stopping = self.tasks.stopping();
         let socket = Arc::new(socket);
-        let mut buffer = vec![0; PACKET];
+        let mut buffer = vec![0; MAX_PACKET_LEN];
         loop {
             let received = tokio::select! {
                 () = stopping.cancelled() => return,
                 received = socket.recv_from(&mut buffer) => received,
             };
             // An error is an ICMP message about an earlier answer: nothing to do with this question.
-            let Ok((length, asker)) = received else {
+            let Ok((length, client)) = received else {
                 continue;
             };
-            let Ok(permit) = Arc::clone(&self.questions).try_acquire_owned() else {
-                self.counters.count(Outcome::Dropped);
+            let Ok(permit) = Arc::clone(&self.queries).try_acquire_owned() else {
+                self.counters.count(QueryOutcome::Dropped);
                 continue;
             };
             let packet = buffer[..length].to_vec();
             let (server, socket) = (self.clone(), Arc::clone(&socket));
             self.tasks.spawn(async move {
-                if let Some(answer) = server.answer(&packet, true).await {
+                if let Some(response) = server.respond(&packet, true).await {
                     // Whoever asked and is gone needs no answer.
-                    socket.send_to(&answer, asker).await.ok();
+                    socket.send_to(&response, client).await.ok();
                 }
                 drop(permit);
             });
@@ -150,7 +156,7 @@ impl Server {
                 accepted = net::accept(&listener) => accepted,
             };
             let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
-                self.counters.count(Outcome::Dropped);
+                self.counters.count(QueryOutcome::Dropped);
                 continue;
             };
             let (server, stopping) = (self.clone(), stopping.clone());
@@ -172,86 +178,98 @@ impl Server {
             let packet = read_framed(&mut reader).await.ok()?;
             Some((packet, reader))
         });
-        let answers = packets.map(move |packet| self.clone().answer_framed(packet));
-        let mut answers = pin!(answers.buffer_unordered(PIPELINED));
-        while let Some(Some(answer)) = answers.next().await {
-            let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
-            let framed = [&length.to_be_bytes()[..], &answer].concat();
-            timeout(IDLE, writer.write_all(&framed)).await??;
+        let responses = packets.map(move |packet| self.clone().respond_framed(packet));
+        let mut responses = pin!(responses.buffer_unordered(MAX_PIPELINED));
+        while let Some(Some(response)) = responses.next().await {
+            let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+            let framed = [&length.to_be_bytes()[..], &response].concat();
+            timeout(IDLE_TIMEOUT, writer.write_all(&framed)).await??;
         }
         Ok(())
     }
 
-    async fn answer_framed(self, packet: Vec<u8>) -> Option<Vec<u8>> {
-        let _permit = self.questions.acquire().await.ok()?;
-        self.answer(&packet, false).await
+    async fn respond_framed(self, packet: Vec<u8>) -> Option<Vec<u8>> {
+        let _permit = self.queries.acquire().await.ok()?;
+        self.respond(&packet, false).await
     }
 
     /// The answer to one packet. `None`: it deserves none.
-    async fn answer(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
-        let question = match read(packet) {
-            Ok(question) => question,
-            Err(answer) => {
-                self.counters.count(Outcome::Refused);
-                return answer;
+    async fn respond(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
+        let query = match parse_query(packet) {
+            Ok(query) => query,
+            Err(response) => {
+                self.counters.count(QueryOutcome::Refused);
+                return response;
             }
         };
-        let (outcome, answer) = match question.target() {
-            Target::Service(name) => self.service(&question, &name, udp).await,
-            Target::Node => (Outcome::Answered, question.answer(Known::Nothing, udp)),
-            Target::Nothing => (Outcome::Missing, question.answer(Known::Missing, udp)),
-            Target::Address(address) => match self.named(address) {
+        let (outcome, response) = match query.target() {
+            QueryTarget::Service(name) => self.resolve_service(&query, &name, udp).await,
+            QueryTarget::EmptyNode => (
+                QueryOutcome::Answered,
+                query.encode_response(DnsLookup::NoData, udp),
+            ),
+            QueryTarget::Nonexistent => (
+                QueryOutcome::Missing,
+                query.encode_response(DnsLookup::NxDomain, udp),
+            ),
+            QueryTarget::Reverse(address) => match self.reverse_lookup(address) {
                 Some(host) => {
-                    let known = Known::Named(&host);
-                    (Outcome::Answered, question.answer(known, udp))
+                    let lookup = DnsLookup::Pointer(&host);
+                    (QueryOutcome::Answered, query.encode_response(lookup, udp))
                 }
-                None => self.pass_on(&question, packet, udp).await,
+                None => self.forward(&query, packet, udp).await,
             },
-            Target::Elsewhere => self.pass_on(&question, packet, udp).await,
+            QueryTarget::Upstream => self.forward(&query, packet, udp).await,
         };
         self.counters.count(outcome);
-        answer
+        response
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
-        question: &Question,
+        query: &DnsQuery,
         packet: &[u8],
         udp: bool,
-    ) -> (Outcome, Option<Vec<u8>>) {
-        let Ok(_permit) = self.passed_on.try_acquire() else {
-            return (Outcome::Dropped, None);
+    ) -> (QueryOutcome, Option<Vec<u8>>) {
+        let Ok(_permit) = self.forwarded.try_acquire() else {
+            return (QueryOutcome::Dropped, None);
         };
-        match self.resolvers.ask(packet, udp).await {
-            Some(answer) => (Outcome::Forwarded, Some(answer)),
+        match self.resolvers.query(packet, udp).await {
+            Some(response) => (QueryOutcome::Forwarded, Some(response)),
             None => (
-                Outcome::Unavailable,
-                question.answer(Known::Unavailable, udp),
+                QueryOutcome::Unavailable,
+                query.encode_response(DnsLookup::Unavailable, udp),
             ),
         }
     }
 
-    async fn service(
+    async fn resolve_service(
         &self,
-        question: &Question,
+        query: &DnsQuery,
         name: &str,
         udp: bool,
-    ) -> (Outcome, Option<Vec<u8>>) {
-        match self.host(name).await {
-            Answer::Found(host) => {
-                let host = self.redirected(host);
-                (Outcome::Answered, question.answer(Known::Host(&host), udp))
+    ) -> (QueryOutcome, Option<Vec<u8>>) {
+        match self.lookup_host(name).await {
+            XdsLookup::Found(host) => {
+                let host = self.filter_redirected(host);
+                (
+                    QueryOutcome::Answered,
+                    query.encode_response(DnsLookup::Host(&host), udp),
+                )
             }
-            Answer::Missing => (Outcome::Missing, question.answer(Known::Missing, udp)),
-            Answer::Unavailable => (
-                Outcome::Unavailable,
-                question.answer(Known::Unavailable, udp),
+            XdsLookup::Missing => (
+                QueryOutcome::Missing,
+                query.encode_response(DnsLookup::NxDomain, udp),
+            ),
+            XdsLookup::Unavailable => (
+                QueryOutcome::Unavailable,
+                query.encode_response(DnsLookup::Unavailable, udp),
             ),
         }
     }
 
     /// A service with those of its addresses that lead to it from here.
-    fn redirected(&self, mut host: Arc<Host>) -> Arc<Host> {
+    fn filter_redirected(&self, mut host: Arc<Host>) -> Arc<Host> {
         let is_redirected = |address: &IpAddr| {
             let mut ranges = self.virtual_ranges.iter();
             ranges.any(|range| range.addr().is_ipv4() == address.is_ipv4())
@@ -263,10 +281,10 @@ impl Server {
     }
 
     /// Who has a virtual address, of those whose names were asked for here: Java and Kerberos look back from it for a server's full name.
-    fn named(&self, address: IpAddr) -> Option<Arc<Host>> {
-        self.told.iter().find_map(|xds| {
-            let told = xds.current();
-            let mut hosts = told.hosts.values();
+    fn reverse_lookup(&self, address: IpAddr) -> Option<Arc<Host>> {
+        self.clients.iter().find_map(|xds| {
+            let snapshot = xds.current();
+            let mut hosts = snapshot.hosts.values();
             hosts
                 .find(|host| host.addresses.contains(&address))
                 .cloned()
@@ -275,69 +293,69 @@ impl Server {
 
     /// What the workloads know of a name. One that has lost its controllers for long, as where its certificate is revoked, knows what was: it is heard
     /// where no other has the name.
-    async fn host(&self, name: &str) -> Answer<Arc<Host>> {
+    async fn lookup_host(&self, name: &str) -> XdsLookup<Arc<Host>> {
         // Who has been told nothing at all, for want of a certificate, would make the others' names wait.
-        let told = |xds: &&Xds| xds.snapshots().borrow().inbound.is_some();
-        let told = self.told.iter().filter(told);
-        let (alone, current): (Vec<_>, Vec<_>) = told.partition(|xds| xds.is_alone());
+        let clients = |xds: &&XdsHandle| xds.snapshots().borrow().inbound.is_some();
+        let clients = self.clients.iter().filter(clients);
+        let (stale, current): (Vec<_>, Vec<_>) = clients.partition(|xds| xds.is_disconnected());
         if current.is_empty() {
-            let all = self.told.iter().collect();
-            return ask(if alone.is_empty() { all } else { alone }, name).await;
+            let all = self.clients.iter().collect();
+            return resolve_any(if stale.is_empty() { all } else { stale }, name).await;
         }
-        let answer = ask(current, name).await;
-        if matches!(answer, Answer::Found(_)) {
-            return answer;
+        let response = resolve_any(current, name).await;
+        if matches!(response, XdsLookup::Found(_)) {
+            return response;
         }
         let name = format!("host/{name}");
-        let mut held = alone.into_iter().map(Xds::current);
-        let held = held.find_map(|told| told.hosts.get(name.as_str()).cloned());
-        held.map_or(answer, Answer::Found)
+        let mut cached = stale.into_iter().map(XdsHandle::current);
+        let cached = cached.find_map(|clients| clients.hosts.get(name.as_str()).cloned());
+        cached.map_or(response, XdsLookup::Found)
     }
 }
 
 /// A packet behind its length, as TCP carries it.
 async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
-    let length = usize::from(timeout(IDLE, reader.read_u16()).await??);
-    if length > PACKET {
+    let length = usize::from(timeout(IDLE_TIMEOUT, reader.read_u16()).await??);
+    if length > MAX_PACKET_LEN {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut packet = vec![0; length];
-    timeout(IDLE, reader.read_exact(&mut packet)).await??;
+    timeout(IDLE_TIMEOUT, reader.read_exact(&mut packet)).await??;
     Ok(packet)
 }
 
 /// The first answer that knows the name: an address is the same for all that see it. There is no such name where all say so.
-async fn ask(told: Vec<&Xds>, name: &str) -> Answer<Arc<Host>> {
-    let deadline = Instant::now() + RESOLVE_LIMIT;
-    let mut answers: FuturesUnordered<_> = told
+async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host>> {
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
+    let mut responses: FuturesUnordered<_> = clients
         .into_iter()
         .map(|xds| xds.host(name, deadline))
         .collect();
-    let mut missing = true;
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Answer::Found(host) => return Answer::Found(host),
-            Answer::Missing => {}
-            Answer::Unavailable => missing = false,
+    let mut all_missing = true;
+    while let Some(response) = responses.next().await {
+        match response {
+            XdsLookup::Found(host) => return XdsLookup::Found(host),
+            XdsLookup::Missing => {}
+            XdsLookup::Unavailable => all_missing = false,
         }
     }
-    match missing {
-        true => Answer::Missing,
-        false => Answer::Unavailable,
+    match all_missing {
+        true => XdsLookup::Missing,
+        false => XdsLookup::Unavailable,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Labels;
+    use super::super::DnsLabels;
     use super::*;
     use crate::fakes::eventually;
     use crate::supervise::tasks;
 
     /// For the address of `a`.
-    const ELSEWHERE: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
+    const EXTERNAL_QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
     /// For the address of `mesh`.
-    const OURS: &[u8] = b"\0\x02\x01\0\0\x01\0\0\0\0\0\0\x04mesh\0\0\x01\0\x01";
+    const MESH_QUERY: &[u8] = b"\0\x02\x01\0\0\x01\0\0\0\0\0\0\x04mesh\0\0\x01\0\x01";
 
     async fn socket() -> (UdpSocket, SocketAddr) {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
@@ -346,33 +364,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_name_servers_leave_room_for_names_of_the_mesh() {
+    async fn unresponsive_upstreams_do_not_starve_mesh_names() {
         let (_silent, resolver) = socket().await;
         let (listener, address) = socket().await;
         let (tasks, _endings) = tasks();
-        let counters = Counters::default();
-        let server = Server {
-            told: Arc::new([]),
-            resolvers: Resolvers::given(vec![resolver]),
+        let counters = DnsMetrics::default();
+        let server = DnsServer {
+            clients: Arc::new([]),
+            resolvers: DnsUpstreams::from_addresses(vec![resolver]),
             virtual_ranges: Arc::new([]),
             counters: counters.clone(),
-            questions: Arc::new(Semaphore::new(2)),
-            passed_on: Arc::new(Semaphore::new(1)),
+            queries: Arc::new(Semaphore::new(2)),
+            forwarded: Arc::new(Semaphore::new(1)),
             connections: Arc::new(Semaphore::new(0)),
             tasks: tasks.clone(),
         };
         tasks.spawn(server.serve_udp(listener));
-        let (asker, _) = socket().await;
+        let (client, _) = socket().await;
         for _ in 0..2 {
-            asker.send_to(ELSEWHERE, address).await.expect("it is sent");
+            client
+                .send_to(EXTERNAL_QUERY, address)
+                .await
+                .expect("it is sent");
         }
-        let outcome = Outcome::Dropped;
-        let dropped = || counters.questions.get(&Labels { outcome }).map(|_| ());
+        let outcome = QueryOutcome::Dropped;
+        let dropped = || counters.queries.get(&DnsLabels { outcome }).map(|_| ());
         eventually("a question too many", dropped).await;
-        asker.send_to(OURS, address).await.expect("it is sent");
-        let mut answer = [0; 512];
-        let received = timeout(Duration::from_secs(10), asker.recv(&mut answer));
+        client
+            .send_to(MESH_QUERY, address)
+            .await
+            .expect("it is sent");
+        let mut response = [0; 512];
+        let received = timeout(Duration::from_secs(10), client.recv(&mut response));
         received.await.expect("an answer").expect("an answer");
-        assert_eq!(answer[..2], OURS[..2]);
+        assert_eq!(response[..2], MESH_QUERY[..2]);
     }
 }

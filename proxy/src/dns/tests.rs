@@ -1,18 +1,18 @@
 //! Raw packets over UDP and TCP against a fake control plane and a fake resolver.
 #![allow(clippy::unwrap_used)]
 
-use super::message::{Known, Target, read};
+use super::message::{DnsLookup, QueryTarget, parse_query};
 use super::start;
-use crate::config::Bind;
-use crate::dns_upstream::Resolvers;
+use crate::config::BindAddress;
+use crate::dns_upstream::DnsUpstreams;
 use crate::fakes::eventually;
 use crate::metrics::Metrics;
-use crate::net::Kept;
-use crate::snapshot::{Directory, Host};
+use crate::net::FdStore;
+use crate::snapshot::{DestinationResolver, Host};
 use crate::supervise::{Tasks, tasks};
-use crate::testing::pair::free;
-use crate::xds::tests::{World, host};
-use crate::xds::{Answer, Xds};
+use crate::testing::pair::free_address;
+use crate::xds::tests::{Fixture, host};
+use crate::xds::{XdsHandle, XdsLookup};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
@@ -33,15 +33,19 @@ fn query(name: &str, kind: RecordType) -> Message {
 }
 
 /// The answer in one line: code, answers, authority.
-fn line(message: &Message) -> String {
+fn summary(message: &Message) -> String {
     let records = |records: &[hickory_proto::rr::Record]| {
-        let one = |record: &hickory_proto::rr::Record| {
+        let format_record = |record: &hickory_proto::rr::Record| {
             format!("{} {} {}", record.ttl, record.record_type(), record.data)
         };
-        records.iter().map(one).collect::<Vec<_>>().join(", ")
+        records
+            .iter()
+            .map(format_record)
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     let code = message.metadata.response_code;
-    let cut = if message.metadata.truncation {
+    let truncated = if message.metadata.truncation {
         " cut"
     } else {
         ""
@@ -51,7 +55,7 @@ fn line(message: &Message) -> String {
     } else {
         " +soa"
     };
-    format!("{code:?}{cut} [{}]{soa}", records(&message.answers))
+    format!("{code:?}{truncated} [{}]{soa}", records(&message.answers))
 }
 
 /// What a known service answers to one question, without any network.
@@ -62,18 +66,20 @@ fn check(name: &str, kind: RecordType, expected: &str) {
         addresses: vec!["240.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
         ttl_seconds: 7,
     };
-    let question = read(&query(name, kind).to_vec().unwrap()).unwrap();
-    let answer = question.answer(Known::Host(&known), true).unwrap();
-    let answer = Message::from_vec(&answer).unwrap();
-    assert_eq!(line(&answer), expected, "for {name} {kind}");
-    assert_eq!(answer.metadata.id, 4711);
-    assert!(answer.metadata.authoritative && answer.metadata.recursion_available);
+    let parsed = parse_query(&query(name, kind).to_vec().unwrap()).unwrap();
+    let response = parsed
+        .encode_response(DnsLookup::Host(&known), true)
+        .unwrap();
+    let response = Message::from_vec(&response).unwrap();
+    assert_eq!(summary(&response), expected, "for {name} {kind}");
+    assert_eq!(response.metadata.id, 4711);
+    assert!(response.metadata.authoritative && response.metadata.recursion_available);
     // By its letters an asker knows its answer: who forges one has to guess them, too.
-    assert_eq!(answer.queries[0].name.to_ascii(), name);
+    assert_eq!(response.queries[0].name.to_ascii(), name);
 }
 
 #[test]
-fn each_kind_of_question_has_its_answer() {
+fn each_query_type_gets_the_right_records() {
     check("api.shop.mesh.", RecordType::A, "NoError [7 A 240.0.0.1]");
     check("API.Shop.MESH.", RecordType::A, "NoError [7 A 240.0.0.1]");
     check(
@@ -91,80 +97,89 @@ fn each_kind_of_question_has_its_answer() {
 }
 
 #[test]
-fn an_answer_that_does_not_fit_is_cut() {
+fn oversized_udp_response_is_truncated() {
     let known = Host {
         namespace: "shop".into(),
         service: "api".into(),
         addresses: (0..60).map(|last| [240, 0, 0, last].into()).collect(),
         ttl_seconds: 7,
     };
-    let mut asked = query("api.shop.mesh.", RecordType::A);
-    let answer = |asked: &Message, udp| {
-        let question = read(&asked.to_vec().unwrap()).unwrap();
-        let answer = question.answer(Known::Host(&known), udp).unwrap();
-        Message::from_vec(&answer).unwrap()
+    let mut request = query("api.shop.mesh.", RecordType::A);
+    let response = |request: &Message, udp| {
+        let parsed = parse_query(&request.to_vec().unwrap()).unwrap();
+        let response = parsed
+            .encode_response(DnsLookup::Host(&known), udp)
+            .unwrap();
+        Message::from_vec(&response).unwrap()
     };
-    assert!(answer(&asked, true).metadata.truncation);
-    assert_eq!(answer(&asked, false).answers.len(), 60);
-    asked.edns = Some(Edns::new().set_max_payload(1_232).clone());
-    let whole = answer(&asked, true);
-    assert_eq!((whole.answers.len(), whole.edns.is_some()), (60, true));
+    assert!(response(&request, true).metadata.truncation);
+    assert_eq!(response(&request, false).answers.len(), 60);
+    request.edns = Some(Edns::new().set_max_payload(1_232).clone());
+    let full = response(&request, true);
+    assert_eq!((full.answers.len(), full.edns.is_some()), (60, true));
 }
 
 #[test]
-fn what_is_no_question_is_refused_and_an_answer_is_never_answered() {
+fn invalid_queries_are_rejected_and_responses_are_ignored() {
     let code = |packet: &[u8]| {
-        let answer = read(packet).unwrap_err()?;
-        Some(Message::from_vec(&answer).unwrap().metadata.response_code)
+        let response = parse_query(packet).unwrap_err()?;
+        Some(Message::from_vec(&response).unwrap().metadata.response_code)
     };
-    let mut answer = query("a.b.mesh.", RecordType::A);
-    answer.metadata.message_type = MessageType::Response;
-    assert_eq!(code(&answer.to_vec().unwrap()), None);
+    let mut response = query("a.b.mesh.", RecordType::A);
+    response.metadata.message_type = MessageType::Response;
+    assert_eq!(code(&response.to_vec().unwrap()), None);
     let none = Message::new(1, MessageType::Query, OpCode::Query);
     assert_eq!(code(&none.to_vec().unwrap()), Some(ResponseCode::FormErr));
     let mut update = query("a.b.mesh.", RecordType::A);
     update.metadata.op_code = OpCode::Notify;
     assert_eq!(code(&update.to_vec().unwrap()), Some(ResponseCode::NotImp));
-    let mut cut = query("a.b.mesh.", RecordType::A).to_vec().unwrap();
-    cut.truncate(15);
-    assert_eq!(code(&cut), Some(ResponseCode::FormErr));
-    assert_eq!(code(&cut[..5]), None);
+    let mut truncated = query("a.b.mesh.", RecordType::A).to_vec().unwrap();
+    truncated.truncate(15);
+    assert_eq!(code(&truncated), Some(ResponseCode::FormErr));
+    assert_eq!(code(&truncated[..5]), None);
 }
 
 #[test]
-fn an_answer_has_what_askers_expect_of_the_name_servers_behind_us() {
-    let answered = |cookie: &[u8]| {
+fn response_echoes_dnssec_ok_and_server_cookies() {
+    let echoed_cookie = |cookie: &[u8]| {
         let mut edns = Edns::new();
         edns.set_dnssec_ok(true);
         let cookie = EdnsOption::Unknown(EdnsCode::Cookie.into(), cookie.to_vec());
         edns.options_mut().insert(cookie);
-        let mut asked = query("api.shop.mesh.", RecordType::A);
-        asked.edns = Some(edns);
-        let question = read(&asked.to_vec().unwrap()).unwrap();
-        let answer = question.answer(Known::Missing, true).unwrap();
-        let edns = Message::from_vec(&answer).unwrap().edns.unwrap();
+        let mut request = query("api.shop.mesh.", RecordType::A);
+        request.edns = Some(edns);
+        let parsed = parse_query(&request.to_vec().unwrap()).unwrap();
+        let response = parsed.encode_response(DnsLookup::NxDomain, true).unwrap();
+        let edns = Message::from_vec(&response).unwrap().edns.unwrap();
         assert!(edns.flags().dnssec_ok);
         let cookie = edns.option(EdnsCode::Cookie).cloned();
         cookie.map(|cookie| Vec::<u8>::try_from(&cookie).unwrap())
     };
-    let whole = b"client's and a server's";
-    assert_eq!(answered(whole).as_deref(), Some(&whole[..]));
-    assert_eq!(answered(&whole[..8]), None);
+    let full = b"client's and a server's";
+    assert_eq!(echoed_cookie(full).as_deref(), Some(&full[..]));
+    assert_eq!(echoed_cookie(&full[..8]), None);
 }
 
 #[test]
-fn what_a_name_server_may_understand_is_passed_on() {
+fn queries_that_upstream_may_support_are_forwarded() {
     let mut update = query("example.org.", RecordType::SOA);
     update.metadata.op_code = OpCode::Update;
     let mut version = query("version.bind.", RecordType::TXT);
     version.queries[0].query_class = DNSClass::CH;
     // `dig +subnet=0` names an address family of 0.
-    let mut private = query("example.org.", RecordType::A).to_vec().unwrap();
-    private[11] = 1;
-    private.extend(b"\0\0\x29\x04\xd0\0\0\0\0\0\x08\0\x08\0\x04\0\0\0\0");
-    let packets = [update.to_vec().unwrap(), version.to_vec().unwrap(), private];
+    let mut zero_subnet = query("example.org.", RecordType::A).to_vec().unwrap();
+    zero_subnet[11] = 1;
+    zero_subnet.extend(b"\0\0\x29\x04\xd0\0\0\0\0\0\x08\0\x08\0\x04\0\0\0\0");
+    let packets = [
+        update.to_vec().unwrap(),
+        version.to_vec().unwrap(),
+        zero_subnet,
+    ];
     for packet in packets {
-        assert_eq!(read(&packet).unwrap().target(), Target::Elsewhere);
+        assert_eq!(
+            parse_query(&packet).unwrap().target(),
+            QueryTarget::Upstream
+        );
     }
 }
 
@@ -177,13 +192,13 @@ async fn resolver() -> SocketAddr {
     tokio::spawn(async move {
         let mut buffer = vec![0; 2048];
         loop {
-            let (length, asker) = udp.recv_from(&mut buffer).await.unwrap();
-            let asked = Message::from_vec(&buffer[..length]).unwrap();
-            let mut forged = answered(&asked, ResponseCode::Refused);
+            let (length, client) = udp.recv_from(&mut buffer).await.unwrap();
+            let request = Message::from_vec(&buffer[..length]).unwrap();
+            let mut forged = encode_reply(&request, ResponseCode::Refused);
             forged[0] ^= 0xff;
-            udp.send_to(&forged, asker).await.unwrap();
-            let answer = answered(&asked, ResponseCode::NoError);
-            udp.send_to(&answer, asker).await.unwrap();
+            udp.send_to(&forged, client).await.unwrap();
+            let response = encode_reply(&request, ResponseCode::NoError);
+            udp.send_to(&response, client).await.unwrap();
         }
     });
     tokio::spawn(async move {
@@ -192,46 +207,46 @@ async fn resolver() -> SocketAddr {
             let length = stream.read_u16().await.unwrap();
             let mut packet = vec![0; usize::from(length)];
             stream.read_exact(&mut packet).await.unwrap();
-            let asked = Message::from_vec(&packet).unwrap();
-            let answer = answered(&asked, ResponseCode::YXDomain);
+            let request = Message::from_vec(&packet).unwrap();
+            let response = encode_reply(&request, ResponseCode::YXDomain);
             stream
-                .write_u16(u16::try_from(answer.len()).unwrap())
+                .write_u16(u16::try_from(response.len()).unwrap())
                 .await
                 .unwrap();
-            stream.write_all(&answer).await.unwrap();
+            stream.write_all(&response).await.unwrap();
         }
     });
     address
 }
 
-fn answered(asked: &Message, code: ResponseCode) -> Vec<u8> {
-    let mut answer = Message::error_msg(asked.metadata.id, OpCode::Query, code);
-    answer.queries.clone_from(&asked.queries);
-    answer.to_vec().unwrap()
+fn encode_reply(request: &Message, code: ResponseCode) -> Vec<u8> {
+    let mut response = Message::error_msg(request.metadata.id, OpCode::Query, code);
+    response.queries.clone_from(&request.queries);
+    response.to_vec().unwrap()
 }
 
-async fn over_udp(server: SocketAddr, asked: &Message) -> Message {
+async fn over_udp(server: SocketAddr, request: &Message) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket
-        .send_to(&asked.to_vec().unwrap(), server)
+        .send_to(&request.to_vec().unwrap(), server)
         .await
         .unwrap();
     let mut buffer = vec![0; 4096];
     let received = timeout(Duration::from_secs(10), socket.recv(&mut buffer));
     let length = received.await.unwrap().unwrap();
-    let answer = Message::from_vec(&buffer[..length]).unwrap();
-    assert_eq!(answer.metadata.id, asked.metadata.id);
-    answer
+    let response = Message::from_vec(&buffer[..length]).unwrap();
+    assert_eq!(response.metadata.id, request.metadata.id);
+    response
 }
 
-async fn over_tcp(server: SocketAddr, asked: &Message) -> Message {
+async fn over_tcp(server: SocketAddr, request: &Message) -> Message {
     let mut stream = TcpStream::connect(server).await.unwrap();
-    send(&mut stream, asked).await;
+    send(&mut stream, request).await;
     receive(&mut stream).await
 }
 
-async fn send(stream: &mut TcpStream, asked: &Message) {
-    let packet = asked.to_vec().unwrap();
+async fn send(stream: &mut TcpStream, request: &Message) {
+    let packet = request.to_vec().unwrap();
     stream
         .write_u16(u16::try_from(packet.len()).unwrap())
         .await
@@ -242,42 +257,44 @@ async fn send(stream: &mut TcpStream, asked: &Message) {
 async fn receive(stream: &mut TcpStream) -> Message {
     let read = async {
         let length = stream.read_u16().await.unwrap();
-        let mut answer = vec![0; usize::from(length)];
-        stream.read_exact(&mut answer).await.unwrap();
-        answer
+        let mut response = vec![0; usize::from(length)];
+        stream.read_exact(&mut response).await.unwrap();
+        response
     };
-    let answer = timeout(Duration::from_secs(10), read).await.unwrap();
-    Message::from_vec(&answer).unwrap()
+    let response = timeout(Duration::from_secs(10), read).await.unwrap();
+    Message::from_vec(&response).unwrap()
 }
 
 /// Answers on an address of its own what these workloads are told.
-async fn serve(told: Vec<Xds>, resolvers: Resolvers, tasks: &Tasks) -> SocketAddr {
+async fn serve(clients: Vec<XdsHandle>, resolvers: DnsUpstreams, tasks: &Tasks) -> SocketAddr {
     let ranges = ["240.0.0.0/4", "fd00::/8"];
-    serve_redirected(&ranges, told, resolvers, tasks).await
+    serve_redirected(&ranges, clients, resolvers, tasks).await
 }
 
 /// The same where connections to these networks are redirected.
 async fn serve_redirected(
     ranges: &[&str],
-    told: Vec<Xds>,
-    resolvers: Resolvers,
+    clients: Vec<XdsHandle>,
+    resolvers: DnsUpstreams,
     tasks: &Tasks,
 ) -> SocketAddr {
     let ranges: Vec<IpNet> = ranges.iter().map(|range| range.parse().unwrap()).collect();
-    let address = free();
-    let binds = [Bind {
+    let address = free_address();
+    let binds = [BindAddress {
         address,
         required: true,
     }];
-    let (kept, metrics) = (Kept::default(), Metrics::new());
-    let started = start(&binds, &kept, told, resolvers, &ranges, &metrics, tasks);
+    let (fd_store, metrics) = (FdStore::default(), Metrics::new());
+    let started = start(
+        &binds, &fd_store, clients, resolvers, &ranges, &metrics, tasks,
+    );
     started.await.unwrap();
     address
 }
 
 #[tokio::test]
-async fn names_of_the_mesh_are_answered_and_all_others_are_passed_on() {
-    let world = World::new().await;
+async fn mesh_names_are_answered_and_others_are_forwarded() {
+    let world = Fixture::new().await;
     world
         .server
         .set("host/api.shop", &host(&["240.0.0.1", "fd00::1"]));
@@ -285,10 +302,11 @@ async fn names_of_the_mesh_are_answered_and_all_others_are_passed_on() {
     let mut late = host(&[]);
     late.name = "host/late.shop".into();
     world.server.set("host/late.shop", &late);
-    let life = world.start();
-    let resolvers = Resolvers::given(vec!["127.0.0.1:1".parse().unwrap(), resolver().await]);
-    let (tasks, _endings) = tasks();
-    let address = serve(vec![life.xds.clone()], resolvers, &tasks).await;
+    let proxy = world.start();
+    let resolvers =
+        DnsUpstreams::from_addresses(vec!["127.0.0.1:1".parse().unwrap(), resolver().await]);
+    let (tasks, _exits) = tasks();
+    let address = serve(vec![proxy.xds.clone()], resolvers, &tasks).await;
 
     let table = [
         ("api.shop.mesh.", RecordType::A, "NoError [7 A 240.0.0.1]"),
@@ -312,41 +330,44 @@ async fn names_of_the_mesh_are_answered_and_all_others_are_passed_on() {
         ("mesh.example.org.", RecordType::A, "NoError []"),
     ];
     for (name, kind, expected) in table {
-        let answer = over_udp(address, &query(name, kind)).await;
-        assert_eq!(line(&answer), expected, "for {name} {kind}");
+        let response = over_udp(address, &query(name, kind)).await;
+        assert_eq!(summary(&response), expected, "for {name} {kind}");
     }
-    let answer = over_tcp(address, &query("api.shop.mesh.", RecordType::A)).await;
-    assert_eq!(line(&answer), "NoError [7 A 240.0.0.1]");
-    let answer = over_tcp(address, &query("example.org.", RecordType::A)).await;
-    assert_eq!(line(&answer), "YXDomain []");
+    let response = over_tcp(address, &query("api.shop.mesh.", RecordType::A)).await;
+    assert_eq!(summary(&response), "NoError [7 A 240.0.0.1]");
+    let response = over_tcp(address, &query("example.org.", RecordType::A)).await;
+    assert_eq!(summary(&response), "YXDomain []");
     tasks.stop().await;
 }
 
 #[tokio::test]
-async fn addresses_of_a_family_that_is_not_redirected_are_not_told() {
-    let world = World::new().await;
+async fn addresses_of_an_unredirected_family_are_omitted() {
+    let world = Fixture::new().await;
     world
         .server
         .set("host/api.shop", &host(&["240.0.0.1", "fd00::1"]));
-    let life = world.start();
-    let (tasks, _endings) = tasks();
-    let (told, resolvers) = (vec![life.xds.clone()], Resolvers::given(Vec::new()));
-    let address = serve_redirected(&["240.0.0.0/4"], told, resolvers, &tasks).await;
+    let proxy = world.start();
+    let (tasks, _exits) = tasks();
+    let (clients, resolvers) = (
+        vec![proxy.xds.clone()],
+        DnsUpstreams::from_addresses(Vec::new()),
+    );
+    let address = serve_redirected(&["240.0.0.0/4"], clients, resolvers, &tasks).await;
     for (kind, expected) in [
         (RecordType::A, "NoError [7 A 240.0.0.1]"),
         (RecordType::AAAA, "NoError [] +soa"),
     ] {
-        let answer = over_udp(address, &query("api.shop.mesh.", kind)).await;
-        assert_eq!(line(&answer), expected, "for {kind}");
+        let response = over_udp(address, &query("api.shop.mesh.", kind)).await;
+        assert_eq!(summary(&response), expected, "for {kind}");
     }
     tasks.stop().await;
 }
 
 #[tokio::test]
-async fn a_slow_answer_keeps_back_none_behind_it_on_a_connection() {
+async fn slow_response_does_not_block_pipelined_queries() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let resolvers = Resolvers::given(vec![silent.local_addr().unwrap()]);
-    let (tasks, _endings) = tasks();
+    let resolvers = DnsUpstreams::from_addresses(vec![silent.local_addr().unwrap()]);
+    let (tasks, _exits) = tasks();
     let address = serve(Vec::new(), resolvers, &tasks).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     for name in ["example.org.", "mesh."] {
@@ -358,84 +379,84 @@ async fn a_slow_answer_keeps_back_none_behind_it_on_a_connection() {
 }
 
 #[tokio::test]
-async fn a_question_that_is_too_long_ends_its_connection() {
-    let (tasks, _endings) = tasks();
-    let address = serve(Vec::new(), Resolvers::given(Vec::new()), &tasks).await;
+async fn oversized_query_closes_its_connection() {
+    let (tasks, _exits) = tasks();
+    let address = serve(Vec::new(), DnsUpstreams::from_addresses(Vec::new()), &tasks).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let mut packet = query("mesh.", RecordType::A).to_vec().unwrap();
     packet.resize(usize::from(u16::MAX), 0);
     stream.write_u16(u16::MAX).await.unwrap();
     // It may end before all of this is sent.
     stream.write_all(&packet).await.ok();
-    let answer = timeout(Duration::from_secs(10), stream.read_u16());
-    assert!(answer.await.unwrap().is_err());
+    let response = timeout(Duration::from_secs(10), stream.read_u16());
+    assert!(response.await.unwrap().is_err());
     tasks.stop().await;
 }
 
 #[tokio::test]
-async fn without_a_control_plane_an_unknown_name_is_servfail_and_a_known_one_is_answered() {
-    let world = World::new().await;
+async fn without_control_plane_cached_names_resolve_and_others_servfail() {
+    let world = Fixture::new().await;
     world.server.set("host/api.shop", &host(&["240.0.0.1"]));
-    let life = world.start();
-    let (tasks, _endings) = tasks();
-    let resolvers = Resolvers::given(Vec::new());
-    let address = serve(vec![life.xds.clone()], resolvers, &tasks).await;
+    let proxy = world.start();
+    let (tasks, _exits) = tasks();
+    let resolvers = DnsUpstreams::from_addresses(Vec::new());
+    let address = serve(vec![proxy.xds.clone()], resolvers, &tasks).await;
     let known = query("api.shop.mesh.", RecordType::A);
     assert_eq!(
-        line(&over_udp(address, &known).await),
+        summary(&over_udp(address, &known).await),
         "NoError [7 A 240.0.0.1]"
     );
     drop(world);
-    let mut status = life.xds.status();
+    let mut status = proxy.xds.status();
     let lost = status.wait_for(|status| status.controller.is_none());
     timeout(Duration::from_secs(10), lost)
         .await
         .unwrap()
         .unwrap();
     assert_eq!(
-        line(&over_udp(address, &known).await),
+        summary(&over_udp(address, &known).await),
         "NoError [7 A 240.0.0.1]"
     );
     let unknown = query("db.shop.mesh.", RecordType::A);
-    assert_eq!(line(&over_udp(address, &unknown).await), "ServFail []");
-    let elsewhere = query("example.org.", RecordType::A);
-    assert_eq!(line(&over_udp(address, &elsewhere).await), "ServFail []");
+    assert_eq!(summary(&over_udp(address, &unknown).await), "ServFail []");
+    let external = query("example.org.", RecordType::A);
+    assert_eq!(summary(&over_udp(address, &external).await), "ServFail []");
     tasks.stop().await;
 }
 
 #[tokio::test]
-async fn a_workload_that_has_lost_its_controllers_does_not_speak_for_the_others() {
-    let knows = async |xds: &Xds, name: &str| {
+async fn disconnected_workloads_config_is_only_a_fallback() {
+    let assert_resolves = async |xds: &XdsHandle, name: &str| {
         let known = xds.host(name, Instant::now() + Duration::from_secs(10));
-        assert!(matches!(known.await, Answer::Found(_)), "{name}");
+        assert!(matches!(known.await, XdsLookup::Found(_)), "{name}");
     };
-    let before = World::new().await;
+    let before = Fixture::new().await;
     before.server.set("host/api.shop", &host(&["240.0.0.1"]));
     let mut other = host(&["240.0.0.3"]);
     other.name = "host/own.shop".into();
     before.server.set("host/own.shop", &other);
-    let alone = before.start();
-    knows(&alone.xds, "api.shop").await;
-    knows(&alone.xds, "own.shop").await;
+    let stale = before.start();
+    assert_resolves(&stale.xds, "api.shop").await;
+    assert_resolves(&stale.xds, "own.shop").await;
     drop(before);
 
-    let world = World::new().await;
+    let world = Fixture::new().await;
     world.server.set("host/api.shop", &host(&["240.0.0.2"]));
-    let life = world.start();
-    knows(&life.xds, "api.shop").await;
-    let (tasks, _endings) = tasks();
-    let told = vec![alone.xds.clone(), life.xds.clone()];
-    let address = serve(told, Resolvers::given(Vec::new()), &tasks).await;
-    let is_alone = || alone.xds.is_alone().then_some(());
-    eventually("the loss of all controllers", is_alone).await;
+    let proxy = world.start();
+    assert_resolves(&proxy.xds, "api.shop").await;
+    let (tasks, _exits) = tasks();
+    let clients = vec![stale.xds.clone(), proxy.xds.clone()];
+    let address = serve(clients, DnsUpstreams::from_addresses(Vec::new()), &tasks).await;
+    let is_stale = || stale.xds.is_disconnected().then_some(());
+    eventually("the loss of all controllers", is_stale).await;
     let table = [
         ("api.shop.mesh.", "NoError [7 A 240.0.0.2]"),
         ("own.shop.mesh.", "NoError [7 A 240.0.0.3]"),
         ("db.shop.mesh.", "NXDomain [] +soa"),
     ];
     for (name, expected) in table {
-        let answer = over_udp(address, &query(name, RecordType::A)).await;
-        assert_eq!(line(&answer), expected, "for {name}");
+        let response = over_udp(address, &query(name, RecordType::A)).await;
+        assert_eq!(summary(&response), expected, "for {name}");
     }
     tasks.stop().await;
 }

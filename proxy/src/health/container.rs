@@ -1,9 +1,9 @@
 //! The probes of a pod's containers: the kubelet calls the proxy, which probes the application.
 
-use super::probe::{self, Failure};
+use super::probe::{self, HealthCheckError};
 use super::targets::ProbeTargets;
 use super::{grpc, kubelet};
-use crate::config::{ContainerProbe, Question, Workload};
+use crate::config::{ContainerProbe, ProbeAction, WorkloadConfig};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 /// The prefix of a probe's path, before the container's name and the probe's kind.
-const PATH: &str = "/probe/";
+const PATH_PREFIX: &str = "/probe/";
 /// How long before the kubelet's timeout the proxy gives up, so that it can still respond.
-const HEAD_START: Duration = Duration::from_millis(20);
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(20);
 /// The status for a failure that has no HTTP error status, such as a refused connection.
 const UNAVAILABLE: u16 = 503;
 
@@ -28,10 +28,10 @@ pub struct ProbeFailure {
     pub reason: Arc<str>,
 }
 
-impl From<Failure> for ProbeFailure {
-    fn from(failure: Failure) -> Self {
+impl From<HealthCheckError> for ProbeFailure {
+    fn from(failure: HealthCheckError) -> Self {
         let status = match failure {
-            Failure::Status(status @ 400..) => status,
+            HealthCheckError::Status(status @ 400..) => status,
             _ => UNAVAILABLE,
         };
         let reason = failure.to_string().into();
@@ -43,12 +43,12 @@ type ProbeResult = Result<(), ProbeFailure>;
 
 /// The configured probes, by `<container>/<kind>`.
 #[derive(Debug, Default)]
-pub struct Probes {
-    all: BTreeMap<String, Arc<Probe>>,
+pub struct ContainerProbes {
+    by_path: BTreeMap<String, Arc<ProbeRunner>>,
 }
 
 #[derive(Debug)]
-struct Probe {
+struct ProbeRunner {
     config: ContainerProbe,
     targets: Arc<ProbeTargets>,
     /// The probe in flight. Concurrent callers share its result, so that they cannot flood the
@@ -57,16 +57,16 @@ struct Probe {
     last_result: Mutex<ProbeResult>,
 }
 
-impl Probes {
+impl ContainerProbes {
     /// Creates the probes of the containers of `workload`.
-    pub fn new(workload: &Workload, has_envoy: bool, configured: &[ContainerProbe]) -> Self {
-        Self::with_targets(ProbeTargets::of(workload, has_envoy), configured)
+    pub fn new(workload: &WorkloadConfig, has_envoy: bool, configured: &[ContainerProbe]) -> Self {
+        Self::with_targets(ProbeTargets::from_workload(workload, has_envoy), configured)
     }
 
     fn with_targets(targets: ProbeTargets, configured: &[ContainerProbe]) -> Self {
         let targets = Arc::new(targets);
         let probe = |config: &ContainerProbe| {
-            let probe = Probe {
+            let probe = ProbeRunner {
                 config: config.clone(),
                 targets: targets.clone(),
                 in_flight: Mutex::default(),
@@ -76,18 +76,18 @@ impl Probes {
             (name, Arc::new(probe))
         };
         Self {
-            all: configured.iter().map(probe).collect(),
+            by_path: configured.iter().map(probe).collect(),
         }
     }
 
     /// Runs the probe that `path` names. Returns `None` if there is no such probe.
-    pub fn ask(&self, path: &str) -> Option<impl Future<Output = ProbeResult> + Send + use<>> {
-        let probe = self.all.get(path.strip_prefix(PATH)?)?;
+    pub fn run(&self, path: &str) -> Option<impl Future<Output = ProbeResult> + Send + use<>> {
+        let probe = self.by_path.get(path.strip_prefix(PATH_PREFIX)?)?;
         Some(probe.join_or_start())
     }
 }
 
-impl Probe {
+impl ProbeRunner {
     fn join_or_start(self: &Arc<Self>) -> Shared<BoxFuture<'static, ProbeResult>> {
         let in_flight = self.in_flight.lock();
         let mut in_flight = in_flight.unwrap_or_else(PoisonError::into_inner);
@@ -100,10 +100,10 @@ impl Probe {
     }
 
     async fn run(self: Arc<Self>) -> ProbeResult {
-        let limit = self.config.timeout.saturating_sub(HEAD_START);
+        let limit = self.config.timeout.saturating_sub(TIMEOUT_MARGIN);
         let checked = check(&self.config.question, &self.targets);
         let result = tokio::time::timeout(limit, checked).await;
-        let result = result.unwrap_or(Err(Failure::Timeout(limit)));
+        let result = result.unwrap_or(Err(HealthCheckError::Timeout(limit)));
         let result = result.map_err(ProbeFailure::from);
         self.log_change(&result);
         result
@@ -125,15 +125,15 @@ impl Probe {
     }
 }
 
-async fn check(question: &Question, targets: &ProbeTargets) -> Result<(), Failure> {
-    match question {
-        Question::Http(question) => kubelet::http(question, targets).await,
-        Question::Tcp { port } => probe::tcp(&targets.resolve(*port)[..]).await,
-        Question::Grpc { port, service } => {
+async fn check(action: &ProbeAction, targets: &ProbeTargets) -> Result<(), HealthCheckError> {
+    match action {
+        ProbeAction::Http(action) => kubelet::http(action, targets).await,
+        ProbeAction::Tcp { port } => probe::tcp(&targets.resolve(*port)[..]).await,
+        ProbeAction::Grpc { port, service } => {
             let mut result = Ok(());
             for address in targets.resolve(*port) {
                 result = grpc::check(address, service).await;
-                if !matches!(result, Err(Failure::Connect(_))) {
+                if !matches!(result, Err(HealthCheckError::Connect(_))) {
                     break;
                 }
             }

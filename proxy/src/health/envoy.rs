@@ -10,65 +10,67 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 /// From one look to the next, and for one. Who is asked on the own host answers at once, or is busy.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ports' health as callers find it: none serves once the Envoy that has listened at these places does not any more. One that was never seen is not judged.
 pub fn behind_envoy(
-    places: Vec<SocketAddr>,
+    addresses: Vec<SocketAddr>,
     mut application: watch::Receiver<PortHealth>,
     tasks: &Tasks,
 ) -> watch::Receiver<PortHealth> {
     let initial = application.borrow_and_update().clone();
     let (health, receiver) = watch::channel(initial);
     let stopping = tasks.stopping();
-    tasks.vital("Envoy health check", async move {
+    tasks.spawn_vital("Envoy health check", async move {
         tokio::select! {
             () = stopping.cancelled() => {}
-            () = keep(places, application, health) => {}
+            () = monitor(addresses, application, health) => {}
         }
     });
     receiver
 }
 
-async fn keep(
-    places: Vec<SocketAddr>,
+async fn monitor(
+    addresses: Vec<SocketAddr>,
     mut application: watch::Receiver<PortHealth>,
     health: watch::Sender<PortHealth>,
 ) {
-    let (mut was_there, mut is_gone) = (false, false);
+    let (mut was_seen, mut is_gone) = (false, false);
     loop {
-        let listens = listens(&places).await;
-        was_there |= listens;
-        let was_gone = std::mem::replace(&mut is_gone, was_there && !listens);
+        let listening = is_listening(&addresses).await;
+        was_seen |= listening;
+        let was_gone = std::mem::replace(&mut is_gone, was_seen && !listening);
         match (was_gone, is_gone) {
             (false, true) => warn!(
-                ?places,
+                places = ?addresses,
                 "Envoy stopped listening; marking the workload unhealthy"
             ),
-            (true, false) => info!(?places, "Envoy is listening again"),
+            (true, false) => info!(places = ?addresses, "Envoy is listening again"),
             _ => {}
         }
-        let mut now = application.borrow_and_update().clone();
+        let mut current = application.borrow_and_update().clone();
         if is_gone {
-            now.values_mut().for_each(|one| *one = Health::Unhealthy);
+            current
+                .values_mut()
+                .for_each(|state| *state = Health::Unhealthy);
         }
-        health.send_if_modified(|told| {
-            let is_new = *told != now;
-            *told = now;
+        health.send_if_modified(|published| {
+            let is_new = *published != current;
+            *published = current;
             is_new
         });
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = sleep(CHECK_INTERVAL) => {}
             Ok(()) = application.changed() => {}
         }
     }
 }
 
 /// Whether anybody does at one of these. Who is slow to answer is there.
-async fn listens(places: &[SocketAddr]) -> bool {
-    for place in places {
-        let asked = timeout(LOOK, TcpStream::connect(place)).await;
-        if !matches!(asked, Ok(Err(_))) {
+async fn is_listening(addresses: &[SocketAddr]) -> bool {
+    for address in addresses {
+        let result = timeout(CHECK_INTERVAL, TcpStream::connect(address)).await;
+        if !matches!(result, Ok(Err(_))) {
             return true;
         }
     }
@@ -80,30 +82,31 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::supervise::tasks;
-    use crate::testing::pair::free;
+    use crate::testing::pair::free_address;
     use tokio::net::TcpListener;
 
     /// Waits until this is said of the one port.
-    async fn until(seen: &mut watch::Receiver<PortHealth>, expected: Health) {
-        let told = seen.wait_for(|all| all[&80] == expected);
-        let told = timeout(Duration::from_secs(20), told).await;
-        assert!(told.is_ok(), "never {expected:?}");
+    async fn wait_for_health(receiver: &mut watch::Receiver<PortHealth>, expected: Health) {
+        let reached = receiver.wait_for(|ports| ports[&80] == expected);
+        let reached = timeout(Duration::from_secs(20), reached).await;
+        assert!(reached.is_ok(), "never {expected:?}");
     }
 
     #[tokio::test]
-    async fn no_port_serves_while_its_envoy_is_gone() {
-        let envoy = free();
-        let (application, told) = watch::channel(PortHealth::from([(80, Health::Unknown)]));
-        let (tasks, _endings) = tasks();
-        let mut seen = behind_envoy(vec![envoy], told, &tasks);
+    async fn all_ports_are_unhealthy_while_envoy_is_down() {
+        let envoy = free_address();
+        let (application, application_health) =
+            watch::channel(PortHealth::from([(80, Health::Unknown)]));
+        let (tasks, _exits) = tasks();
+        let mut receiver = behind_envoy(vec![envoy], application_health, &tasks);
         application.send_replace(PortHealth::from([(80, Health::Healthy)]));
-        until(&mut seen, Health::Healthy).await;
+        wait_for_health(&mut receiver, Health::Healthy).await;
         let listener = TcpListener::bind(envoy).await.unwrap();
         listener.accept().await.unwrap();
         drop(listener);
-        until(&mut seen, Health::Unhealthy).await;
+        wait_for_health(&mut receiver, Health::Unhealthy).await;
         let _listener = TcpListener::bind(envoy).await.unwrap();
-        until(&mut seen, Health::Healthy).await;
+        wait_for_health(&mut receiver, Health::Healthy).await;
         tasks.stop().await;
     }
 }

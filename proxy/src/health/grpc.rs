@@ -1,7 +1,7 @@
 //! gRPC's own health question, `grpc.health.v1.Health/Check`, over plain HTTP/2. Two messages of one field each stand here:
 //! <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
 
-use super::probe::Failure;
+use super::probe::HealthCheckError;
 use prost::Message;
 use std::net::SocketAddr;
 use tonic::client::Grpc;
@@ -12,32 +12,32 @@ use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
 /// The answer is one number.
-const ANSWER: usize = 1_024;
+const MAX_RESPONSE_SIZE: usize = 1_024;
 
 #[derive(Clone, PartialEq, Message)]
-struct Question {
+struct HealthCheckRequest {
     #[prost(string, tag = "1")]
     service: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Answer {
-    #[prost(enumeration = "State", tag = "1")]
+struct HealthCheckResponse {
+    #[prost(enumeration = "ServingStatus", tag = "1")]
     status: i32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-enum State {
+enum ServingStatus {
     Unknown = 0,
     Serving = 1,
     NotServing = 2,
     ServiceUnknown = 3,
 }
 
-impl State {
+impl ServingStatus {
     /// As gRPC's own tools write it.
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "UNKNOWN",
             Self::Serving => "SERVING",
@@ -48,29 +48,33 @@ impl State {
 }
 
 /// The application says `SERVING` of `service`. A connection of its own for each question: that it accepts one is part of it.
-pub(super) async fn check(address: SocketAddr, service: &str) -> Result<(), Failure> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(Failure::Connect)?;
-    let channel = endpoint.connect().await.map_err(Failure::Connect)?;
-    let mut client = Grpc::new(channel).max_decoding_message_size(ANSWER);
-    client.ready().await.map_err(Failure::Connect)?;
-    let question = Question {
+pub(super) async fn check(address: SocketAddr, service: &str) -> Result<(), HealthCheckError> {
+    let endpoint =
+        Endpoint::from_shared(format!("http://{address}")).map_err(HealthCheckError::Connect)?;
+    let channel = endpoint
+        .connect()
+        .await
+        .map_err(HealthCheckError::Connect)?;
+    let mut client = Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
+    client.ready().await.map_err(HealthCheckError::Connect)?;
+    let request = HealthCheckRequest {
         service: service.to_owned(),
     };
-    let codec: ProstCodec<Question, Answer> = ProstCodec::default();
+    let codec: ProstCodec<HealthCheckRequest, HealthCheckResponse> = ProstCodec::default();
     let method = PathAndQuery::from_static(METHOD);
-    let asked = client.unary(Request::new(question), method, codec).await;
-    let answer = asked.map_err(|status| refused(&status, service))?;
-    match answer.into_inner().status() {
-        State::Serving => Ok(()),
-        other => Err(Failure::NotServing(other.word())),
+    let result = client.unary(Request::new(request), method, codec).await;
+    let response = result.map_err(|status| to_failure(&status, service))?;
+    match response.into_inner().status() {
+        ServingStatus::Serving => Ok(()),
+        other => Err(HealthCheckError::NotServing(other.as_str())),
     }
 }
 
-fn refused(status: &Status, service: &str) -> Failure {
+fn to_failure(status: &Status, service: &str) -> HealthCheckError {
     match status.code() {
-        Code::Unimplemented => Failure::NoHealthService,
-        Code::NotFound => Failure::NoSuchService(service.to_owned()),
-        code => Failure::Refused {
+        Code::Unimplemented => HealthCheckError::NoHealthService,
+        Code::NotFound => HealthCheckError::NoSuchService(service.to_owned()),
+        code => HealthCheckError::Rpc {
             code,
             text: status.message().to_owned(),
         },
@@ -95,26 +99,26 @@ mod tests {
 
     /// A health service as gRPC's libraries have it: it knows some services, and says what it is told of them.
     #[derive(Clone)]
-    struct Health(Arc<HashMap<&'static str, i32>>);
+    struct FakeHealth(Arc<HashMap<&'static str, i32>>);
 
-    impl NamedService for Health {
+    impl NamedService for FakeHealth {
         const NAME: &'static str = "grpc.health.v1.Health";
     }
 
-    impl UnaryService<Question> for Health {
-        type Response = Answer;
-        type Future = std::future::Ready<Result<Response<Answer>, Status>>;
+    impl UnaryService<HealthCheckRequest> for FakeHealth {
+        type Response = HealthCheckResponse;
+        type Future = std::future::Ready<Result<Response<HealthCheckResponse>, Status>>;
 
-        fn call(&mut self, request: Request<Question>) -> Self::Future {
-            let known = self.0.get(request.get_ref().service.as_str());
-            std::future::ready(match known {
-                Some(status) => Ok(Response::new(Answer { status: *status })),
+        fn call(&mut self, request: Request<HealthCheckRequest>) -> Self::Future {
+            let status = self.0.get(request.get_ref().service.as_str());
+            std::future::ready(match status {
+                Some(status) => Ok(Response::new(HealthCheckResponse { status: *status })),
                 None => Err(Status::not_found("unknown service")),
             })
         }
     }
 
-    impl Service<http::Request<Body>> for Health {
+    impl Service<http::Request<Body>> for FakeHealth {
         type Response = http::Response<Body>;
         type Error = Infallible;
         type Future =
@@ -133,7 +137,8 @@ mod tests {
                 if request.uri().path() != METHOD {
                     return Ok(Status::unimplemented("no such method").into_http());
                 }
-                let codec: ProstCodec<Answer, Question> = ProstCodec::default();
+                let codec: ProstCodec<HealthCheckResponse, HealthCheckRequest> =
+                    ProstCodec::default();
                 Ok(Server::new(codec).unary(health, request).await)
             })
         }
@@ -154,14 +159,14 @@ mod tests {
 
     #[tokio::test]
     async fn only_serving_is_healthy() {
-        let known = [
+        let statuses = [
             ("", 1),
             ("shop.Orders", 2),
             ("shop.Old", 0),
             ("shop.New", 9),
         ];
         let (address, incoming) = listen().await;
-        let health = Health(Arc::new(known.into()));
+        let health = FakeHealth(Arc::new(statuses.into()));
         let server = Transport::builder().add_service(health);
         tokio::spawn(server.serve_with_incoming(incoming));
         for (service, expected) in [
@@ -180,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_application_without_the_health_service_is_named_as_such() {
+    async fn missing_health_service_is_reported() {
         let (address, incoming) = listen().await;
         let server = Transport::builder().add_routes(Routes::default());
         tokio::spawn(server.serve_with_incoming(incoming));
@@ -190,14 +195,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_is_not_healthy() {
+    async fn refused_connection_is_unhealthy() {
         let (address, incoming) = listen().await;
         drop(incoming);
-        let found = outcome(address, "").await;
+        let actual = outcome(address, "").await;
         assert!(
-            found.starts_with("cannot reach the application: "),
-            "{found}"
+            actual.starts_with("cannot reach the application: "),
+            "{actual}"
         );
-        assert!(found.contains("refused"), "{found}");
+        assert!(actual.contains("refused"), "{actual}");
     }
 }

@@ -5,23 +5,23 @@
 mod exchange;
 mod tls;
 
-use super::probe::Failure;
+use super::probe::HealthCheckError;
 use super::targets::ProbeTargets;
-use crate::config::{HttpQuestion, Scheme};
+use crate::config::{HttpGetAction, ProbeScheme};
 use http::header::{ACCEPT, HOST, LOCATION, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use std::io;
 use tokio::net::TcpStream;
 
 /// How many redirects are followed.
-const REDIRECTS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 /// Programs know probes by how this begins.
-const AGENT: &str = "kube-probe/1 (maille-proxy)";
+const PROBE_USER_AGENT: &str = "kube-probe/1 (maille-proxy)";
 
 /// Where the next request goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
-    scheme: Scheme,
+struct ProbeUrl {
+    scheme: ProbeScheme,
     host: String,
     port: u16,
     /// With its query.
@@ -29,52 +29,55 @@ struct Place {
 }
 
 /// Runs the probe, following redirects.
-pub(super) async fn http(question: &HttpQuestion, targets: &ProbeTargets) -> Result<(), Failure> {
-    let mut place = Place {
-        scheme: question.scheme,
-        host: match question.host.as_str() {
+pub(super) async fn http(
+    probe: &HttpGetAction,
+    targets: &ProbeTargets,
+) -> Result<(), HealthCheckError> {
+    let mut url = ProbeUrl {
+        scheme: probe.scheme,
+        host: match probe.host.as_str() {
             "" => targets.primary().to_string(),
             host => host.to_owned(),
         },
-        port: question.port,
-        path: question.path.clone(),
+        port: probe.port,
+        path: probe.path.clone(),
     };
-    for _ in 0..=REDIRECTS {
-        let response = place.ask(question, targets).await?;
+    for _ in 0..=MAX_REDIRECTS {
+        let response = url.send(probe, targets).await?;
         let status = response.status();
         if !(200..=399).contains(&status.as_u16()) {
-            return Err(Failure::Status(status.as_u16()));
+            return Err(HealthCheckError::Status(status.as_u16()));
         }
-        let next = match follows(status) {
+        let next = match is_redirect(status) {
             true => response.headers().get(LOCATION),
             false => None,
         };
         // Whoever sends elsewhere is there; where that is, is not asked.
-        match next.and_then(|next| place.redirected(next.to_str().ok()?)) {
-            Some(next) => place = next,
+        match next.and_then(|next| url.redirect_target(next.to_str().ok()?)) {
+            Some(next) => url = next,
             None => return Ok(()),
         }
     }
-    Err(Failure::Redirects(REDIRECTS))
+    Err(HealthCheckError::Redirects(MAX_REDIRECTS))
 }
 
-fn follows(status: StatusCode) -> bool {
+fn is_redirect(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-impl Place {
-    async fn ask(
+impl ProbeUrl {
+    async fn send(
         &self,
-        question: &HttpQuestion,
+        probe: &HttpGetAction,
         targets: &ProbeTargets,
-    ) -> Result<Response<()>, Failure> {
-        let stream = if question.host.is_empty() {
+    ) -> Result<Response<()>, HealthCheckError> {
+        let stream = if probe.host.is_empty() {
             TcpStream::connect(&targets.resolve(self.port)[..]).await?
         } else {
             TcpStream::connect((self.host.as_str(), self.port)).await?
         };
-        let request = self.request(question)?;
-        if self.scheme == Scheme::Http {
+        let request = self.request(probe)?;
+        if self.scheme == ProbeScheme::Http {
             return exchange::http1(stream, request).await;
         }
         let stream = tls::connect(&self.host, stream).await?;
@@ -85,7 +88,7 @@ impl Place {
         }
     }
 
-    fn request(&self, question: &HttpQuestion) -> Result<Request<()>, Failure> {
+    fn request(&self, probe: &HttpGetAction) -> Result<Request<()>, HealthCheckError> {
         let mut request = Request::get(&self.path)
             .body(())
             .map_err(io::Error::other)?;
@@ -93,8 +96,8 @@ impl Place {
         let host = HeaderValue::try_from(self.authority()).map_err(io::Error::other)?;
         headers.insert(HOST, host);
         headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
-        headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        for (name, value) in &question.headers {
+        headers.insert(USER_AGENT, HeaderValue::from_static(PROBE_USER_AGENT));
+        for (name, value) in &probe.headers {
             headers.insert(name, value.clone());
         }
         Ok(request)
@@ -108,7 +111,7 @@ impl Place {
     }
 
     /// Where `location` leads. None: to another host, or nowhere.
-    fn redirected(&self, location: &str) -> Option<Self> {
+    fn redirect_target(&self, location: &str) -> Option<Self> {
         let location = location.split('#').next()?;
         let absolute = match location.strip_prefix("//") {
             Some(rest) => format!("{}://{rest}", self.scheme.name()),
@@ -121,18 +124,18 @@ impl Place {
                 ..self.clone()
             });
         }
-        let to: Uri = absolute.parse().ok()?;
-        let (scheme, port) = match to.scheme_str()? {
-            "http" => (Scheme::Http, 80),
-            "https" => (Scheme::Https, 443),
+        let uri: Uri = absolute.parse().ok()?;
+        let (scheme, port) = match uri.scheme_str()? {
+            "http" => (ProbeScheme::Http, 80),
+            "https" => (ProbeScheme::Https, 443),
             _ => return None,
         };
-        let host = to.host()?.trim_start_matches('[').trim_end_matches(']');
+        let host = uri.host()?.trim_start_matches('[').trim_end_matches(']');
         (host == self.host).then(|| Self {
             scheme,
             host: host.to_owned(),
-            port: to.port_u16().unwrap_or(port),
-            path: to
+            port: uri.port_u16().unwrap_or(port),
+            path: uri
                 .path_and_query()
                 .map_or("/", |path| path.as_str())
                 .to_owned(),
@@ -141,13 +144,13 @@ impl Place {
 
     /// A path as seen from the one that was asked for.
     fn resolve(&self, path: &str) -> String {
-        let here = self.path.split('?').next().unwrap_or("/");
+        let base = self.path.split('?').next().unwrap_or("/");
         match path.chars().next() {
             Some('/') => path.to_owned(),
-            Some('?') | None => format!("{here}{path}"),
+            Some('?') | None => format!("{base}{path}"),
             Some(_) => {
-                let folder = here.rfind('/').map_or("/", |last| &here[..=last]);
-                format!("{folder}{path}")
+                let directory = base.rfind('/').map_or("/", |last| &base[..=last]);
+                format!("{directory}{path}")
             }
         }
     }

@@ -9,11 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
 /// More than any status line.
-const STATUS_LINE: usize = 1_024;
+const MAX_STATUS_LINE: usize = 1_024;
 
 /// The application does not serve.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum HealthCheckError {
     #[error("cannot reach the application: {0}")]
     Io(#[from] io::Error),
     #[error("the application returned status {0}")]
@@ -24,7 +24,7 @@ pub(super) enum Failure {
     Redirects(usize),
     #[error("timed out after {0:?}")]
     Timeout(Duration),
-    #[error("cannot reach the application: {}", innermost(.0))]
+    #[error("cannot reach the application: {}", root_cause(.0))]
     Connect(tonic::transport::Error),
     #[error("the gRPC health status is {0}")]
     NotServing(&'static str),
@@ -33,15 +33,15 @@ pub(super) enum Failure {
     #[error("the gRPC health service does not know the service {0:?}")]
     NoSuchService(String),
     #[error("the gRPC health check failed: {text} ({code:?})")]
-    Refused { code: tonic::Code, text: String },
+    Rpc { code: tonic::Code, text: String },
     #[error("cannot start the command: {0}")]
     Start(io::Error),
-    #[error("the command failed with {status}{}{said}", if .said.is_empty() { "" } else { "; output: " })]
-    Exit { status: ExitStatus, said: String },
+    #[error("the command failed with {status}{}{output}", if .output.is_empty() { "" } else { "; output: " })]
+    Exit { status: ExitStatus, output: String },
 }
 
 /// tonic says "transport error"; what happened stands at the end of its causes.
-fn innermost(error: &tonic::transport::Error) -> String {
+fn root_cause(error: &tonic::transport::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -52,13 +52,13 @@ fn innermost(error: &tonic::transport::Error) -> String {
 }
 
 /// A connection is accepted.
-pub(super) async fn tcp(address: impl ToSocketAddrs) -> Result<(), Failure> {
+pub(super) async fn tcp(address: impl ToSocketAddrs) -> Result<(), HealthCheckError> {
     TcpStream::connect(address).await?;
     Ok(())
 }
 
 /// `GET path` is answered with 200 to 399.
-pub(super) async fn http(address: SocketAddr, path: &str) -> Result<(), Failure> {
+pub(super) async fn http(address: SocketAddr, path: &str) -> Result<(), HealthCheckError> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!(
         "GET {path} HTTP/1.1\r\nhost: {address}\r\nuser-agent: maille-proxy\r\nconnection: close\r\n\r\n"
@@ -66,23 +66,23 @@ pub(super) async fn http(address: SocketAddr, path: &str) -> Result<(), Failure>
     stream.write_all(request.as_bytes()).await?;
     let mut line = Vec::new();
     while !line.contains(&b'\n') {
-        if line.len() > STATUS_LINE || stream.read_buf(&mut line).await? == 0 {
-            return Err(Failure::NotHttp);
+        if line.len() > MAX_STATUS_LINE || stream.read_buf(&mut line).await? == 0 {
+            return Err(HealthCheckError::NotHttp);
         }
     }
-    match status(&line).ok_or(Failure::NotHttp)? {
+    match parse_status(&line).ok_or(HealthCheckError::NotHttp)? {
         200..=399 => Ok(()),
-        other => Err(Failure::Status(other)),
+        other => Err(HealthCheckError::Status(other)),
     }
 }
 
-fn status(line: &[u8]) -> Option<u16> {
+fn parse_status(line: &[u8]) -> Option<u16> {
     let line = line.split(|byte| *byte == b'\n').next()?;
-    let mut words = str::from_utf8(line).ok()?.split_ascii_whitespace();
-    words
+    let mut fields = str::from_utf8(line).ok()?.split_ascii_whitespace();
+    fields
         .next()
         .filter(|version| version.starts_with("HTTP/1."))?;
-    words.next()?.parse().ok()
+    fields.next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -92,27 +92,27 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// The outcome of one HTTP check against an application that answers so.
-    async fn check(answer: &'static str, expected: &str) {
+    async fn check(response: &'static str, expected: &str) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let application = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = vec![0; 1024];
             let length = stream.read(&mut request).await.unwrap();
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&request[..length]).into_owned()
         });
         let outcome = match http(address, "/up?x=1").await {
             Ok(()) => "healthy".to_owned(),
             Err(failure) => failure.to_string(),
         };
-        assert_eq!(outcome, expected, "for {answer:?}");
+        assert_eq!(outcome, expected, "for {response:?}");
         let request = application.await.unwrap();
         assert!(request.starts_with("GET /up?x=1 HTTP/1.1\r\nhost: 127.0.0.1:"));
     }
 
     #[tokio::test]
-    async fn the_status_decides() {
+    async fn status_code_determines_health() {
         check("HTTP/1.1 200 OK\r\n\r\n", "healthy").await;
         check("HTTP/1.0 302 Found\r\n\r\n", "healthy").await;
         check(
@@ -125,11 +125,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_that_nobody_listens_on_is_not_healthy() {
+    async fn closed_port_is_unhealthy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         assert!(tcp(address).await.is_ok());
         drop(listener);
-        assert!(matches!(tcp(address).await, Err(Failure::Io(_))));
+        assert!(matches!(tcp(address).await, Err(HealthCheckError::Io(_))));
     }
 }

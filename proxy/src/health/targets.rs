@@ -3,7 +3,7 @@
 //! A probe that reached the application at any other address could report a pod as ready while
 //! every request to it fails.
 
-use crate::config::Workload;
+use crate::config::WorkloadConfig;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 const LOOPBACK: [IpAddr; 2] = [
@@ -21,7 +21,7 @@ pub(super) struct ProbeTargets {
 }
 
 impl ProbeTargets {
-    pub(super) fn of(workload: &Workload, has_envoy: bool) -> Self {
+    pub(super) fn from_workload(workload: &WorkloadConfig, has_envoy: bool) -> Self {
         let mut addresses = workload.addresses.clone();
         if has_envoy {
             // Unlike Maille's proxy, Envoy does not fall back to the other IP family.

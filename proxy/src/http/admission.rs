@@ -12,12 +12,12 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The slots of each connection, so that a hung server cannot starve the requests to others. This
 /// is the smallest stream limit that RFC 9113 §6.5.2 recommends.
-const OWN_SLOTS: usize = 100;
+const RESERVED_SLOTS: usize = 100;
 /// The shared slots suffice for this many connections at their stream limit.
 const FULL_CONNECTIONS: usize = 2;
 /// How long a request may wait. The bodies of waiting requests can fill the flow-control window
 /// that the admitted ones need, so the wait must end.
-const WAIT_LIMIT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slots that the HTTP/2 connections of one workload and worker share. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -34,31 +34,31 @@ impl SharedSlots {
 /// The slots that one connection can use.
 #[derive(Debug)]
 pub(super) struct Admission {
-    own: Semaphore,
+    reserved: Semaphore,
     shared: SharedSlots,
 }
 
 impl Admission {
     pub(super) fn new(shared: SharedSlots) -> Self {
         Self {
-            own: Semaphore::new(OWN_SLOTS),
+            reserved: Semaphore::new(RESERVED_SLOTS),
             shared,
         }
     }
 
     /// Takes a slot if one is free.
     pub(super) fn try_admit(&self) -> Option<SemaphorePermit<'_>> {
-        let own = self.own.try_acquire();
-        own.or_else(|_| self.shared.0.try_acquire()).ok()
+        let reserved = self.reserved.try_acquire();
+        reserved.or_else(|_| self.shared.0.try_acquire()).ok()
     }
 
     /// Waits for a slot.
     pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>, Failure> {
         tokio::select! {
             biased;
-            Ok(slot) = self.own.acquire() => Ok(slot),
+            Ok(slot) = self.reserved.acquire() => Ok(slot),
             Ok(slot) = self.shared.0.acquire() => Ok(slot),
-            () = tokio::time::sleep(WAIT_LIMIT) => Err(Failure::OutOfCapacity),
+            () = tokio::time::sleep(WAIT_TIMEOUT) => Err(Failure::OutOfCapacity),
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
-use super::headers::{FORWARDED_FOR, forget_caller};
-use super::replay::Replay;
-use super::response_guard::{Watch, size};
-use super::tee::Copied;
+use super::headers::{FORWARDED_FOR, strip_xfcc};
+use super::replay::RetryBody;
+use super::response_guard::{ResponseGuard, data_len};
+use super::tee::TeeBody;
 use crate::http1::FIELD_NAMES;
-use crate::transport::{Receive, StreamLease};
+use crate::transport::{RecvBody, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::HeaderMap;
@@ -30,7 +30,7 @@ pub enum BodyError {
     Http2(#[from] h2::Error),
     /// The request is being sent again, from its beginning.
     #[error("the request is being retried")]
-    SentAnew,
+    Superseded,
     /// The route's time is over.
     #[error("the route timeout expired during the response")]
     TimedOut,
@@ -38,19 +38,19 @@ pub enum BodyError {
 
 impl BodyError {
     /// Whether the client has given the exchange up: this proxy resets a stream that it opened only where the request breaks off.
-    pub(super) fn of_client(&self) -> bool {
+    pub(super) fn is_client_abort(&self) -> bool {
         matches!(self, Self::Http2(error)
             if error.is_reset() && !error.is_remote() && !error.is_library())
     }
 
     /// How a gRPC answer ends that breaks off so. None: its server has reset the stream, and the reason goes on.
-    fn trailers(&self) -> Option<HeaderMap> {
+    fn grpc_trailers(&self) -> Option<HeaderMap> {
         let failure = match self {
             Self::Http2(error) if error.is_reset() => return None,
             Self::TimedOut => Failure::Timeout,
             _ => Failure::Reset,
         };
-        Some(failure.trailers(&self.to_string()))
+        Some(failure.grpc_trailers(&self.to_string()))
     }
 }
 
@@ -59,12 +59,12 @@ impl BodyError {
 pub struct Body {
     source: Source,
     /// Whether it ends with a status where it breaks off.
-    grpc: bool,
+    is_grpc: bool,
     strips_field_names: bool,
     strips_forged_trailers: bool,
-    watch: Option<Box<Watch>>,
+    guard: Option<Box<ResponseGuard>>,
     /// Where its bytes are counted.
-    counted: Option<Counter>,
+    counter: Option<Counter>,
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ enum Source {
     Full(Bytes),
     Http1(Incoming),
     Http2 {
-        receive: Receive,
+        receive: RecvBody,
         /// The count of the stream, where this proxy opened it.
         _lease: Option<StreamLease>,
         /// Cancels the rest of the request, which would keep an abandoned stream open.
@@ -81,16 +81,16 @@ enum Source {
     },
     /// The bytes after an upgrade. There are none if the sender is dropped.
     Deferred(oneshot::Receiver<Body>),
-    Replay(Replay),
-    Copied(Box<Copied>),
+    Replay(RetryBody),
+    Tee(Box<TeeBody>),
     /// All of it is there.
-    Copy(mpsc::UnboundedReceiver<Frame<Bytes>>),
-    Begun(Box<Begun>),
+    Buffered(mpsc::UnboundedReceiver<Frame<Bytes>>),
+    Peeked(Box<Peeked>),
 }
 
 /// A body of which something has come.
 #[derive(Debug)]
-struct Begun {
+struct Peeked {
     first: Option<Result<Frame<Bytes>, BodyError>>,
     rest: Body,
 }
@@ -111,21 +111,21 @@ impl Body {
     }
 
     /// What comes on an HTTP/2 stream.
-    pub fn http2(stream: Receive) -> Self {
-        Self::of_stream(stream, None, None)
+    pub fn http2(stream: RecvBody) -> Self {
+        Self::from_stream(stream, None, None)
     }
 
     /// What comes on a stream that this proxy opened.
-    pub(super) fn http2_of(
-        stream: Receive,
+    pub(super) fn http2_response(
+        stream: RecvBody,
         lease: StreamLease,
         upload: Option<oneshot::Sender<()>>,
     ) -> Self {
-        Self::of_stream(stream, Some(lease), upload)
+        Self::from_stream(stream, Some(lease), upload)
     }
 
-    fn of_stream(
-        receive: Receive,
+    fn from_stream(
+        receive: RecvBody,
         lease: Option<StreamLease>,
         upload: Option<oneshot::Sender<()>>,
     ) -> Self {
@@ -148,47 +148,47 @@ impl Body {
         Source::Deferred(body).into()
     }
 
-    pub(super) fn replay(replay: Replay) -> Self {
+    pub(super) fn replay(replay: RetryBody) -> Self {
         Source::Replay(replay).into()
     }
 
-    pub(super) fn copied(copied: Copied) -> Self {
-        Source::Copied(Box::new(copied)).into()
+    pub(super) fn tee(tee: TeeBody) -> Self {
+        Source::Tee(Box::new(tee)).into()
     }
 
-    pub(super) fn copy(frames: mpsc::UnboundedReceiver<Frame<Bytes>>) -> Self {
-        Source::Copy(frames).into()
+    pub(super) fn buffered(frames: mpsc::UnboundedReceiver<Frame<Bytes>>) -> Self {
+        Source::Buffered(frames).into()
     }
 
     /// The same once its beginning is there, or the time is over. One that ends with nothing in it is empty from then on.
-    pub(super) async fn begun(mut self, limit: Duration) -> Self {
-        let Ok(first) = tokio::time::timeout(limit, self.frame()).await else {
+    pub(super) async fn peek(mut self, timeout: Duration) -> Self {
+        let Ok(first) = tokio::time::timeout(timeout, self.frame()).await else {
             return self;
         };
-        let is_nothing = |frame: &Frame<Bytes>| frame.data_ref().is_some_and(Bytes::is_empty);
+        let is_empty = |frame: &Frame<Bytes>| frame.data_ref().is_some_and(Bytes::is_empty);
         match first {
             None => Self::empty(),
-            Some(Ok(frame)) if is_nothing(&frame) && self.is_end_stream() => Self::empty(),
-            first => Source::Begun(Box::new(Begun { first, rest: self })).into(),
+            Some(Ok(frame)) if is_empty(&frame) && self.is_end_stream() => Self::empty(),
+            first => Source::Peeked(Box::new(Peeked { first, rest: self })).into(),
         }
     }
 
     /// What it ends with where it is empty and all of it has come. Nothing is waited for.
-    pub fn trailers_at_once(&mut self) -> Option<&HeaderMap> {
+    pub fn peek_trailers(&mut self) -> Option<&HeaderMap> {
         if let Some(Some(first)) = self.frame().now_or_never() {
             let rest = std::mem::replace(self, Self::empty());
             let first = Some(first);
-            *self = Source::Begun(Box::new(Begun { first, rest })).into();
+            *self = Source::Peeked(Box::new(Peeked { first, rest })).into();
         }
-        let Source::Begun(begun) = &self.source else {
+        let Source::Peeked(peeked) = &self.source else {
             return None;
         };
-        begun.first.as_ref()?.as_ref().ok()?.trailers_ref()
+        peeked.first.as_ref()?.as_ref().ok()?.trailers_ref()
     }
 
     /// That of a gRPC answer: it has a status in any case.
-    pub(super) fn with_status(mut self) -> Self {
-        self.grpc = true;
+    pub(super) fn with_grpc_status(mut self) -> Self {
+        self.is_grpc = true;
         self
     }
 
@@ -207,20 +207,20 @@ impl Body {
             trailers.remove(FIELD_NAMES);
         }
         if self.strips_forged_trailers {
-            forget_caller(trailers);
+            strip_xfcc(trailers);
             trailers.remove(FORWARDED_FOR);
         }
     }
 
     /// Watched over by `watch` until its end.
-    pub fn watched(mut self, watch: Watch) -> Self {
-        self.watch = Some(Box::new(watch));
+    pub fn with_guard(mut self, guard: ResponseGuard) -> Self {
+        self.guard = Some(Box::new(guard));
         self
     }
 
     /// Counts its bytes in `counter` as they are read.
-    pub fn count_in(&mut self, counter: &Counter) {
-        self.counted = Some(counter.clone());
+    pub fn set_counter(&mut self, counter: &Counter) {
+        self.counter = Some(counter.clone());
     }
 
     fn poll_source(
@@ -249,11 +249,11 @@ impl Body {
                 ready!(self.poll_source(context))
             }
             Source::Replay(replay) => ready!(replay.poll_frame(context)),
-            Source::Copied(copied) => ready!(copied.poll_frame(context)),
-            Source::Copy(frames) => frames.try_recv().ok().map(Ok),
-            Source::Begun(begun) => match begun.first.take() {
+            Source::Tee(tee) => ready!(tee.poll_frame(context)),
+            Source::Buffered(frames) => frames.try_recv().ok().map(Ok),
+            Source::Peeked(peeked) => match peeked.first.take() {
                 Some(first) => Some(first),
-                None => ready!(Pin::new(&mut begun.rest).poll_frame(context)),
+                None => ready!(Pin::new(&mut peeked.rest).poll_frame(context)),
             },
         })
     }
@@ -263,11 +263,11 @@ impl From<Source> for Body {
     fn from(source: Source) -> Self {
         Self {
             source,
-            grpc: false,
+            is_grpc: false,
             strips_field_names: false,
             strips_forged_trailers: false,
-            watch: None,
-            counted: None,
+            guard: None,
+            counter: None,
         }
     }
 }
@@ -280,30 +280,30 @@ impl http_body::Body for Body {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let watch = self.watch.as_mut();
-        let mut frame = match watch.is_some_and(|watch| watch.poll_deadline(context)) {
+        let guard = self.guard.as_mut();
+        let mut frame = match guard.is_some_and(|guard| guard.poll_deadline(context)) {
             true => Some(Err(BodyError::TimedOut)),
             false => ready!(self.poll_source(context)),
         };
         if let Some(trailers) = frame.iter_mut().flatten().find_map(Frame::trailers_mut) {
             self.filter_trailers(trailers);
         }
-        if let Some(watch) = &mut self.watch {
-            watch.saw(frame.as_ref());
+        if let Some(guard) = &mut self.guard {
+            guard.on_frame(frame.as_ref());
         }
-        if let (Some(counter), Some(Ok(frame))) = (&self.counted, &frame) {
-            counter.inc_by(size(frame));
+        if let (Some(counter), Some(Ok(frame))) = (&self.counter, &frame) {
+            counter.inc_by(data_len(frame));
         }
         let trailers = match &frame {
-            Some(Err(error)) if self.grpc => error.trailers(),
+            Some(Err(error)) if self.is_grpc => error.grpc_trailers(),
             _ => None,
         };
         let Some(trailers) = trailers else {
             return Poll::Ready(frame);
         };
         let last = Some(Ok(Frame::trailers(trailers)));
-        if let Some(watch) = &mut self.watch {
-            watch.saw(last.as_ref());
+        if let Some(guard) = &mut self.guard {
+            guard.on_frame(last.as_ref());
         }
         Poll::Ready(last)
     }
@@ -316,9 +316,9 @@ impl http_body::Body for Body {
             Source::Http2 { receive, .. } => receive.is_end_stream(),
             Source::Deferred(_) => false,
             Source::Replay(replay) => replay.is_end_stream(),
-            Source::Copied(copied) => copied.is_end_stream(),
-            Source::Copy(frames) => frames.is_empty(),
-            Source::Begun(begun) => begun.first.is_none() && begun.rest.is_end_stream(),
+            Source::Tee(tee) => tee.is_end_stream(),
+            Source::Buffered(frames) => frames.is_empty(),
+            Source::Peeked(peeked) => peeked.first.is_none() && peeked.rest.is_end_stream(),
         }
     }
 
@@ -328,8 +328,8 @@ impl http_body::Body for Body {
             Source::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Source::Http1(incoming) => incoming.size_hint(),
             Source::Http2 { receive, .. } => receive.size_hint(),
-            Source::Copied(copied) => copied.size_hint(),
-            Source::Deferred(_) | Source::Replay(_) | Source::Copy(_) | Source::Begun(_) => {
+            Source::Tee(tee) => tee.size_hint(),
+            Source::Deferred(_) | Source::Replay(_) | Source::Buffered(_) | Source::Peeked(_) => {
                 SizeHint::default()
             }
         }
@@ -338,12 +338,12 @@ impl http_body::Body for Body {
 
 impl Drop for Body {
     fn drop(&mut self) {
-        let watched = self.watch.as_ref();
-        if watched.is_some_and(|watch| watch.may_be_unfinished())
+        let guard = self.guard.as_ref();
+        if guard.is_some_and(|guard| guard.may_be_unfinished())
             && !http_body::Body::is_end_stream(self)
-            && let Some(watch) = &mut self.watch
+            && let Some(guard) = &mut self.guard
         {
-            watch.unfinished();
+            guard.on_cancel();
         }
         if let Source::Http2 {
             receive, upload, ..

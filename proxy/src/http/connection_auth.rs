@@ -1,7 +1,7 @@
 //! Logins that hold for a connection and not for one request (NTLM, Negotiate): what the proxy connects to the application for
 //! such a client must serve no other (RFC 4559 §6).
 
-use super::pool::{Pool, Pooled};
+use super::pool::{Http1Pool, Pooled};
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, Request};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -10,70 +10,77 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 const SCHEMES: [&str; 2] = ["NTLM", "Negotiate"];
 
 /// Connections, each with the pool that identifies its server.
-type Connections = Vec<(Arc<Pool>, Pooled)>;
+type PinnedConnections = Vec<(Arc<Http1Pool>, Pooled)>;
 
 /// In a request's extensions: its client logs in, or has done so, on the connection that it came on. Keeps the applications'
 /// connections that are this client's alone, and ends them with its own.
 #[derive(Debug, Clone, Default)]
-pub struct Login(Arc<Mutex<Connections>>);
+pub struct ConnectionAuth(Arc<Mutex<PinnedConnections>>);
 
-impl Login {
+impl ConnectionAuth {
     /// Marks a request that came on a client's connection. `own` is empty until there is a login on that.
-    pub(super) fn mark<B>(request: &mut Request<B>, own: &OnceLock<Self>) {
-        let login = match logs_in(request.headers()) {
-            true => Some(own.get_or_init(Self::default)),
-            false => own.get(),
+    pub(super) fn mark<B>(request: &mut Request<B>, slot: &OnceLock<Self>) {
+        let auth = match uses_connection_auth(request.headers()) {
+            true => Some(slot.get_or_init(Self::default)),
+            false => slot.get(),
         };
-        if let Some(login) = login {
-            request.extensions_mut().insert(login.clone());
+        if let Some(auth) = auth {
+            request.extensions_mut().insert(auth.clone());
         }
     }
 
     /// That of a request. Where nobody knows which others are of the same client, it is this one's alone, and its connection ends
     /// with it.
-    pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
+    pub(super) fn from_request<B>(request: &Request<B>) -> Option<Self> {
         let marked = request.extensions().get::<Self>().cloned();
-        marked.or_else(|| logs_in(request.headers()).then(Self::default))
+        marked.or_else(|| uses_connection_auth(request.headers()).then(Self::default))
     }
 
     /// Returns whether the client has an open connection to the server of `pool`.
-    pub(super) fn has_connection(&self, pool: &Arc<Pool>) -> bool {
+    pub(super) fn has_connection(&self, pool: &Arc<Http1Pool>) -> bool {
         self.position(pool).1.is_some()
     }
 
     /// Takes the client's connection to the server of `pool`.
-    pub(super) fn take(&self, pool: &Arc<Pool>) -> Option<Pooled> {
-        let (mut kept, position) = self.position(pool);
-        Some(kept.swap_remove(position?).1)
+    pub(super) fn take(&self, pool: &Arc<Http1Pool>) -> Option<Pooled> {
+        let (mut connections, position) = self.position(pool);
+        Some(connections.swap_remove(position?).1)
     }
 
     /// Keeps a connection for the client's next request.
-    pub(super) fn keep(&self, pool: Arc<Pool>, connection: Pooled) {
-        self.kept().push((pool, connection));
+    pub(super) fn put(&self, pool: Arc<Http1Pool>, connection: Pooled) {
+        self.lock().push((pool, connection));
     }
 
     /// Also drops the closed connections, because endpoints come and go.
-    fn position(&self, pool: &Arc<Pool>) -> (MutexGuard<'_, Connections>, Option<usize>) {
-        let mut kept = self.kept();
-        kept.retain(|(_, (connection, _))| connection.is_usable());
-        let position = kept.iter().position(|(own, _)| Arc::ptr_eq(own, pool));
-        (kept, position)
+    fn position(
+        &self,
+        pool: &Arc<Http1Pool>,
+    ) -> (MutexGuard<'_, PinnedConnections>, Option<usize>) {
+        let mut connections = self.lock();
+        connections.retain(|(_, (connection, _))| connection.is_usable());
+        let position = connections
+            .iter()
+            .position(|(owner, _)| Arc::ptr_eq(owner, pool));
+        (connections, position)
     }
 
-    fn kept(&self) -> MutexGuard<'_, Connections> {
+    fn lock(&self) -> MutexGuard<'_, PinnedConnections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Whether a request logs in the connection that it is sent on.
-fn logs_in(headers: &HeaderMap) -> bool {
-    let own = headers.get_all(AUTHORIZATION).into_iter();
-    let mut credentials = own.chain(headers.get_all(PROXY_AUTHORIZATION));
+fn uses_connection_auth(headers: &HeaderMap) -> bool {
+    let authorization = headers.get_all(AUTHORIZATION).into_iter();
+    let mut credentials = authorization.chain(headers.get_all(PROXY_AUTHORIZATION));
     credentials.any(|value| {
-        let words = value.as_bytes().trim_ascii_start();
-        let scheme = words.split(u8::is_ascii_whitespace).next();
-        let is = |known: &str| scheme.is_some_and(|one| one.eq_ignore_ascii_case(known.as_bytes()));
-        SCHEMES.into_iter().any(is)
+        let bytes = value.as_bytes().trim_ascii_start();
+        let scheme = bytes.split(u8::is_ascii_whitespace).next();
+        let is_scheme = |known: &str| {
+            scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(known.as_bytes()))
+        };
+        SCHEMES.into_iter().any(is_scheme)
     })
 }
 
@@ -84,11 +91,11 @@ mod tests {
     use http::{HeaderName, HeaderValue};
 
     #[test]
-    fn only_some_schemes_log_a_connection_in() {
+    fn only_ntlm_and_negotiate_authenticate_a_connection() {
         let check = |name: HeaderName, credentials: &'static str, expected: bool| {
             let mut headers = HeaderMap::new();
             headers.insert(name, HeaderValue::from_static(credentials));
-            assert_eq!(logs_in(&headers), expected, "{credentials}");
+            assert_eq!(uses_connection_auth(&headers), expected, "{credentials}");
         };
         check(AUTHORIZATION, "NTLM TlRMTVNTUAAB", true);
         check(AUTHORIZATION, "negotiate YIIJ", true);
@@ -99,21 +106,21 @@ mod tests {
     }
 
     #[test]
-    fn a_connections_requests_are_one_logins_from_the_first_credentials_on() {
-        let own = OnceLock::new();
+    fn requests_share_auth_state_after_the_first_credentials() {
+        let slot = OnceLock::new();
         let marked = |credentials: Option<&'static str>| {
             let mut request = Request::new(());
             if let Some(credentials) = credentials {
                 let credentials = HeaderValue::from_static(credentials);
                 request.headers_mut().insert(AUTHORIZATION, credentials);
             }
-            Login::mark(&mut request, &own);
-            request.extensions().get::<Login>().cloned()
+            ConnectionAuth::mark(&mut request, &slot);
+            request.extensions().get::<ConnectionAuth>().cloned()
         };
         assert!(marked(None).is_none());
         assert!(marked(Some("Basic bnRsbTpudGxt")).is_none());
-        let login = marked(Some("NTLM TlRMTVNTUAAB")).unwrap();
+        let auth = marked(Some("NTLM TlRMTVNTUAAB")).unwrap();
         let next = marked(None).unwrap();
-        assert!(Arc::ptr_eq(&login.0, &next.0));
+        assert!(Arc::ptr_eq(&auth.0, &next.0));
     }
 }

@@ -12,17 +12,17 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 /// A request of another site's script, where that may see the answer.
 #[derive(Debug)]
-pub struct CrossOrigin<'a> {
+pub struct CorsRequest<'a> {
     cors: &'a Cors,
     origin: HeaderValue,
 }
 
-impl<'a> CrossOrigin<'a> {
+impl<'a> CorsRequest<'a> {
     /// None: the route says nothing of it, it is no such request, or its site is not allowed.
-    pub fn of(cors: Option<&'a Cors>, headers: &HeaderMap) -> Option<Self> {
+    pub fn from_headers(cors: Option<&'a Cors>, headers: &HeaderMap) -> Option<Self> {
         let (cors, origin) = (cors?, headers.get(ORIGIN)?);
         let text = origin.to_str().ok()?;
-        let allowed = cors.origins.iter().any(|test| test.passes(text));
+        let allowed = cors.origins.iter().any(|matcher| matcher.matches(text));
         allowed.then(|| Self {
             cors,
             origin: origin.clone(),
@@ -30,11 +30,11 @@ impl<'a> CrossOrigin<'a> {
     }
 
     /// Lets the script see an answer.
-    pub fn tell(&self, headers: &mut HeaderMap) {
+    pub fn add_headers(&self, headers: &mut HeaderMap) {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin.clone());
         if self.cors.credentials {
-            let yes = HeaderValue::from_static("true");
-            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, yes);
+            let value = HeaderValue::from_static("true");
+            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, value);
         }
         if let Some(exposed) = &self.cors.expose {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
@@ -44,26 +44,27 @@ impl<'a> CrossOrigin<'a> {
 
 /// The answer to a browser that asks whether it may send a request, which the application does not hear of. Without leave it says nothing.
 pub fn preflight(cors: Option<&Cors>, request: &Parts) -> Option<Response<Body>> {
-    let (cors, asked) = (cors?, &request.headers);
-    let asks = request.method == Method::OPTIONS
-        && asked.contains_key(ORIGIN)
-        && asked.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-    if !asks {
+    let (cors, request_headers) = (cors?, &request.headers);
+    let is_preflight = request.method == Method::OPTIONS
+        && request_headers.contains_key(ORIGIN)
+        && request_headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+    if !is_preflight {
         return None;
     }
     let mut response = Response::new(Body::empty());
-    if CrossOrigin::of(Some(cors), asked).is_some() {
+    if CorsRequest::from_headers(Some(cors), request_headers).is_some() {
         let headers = response.headers_mut();
-        let mut allow = |name: HeaderName, told: &Option<HeaderValue>, wanted: HeaderName| {
-            // `*` would mean a header of that name where there are credentials.
-            let value = match told {
-                Some(told) if told == "*" => asked.get(wanted),
-                told => told.as_ref(),
+        let mut allow =
+            |name: HeaderName, configured: &Option<HeaderValue>, requested: HeaderName| {
+                // `*` would mean a header of that name where there are credentials.
+                let value = match configured {
+                    Some(configured) if configured == "*" => request_headers.get(requested),
+                    configured => configured.as_ref(),
+                };
+                if let Some(value) = value {
+                    headers.insert(name, value.clone());
+                }
             };
-            if let Some(value) = value {
-                headers.insert(name, value.clone());
-            }
-        };
         allow(
             ACCESS_CONTROL_ALLOW_METHODS,
             &cors.methods,
@@ -85,59 +86,64 @@ pub fn preflight(cors: Option<&Cors>, request: &Parts) -> Option<Response<Body>>
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::snapshot::TextTest;
+    use crate::snapshot::StringMatch;
     use http::Request;
 
-    fn cors(all: bool) -> Cors {
+    fn cors(allow_all: bool) -> Cors {
         let value = |text| Some(HeaderValue::from_static(text));
         Cors {
-            origins: vec![TextTest::Exact("https://shop.example".into())],
-            credentials: all,
-            methods: value(if all { "*" } else { "PUT, DELETE" }),
-            headers: value(if all { "*" } else { "x-a" }),
+            origins: vec![StringMatch::Exact("https://shop.example".into())],
+            credentials: allow_all,
+            methods: value(if allow_all { "*" } else { "PUT, DELETE" }),
+            headers: value(if allow_all { "*" } else { "x-a" }),
             expose: value("x-b"),
             max_age: value("5"),
         }
     }
 
     /// What a preflight's answer and any other say, in a line each; none where there is no preflight.
-    fn check(all: bool, request: &str, expected: [Option<&str>; 2]) {
-        let mut words = request.split(' ');
-        let mut built = Request::builder().method(words.next().unwrap());
-        for header in words {
+    fn check(allow_all: bool, request: &str, expected: [Option<&str>; 2]) {
+        let mut fields = request.split(' ');
+        let mut builder = Request::builder().method(fields.next().unwrap());
+        for header in fields {
             let (name, value) = header.split_once('=').unwrap();
-            built = built.header(name, value);
+            builder = builder.header(name, value);
         }
-        let (parts, ()) = built.body(()).unwrap().into_parts();
+        let (parts, ()) = builder.body(()).unwrap().into_parts();
         let line = |headers: &HeaderMap| {
-            let mut found: Vec<_> = headers
+            let mut pairs: Vec<_> = headers
                 .iter()
                 .map(|(name, value)| {
                     let name = name.as_str().trim_start_matches("access-control-");
                     format!("{name}={}", value.to_str().unwrap())
                 })
                 .collect();
-            found.sort();
-            found.join("; ")
+            pairs.sort();
+            pairs.join("; ")
         };
-        let cors = cors(all);
-        let told = preflight(Some(&cors), &parts).map(|mut response| {
-            if let Some(crossing) = CrossOrigin::of(Some(&cors), &parts.headers) {
-                crossing.tell(response.headers_mut());
+        let cors = cors(allow_all);
+        let preflight_line = preflight(Some(&cors), &parts).map(|mut response| {
+            if let Some(cors_request) = CorsRequest::from_headers(Some(&cors), &parts.headers) {
+                cors_request.add_headers(response.headers_mut());
             }
             line(response.headers())
         });
-        let other = CrossOrigin::of(Some(&cors), &parts.headers).map(|crossing| {
-            let mut headers = HeaderMap::new();
-            crossing.tell(&mut headers);
-            line(&headers)
-        });
-        assert_eq!([told.as_deref(), other.as_deref()], expected, "{request}");
+        let response_line =
+            CorsRequest::from_headers(Some(&cors), &parts.headers).map(|cors_request| {
+                let mut headers = HeaderMap::new();
+                cors_request.add_headers(&mut headers);
+                line(&headers)
+            });
+        assert_eq!(
+            [preflight_line.as_deref(), response_line.as_deref()],
+            expected,
+            "{request}"
+        );
     }
 
     #[test]
-    fn a_site_is_told_what_it_may() {
-        let own = "allow-origin=https://shop.example; expose-headers=x-b";
+    fn only_allowed_origins_get_cors_headers() {
+        let expected = "allow-origin=https://shop.example; expose-headers=x-b";
         check(
             false,
             "OPTIONS origin=https://shop.example access-control-request-method=PUT",
@@ -145,18 +151,18 @@ mod tests {
                 Some(
                     "allow-headers=x-a; allow-methods=PUT, DELETE; allow-origin=https://shop.example; expose-headers=x-b; max-age=5",
                 ),
-                Some(own),
+                Some(expected),
             ],
         );
         check(
             false,
             "GET origin=https://shop.example access-control-request-method=PUT",
-            [None, Some(own)],
+            [None, Some(expected)],
         );
         check(
             false,
             "OPTIONS origin=https://shop.example",
-            [None, Some(own)],
+            [None, Some(expected)],
         );
         check(
             false,
@@ -171,8 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn where_everything_is_allowed_the_answer_says_what_was_asked_for() {
-        let own = "allow-credentials=true; allow-origin=https://shop.example; expose-headers=x-b";
+    fn wildcard_echoes_the_requested_method_and_headers() {
+        let expected =
+            "allow-credentials=true; allow-origin=https://shop.example; expose-headers=x-b";
         check(
             true,
             "OPTIONS origin=https://shop.example access-control-request-method=PUT access-control-request-headers=x-c",
@@ -180,7 +187,7 @@ mod tests {
                 Some(
                     "allow-credentials=true; allow-headers=x-c; allow-methods=PUT; allow-origin=https://shop.example; expose-headers=x-b; max-age=5",
                 ),
-                Some(own),
+                Some(expected),
             ],
         );
         check(
@@ -190,7 +197,7 @@ mod tests {
                 Some(
                     "allow-credentials=true; allow-methods=PUT; allow-origin=https://shop.example; expose-headers=x-b; max-age=5",
                 ),
-                Some(own),
+                Some(expected),
             ],
         );
     }

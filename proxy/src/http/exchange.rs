@@ -3,16 +3,16 @@
 //! A request is never sent again here. Only the client's sidecar decides on retries.
 
 use super::body::Body;
-use super::failure::{Failure, Unserved};
+use super::failure::{ExchangeError, Failure};
 use super::interim::Interim;
 use super::large_heads::content_size;
-use super::matching::is_target;
+use super::matching::is_valid_target;
 use super::mesh::{self, FromHttp2};
 use super::upgrade::Upgrade;
 use crate::config::HttpLimits;
 use crate::supervise::Tasks;
 use crate::tls::Revision;
-use crate::transport::{self, DialError, Peer, SendError, Server, StreamLease};
+use crate::transport::{self, DialError, Http2Pool, SendBodyError, ServerKind, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::client::{ResponseFuture, SendRequest};
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The number of connections that may turn out to be closing before one takes the request.
-const LEASES: usize = 4;
+const MAX_LEASE_ATTEMPTS: usize = 4;
 
 /// Sends a request to `peer`. `port` is the target port if the peer is a sidecar.
 ///
@@ -34,24 +34,24 @@ const LEASES: usize = 4;
 /// `may_fail_over` is called while the peer does not respond to probes. If it returns true, the
 /// request fails with [`Failure::Reset`].
 pub async fn exchange<Q>(
-    peer: &Arc<Peer>,
-    limit: Duration,
+    peer: &Arc<Http2Pool>,
+    timeout: Duration,
     tasks: &Tasks,
     port: Option<&HeaderValue>,
     request: Request<Body>,
     queue: impl Fn() -> Result<Q, Failure>,
     may_fail_over: impl Fn() -> bool,
-) -> Result<Response<Body>, Unserved> {
+) -> Result<Response<Body>, ExchangeError> {
     // HTTP/2 cannot express it. The peer would reset the stream, and get the blame.
-    if !is_target(request.uri(), request.method()) {
+    if !is_valid_target(request.uri(), request.method()) {
         return Err(Failure::BadRequest.into());
     }
-    let (lease, send) = match ready(peer, limit, queue).await {
+    let (lease, send) = match acquire_stream(peer, timeout, queue).await {
         Ok(ready) => ready,
-        Err(failure) => return Err(Unserved::Unsent(Box::new(request), failure)),
+        Err(failure) => return Err(ExchangeError::Unsent(Box::new(request), failure)),
     };
-    let mut exchange = Exchange::start(&lease, send, port, request, peer.limits())?;
-    let silent = async {
+    let mut exchange = H2Exchange::start(&lease, send, port, request, peer.limits())?;
+    let unresponsive = async {
         lease.silent().await;
         while !may_fail_over() {
             lease.silent().await;
@@ -60,7 +60,7 @@ pub async fn exchange<Q>(
     let response = tokio::select! {
         biased;
         response = poll_fn(|context| exchange.poll(context)) => response?,
-        () = silent => return Err(Failure::Reset.into()),
+        () = unresponsive => return Err(Failure::Reset.into()),
     };
     // The body continues after the response has begun, as in a gRPC stream.
     let upload = exchange.sending.map(|sending| {
@@ -74,21 +74,21 @@ pub async fn exchange<Q>(
         cancel
     });
     let (parts, stream) = response.into_parts();
-    let body = Body::http2_of(lease.receive(stream), lease, upload);
+    let body = Body::http2_response(lease.receive(stream), lease, upload);
     Ok(Response::from_parts(parts, body))
 }
 
 /// A request whose head has been sent.
-struct Exchange {
-    server: Server,
+struct H2Exchange {
+    server: ServerKind,
     limits: HttpLimits,
     response: ResponseFuture,
-    sending: Option<transport::Send<Body>>,
+    sending: Option<transport::SendBody<Body>>,
     interim: Option<Interim>,
     upgrade: Option<Upgrade>,
 }
 
-impl Exchange {
+impl H2Exchange {
     fn start(
         lease: &StreamLease,
         mut send: SendRequest<Bytes>,
@@ -101,29 +101,29 @@ impl Exchange {
         let mut upgrade = parts.extensions.remove::<Upgrade>();
         // An upgrade is only an offer. Drop one that would make the request itself fail.
         let is_harmful = |upgrade: &mut Upgrade| match server {
-            Server::Proxy(Revision::Current) => false,
-            Server::Proxy(Revision::Original) => parts.method == Method::HEAD,
-            Server::Other => parts.method == Method::HEAD || upgrade.is_optional(),
+            ServerKind::Proxy(Revision::Current) => false,
+            ServerKind::Proxy(Revision::Original) => parts.method == Method::HEAD,
+            ServerKind::Other => parts.method == Method::HEAD || upgrade.is_optional(),
         };
         if upgrade.take_if(is_harmful).is_some() {
             body = Body::empty();
         }
-        if server != Server::Proxy(Revision::Current) {
+        if server != ServerKind::Proxy(Revision::Current) {
             body.strip_field_names();
         }
         if let Some(FromHttp2(pings)) = parts.extensions.get() {
             lease.follow_pings(pings);
         }
         let interim = parts.extensions.remove();
-        mesh::depart(&mut parts, server, port, upgrade.as_ref())?;
+        mesh::prepare_request(&mut parts, server, port, upgrade.as_ref())?;
         let is_empty = body.is_end_stream();
         let sent = send.send_request(Request::from_parts(parts, ()), is_empty);
-        let (response, stream) = sent.map_err(|error| failure(&error))?;
+        let (response, stream) = sent.map_err(|error| classify_h2_error(&error))?;
         Ok(Self {
             server,
             limits,
             response,
-            sending: (!is_empty).then(|| transport::Send::new(stream, body, Reason::CANCEL)),
+            sending: (!is_empty).then(|| transport::SendBody::new(stream, body, Reason::CANCEL)),
             interim,
             upgrade,
         })
@@ -137,12 +137,12 @@ impl Exchange {
             }
         }
         if let Poll::Ready(response) = self.response.poll_unpin(context) {
-            return Poll::Ready(self.restore(response.map_err(|error| failure(&error))?));
+            return Poll::Ready(self.restore(response.map_err(|error| classify_h2_error(&error))?));
         }
         if let Some(Poll::Ready(sent)) = self.sending.as_mut().map(|it| it.poll_unpin(context)) {
             self.sending = None;
             // Any other error also reaches the response.
-            if let Err(SendError::Body(error)) = sent {
+            if let Err(SendBodyError::Body(error)) = sent {
                 tracing::debug!(error, "cannot read the request body");
                 return Poll::Ready(Err(Failure::BadRequest));
             }
@@ -162,19 +162,19 @@ impl Exchange {
 }
 
 /// Returns a connection that takes one more stream.
-async fn ready<Q>(
-    peer: &Arc<Peer>,
-    limit: Duration,
+async fn acquire_stream<Q>(
+    peer: &Arc<Http2Pool>,
+    timeout: Duration,
     queue: impl Fn() -> Result<Q, Failure>,
 ) -> Result<(StreamLease, SendRequest<Bytes>), Failure> {
-    for _ in 0..LEASES {
-        let lease = match peer.ready() {
+    for _ in 0..MAX_LEASE_ATTEMPTS {
+        let lease = match peer.try_lease() {
             Some(lease) => lease,
             None => {
-                let _held = queue()?;
-                peer.lease(limit)
+                let _queued = queue()?;
+                peer.lease(timeout)
                     .await
-                    .map_err(|error| unreachable(&error))?
+                    .map_err(|error| classify_dial_error(&error))?
             }
         };
         let mut send = lease.send();
@@ -183,11 +183,11 @@ async fn ready<Q>(
         }
         lease.close();
     }
-    Err(Failure::Unseen)
+    Err(Failure::Unprocessed)
 }
 
 /// Classifies a failure to connect.
-pub(super) fn unreachable(error: &DialError) -> Failure {
+pub(super) fn classify_dial_error(error: &DialError) -> Failure {
     match error {
         DialError::Tls { .. } | DialError::NoCertificate => Failure::Tls,
         // Another endpoint may have capacity.
@@ -199,12 +199,12 @@ pub(super) fn unreachable(error: &DialError) -> Failure {
     }
 }
 
-fn failure(error: &h2::Error) -> Failure {
+fn classify_h2_error(error: &h2::Error) -> Failure {
     match error.reason() {
         Some(Reason::REFUSED_STREAM) => Failure::Refused,
         // Only the streams after the last one that a GOAWAY names get this (RFC 9113 §6.8).
-        Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Failure::Unseen,
-        Some(reason) if u32::from(reason) == transport::UNSEEN => Failure::Unseen,
+        Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Failure::Unprocessed,
+        Some(reason) if u32::from(reason) == transport::UNPROCESSED => Failure::Unprocessed,
         // `h2` has found the response malformed or too large.
         Some(Reason::PROTOCOL_ERROR) if error.is_reset() && error.is_library() => {
             Failure::BadResponse

@@ -10,7 +10,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 /// Names the failure, on every answer that the proxy makes itself.
-pub(super) const ERROR: HeaderName = HeaderName::from_static("maille-error");
+pub(super) const ERROR_HEADER: HeaderName = HeaderName::from_static("maille-error");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
@@ -34,7 +34,7 @@ pub enum Failure {
     /// The endpoint refused the stream before it looked at it.
     Refused,
     /// The endpoint ended its connection, and had not looked at the stream by then.
-    Unseen,
+    Unprocessed,
     /// The exchange broke off before the response.
     Reset,
     /// The route's timeout, or the last try's.
@@ -59,25 +59,25 @@ pub enum Failure {
 
 /// How an answer that the proxy makes itself must look.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Asked {
+pub struct ResponseStyle {
     /// As a gRPC status.
-    pub grpc: bool,
+    pub is_grpc: bool,
     /// Without a body.
-    pub head: bool,
+    pub is_head: bool,
 }
 
-impl Asked {
+impl ResponseStyle {
     /// By this request.
-    pub fn of<B>(request: &Request<B>) -> Self {
+    pub fn from_request<B>(request: &Request<B>) -> Self {
         Self {
-            grpc: is_grpc(request.headers()),
-            head: request.method() == Method::HEAD,
+            is_grpc: is_grpc(request.headers()),
+            is_head: request.method() == Method::HEAD,
         }
     }
 
     /// The response as it was asked for.
-    pub fn fit(self, mut response: Response<Body>) -> Response<Body> {
-        if self.head {
+    pub fn apply(self, mut response: Response<Body>) -> Response<Body> {
+        if self.is_head {
             *response.body_mut() = Body::empty();
         }
         response
@@ -86,14 +86,14 @@ impl Asked {
 
 /// A request without a response.
 #[derive(Debug)]
-pub enum Unserved {
+pub enum ExchangeError {
     /// It was not sent, so it can go elsewhere.
     Unsent(Box<Request<Body>>, Failure),
     /// It may have been looked at.
     Failed(Failure),
 }
 
-impl Unserved {
+impl ExchangeError {
     /// Why.
     pub fn failure(&self) -> Failure {
         match self {
@@ -102,7 +102,7 @@ impl Unserved {
     }
 }
 
-impl From<Failure> for Unserved {
+impl From<Failure> for ExchangeError {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
@@ -121,7 +121,7 @@ impl From<SyntaxError> for Failure {
 
 impl Failure {
     /// Its name, and what it tells a person.
-    fn words(self) -> (&'static str, &'static str) {
+    fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::NoRoute => ("no_route", "no route matches this request"),
             Self::NoBackend => ("no_backend", "the route's backend service does not exist"),
@@ -149,7 +149,7 @@ impl Failure {
             ),
             Self::Connect => ("connect", "cannot connect to the endpoint"),
             Self::Tls => ("tls", "cannot establish mTLS with the endpoint"),
-            Self::Refused | Self::Unseen => ("refused", "the endpoint refused the stream"),
+            Self::Refused | Self::Unprocessed => ("refused", "the endpoint refused the stream"),
             Self::Reset => (
                 "reset",
                 "the connection or stream was reset before the response",
@@ -190,14 +190,14 @@ impl Failure {
             | Self::Connect
             | Self::Tls
             | Self::Refused
-            | Self::Unseen
+            | Self::Unprocessed
             | Self::Reset => (StatusCode::SERVICE_UNAVAILABLE, 14),
         }
     }
 
     /// As metrics and the `maille-error` header say it.
     pub fn name(self) -> &'static str {
-        self.words().0
+        self.describe().0
     }
 
     /// The HTTP status.
@@ -208,33 +208,33 @@ impl Failure {
     /// How a peer learns of it by the end of its stream, so that its sidecar sees what happened and may try again. None: it
     /// gets an answer. REFUSED_STREAM says that nobody has looked at the request (RFC 9113 §8.7); the reason of a reset says
     /// nothing to whoever retries.
-    pub fn reason(self) -> Option<Reason> {
+    pub fn reset_reason(self) -> Option<Reason> {
         match self {
             Self::Reset => Some(Reason::INTERNAL_ERROR),
             // An application that cannot be connected to has not seen it either.
             Self::Refused | Self::Connect => Some(Reason::REFUSED_STREAM),
-            Self::Unseen => Some(Reason::from(transport::UNSEEN)),
+            Self::Unprocessed => Some(Reason::from(transport::UNPROCESSED)),
             _ => None,
         }
     }
 
     /// Returns whether the request was provably not processed. It can then go to another endpoint,
     /// whatever the retry policy says.
-    pub fn may_be_sent_again(self) -> bool {
+    pub fn is_safe_to_retry(self) -> bool {
         matches!(
             self,
-            Self::Refused | Self::Unseen | Self::Connect | Self::Tls
+            Self::Refused | Self::Unprocessed | Self::Connect | Self::Tls
         )
     }
 
     /// Whether the endpoint, or the way to it, is to blame.
-    pub fn of_endpoint(self) -> bool {
+    pub fn is_endpoint_failure(self) -> bool {
         matches!(
             self,
             Self::Connect
                 | Self::Tls
                 | Self::Refused
-                | Self::Unseen
+                | Self::Unprocessed
                 | Self::Reset
                 | Self::Timeout
                 | Self::BadResponse
@@ -242,9 +242,9 @@ impl Failure {
     }
 
     /// The end of a gRPC answer that has begun. `text` is for people.
-    pub(super) fn trailers(self, text: &str) -> HeaderMap {
+    pub(super) fn grpc_trailers(self, text: &str) -> HeaderMap {
         let mut trailers = HeaderMap::new();
-        trailers.insert(ERROR, HeaderValue::from_static(self.name()));
+        trailers.insert(ERROR_HEADER, HeaderValue::from_static(self.name()));
         trailers.insert(GRPC_STATUS, HeaderValue::from(self.codes().1));
         if let Ok(text) = HeaderValue::try_from(text) {
             trailers.insert(GRPC_MESSAGE, text);
@@ -253,12 +253,12 @@ impl Failure {
     }
 
     /// The answer. gRPC clients get a status of their own.
-    pub fn response(self, asked: Asked) -> Response<Body> {
-        let ((name, text), (status, code)) = (self.words(), self.codes());
+    pub fn response(self, style: ResponseStyle) -> Response<Body> {
+        let ((name, text), (status, code)) = (self.describe(), self.codes());
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
-        headers.insert(ERROR, HeaderValue::from_static(name));
-        if asked.grpc {
+        headers.insert(ERROR_HEADER, HeaderValue::from_static(name));
+        if style.is_grpc {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             headers.insert(GRPC_STATUS, HeaderValue::from(code));
             headers.insert(GRPC_MESSAGE, HeaderValue::from_static(text));
@@ -269,7 +269,7 @@ impl Failure {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(text.len()));
         *response.body_mut() = Body::full(Bytes::from(text));
         *response.status_mut() = status;
-        asked.fit(response)
+        style.apply(response)
     }
 }
 
@@ -278,14 +278,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_without_a_backend_is_told_that_it_is_unavailable() {
-        let call = Asked {
-            grpc: true,
-            head: false,
+    fn grpc_request_without_a_backend_is_unavailable() {
+        let style = ResponseStyle {
+            is_grpc: true,
+            is_head: false,
         };
-        let answer = Failure::NoBackend.response(call);
-        assert_eq!(answer.headers()["grpc-status"], "14");
-        let answer = Failure::NoBackend.response(Asked::default());
-        assert_eq!(answer.status(), StatusCode::INTERNAL_SERVER_ERROR);
+        let response = Failure::NoBackend.response(style);
+        assert_eq!(response.headers()["grpc-status"], "14");
+        let response = Failure::NoBackend.response(ResponseStyle::default());
+        assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 }

@@ -8,7 +8,7 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 /// Who the client is, as its verified certificate says (Envoy's XFCC).
-pub const FORWARDED_CLIENT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
+pub const FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
 /// The addresses of the client and of the proxies between.
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -16,9 +16,9 @@ const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection")
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 
 /// Removes what one hop says to the next (RFC 9110 §7.6.1). `te: trailers` stays: it says that the client takes trailers.
-pub fn forget_hops(headers: &mut HeaderMap) {
+pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(CONNECTION) {
-        forget_named(headers);
+        strip_connection_options(headers);
     }
     if headers.remove(TRANSFER_ENCODING).is_some() {
         // It does not count beside chunks, and may be wrong (RFC 9112 §6.3).
@@ -32,7 +32,7 @@ pub fn forget_hops(headers: &mut HeaderMap) {
     {
         let trailers = te.to_str().is_ok_and(|te| {
             te.split(',')
-                .any(|one| one.trim().eq_ignore_ascii_case("trailers"))
+                .any(|token| token.trim().eq_ignore_ascii_case("trailers"))
         });
         headers.remove(TE);
         if trailers {
@@ -42,54 +42,54 @@ pub fn forget_hops(headers: &mut HeaderMap) {
 }
 
 /// Removes what a request says itself of who sends it, or announces to say behind its body: some servers take trailers for headers.
-pub fn forget_caller(headers: &mut HeaderMap) {
-    let forged = headers.keys().filter(|name| names_caller(name));
+pub fn strip_xfcc(headers: &mut HeaderMap) {
+    let forged = headers.keys().filter(|name| is_xfcc(name));
     let forged: Vec<HeaderName> = forged.cloned().collect();
     for name in forged {
         headers.remove(name);
     }
-    if named_by(headers, TRAILER).any(|name| names_caller(&name)) {
+    if listed_names(headers, TRAILER).any(|name| is_xfcc(&name)) {
         headers.remove(TRAILER);
     }
 }
 
 /// To applications behind CGI's heirs (WSGI, Rack) `_` in a name is the same as `-`, and behind lighttpd all is that is neither a letter nor a digit.
-fn names_caller(name: &HeaderName) -> bool {
-    let dashed = |byte: u8| match byte.is_ascii_alphanumeric() {
+fn is_xfcc(name: &HeaderName) -> bool {
+    let normalize = |byte: u8| match byte.is_ascii_alphanumeric() {
         true => byte,
         false => b'-',
     };
-    let expected = FORWARDED_CLIENT;
+    let expected = FORWARDED_CLIENT_CERT;
     name.as_str()
         .bytes()
-        .map(dashed)
+        .map(normalize)
         .eq(expected.as_str().bytes())
 }
 
 /// A response without what belongs to its hop; a 101 keeps the protocol that it agrees to.
-pub fn clean_response<B>(response: &mut Response<B>) {
-    let agreed = (response.status() == StatusCode::SWITCHING_PROTOCOLS)
+pub fn strip_response_hop_by_hop<B>(response: &mut Response<B>) {
+    let protocol = (response.status() == StatusCode::SWITCHING_PROTOCOLS)
         .then(|| response.headers_mut().remove(UPGRADE))
         .flatten();
-    forget_hops(response.headers_mut());
-    if let Some(agreed) = agreed {
-        response.headers_mut().insert(UPGRADE, agreed);
+    strip_hop_by_hop(response.headers_mut());
+    if let Some(protocol) = protocol {
+        response.headers_mut().insert(UPGRADE, protocol);
     }
 }
 
-fn forget_named(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = named_by(headers, CONNECTION)
+fn strip_connection_options(headers: &mut HeaderMap) {
+    let names: Vec<HeaderName> = listed_names(headers, CONNECTION)
         // `Connection: te` is how HTTP/1 sends `te: trailers`, which goes on.
         .filter(|name| *name != TE)
         .collect();
-    for name in named {
+    for name in names {
         headers.remove(name);
     }
     headers.remove(CONNECTION);
 }
 
 /// The headers whose names `list` holds.
-fn named_by(headers: &HeaderMap, list: HeaderName) -> impl Iterator<Item = HeaderName> {
+fn listed_names(headers: &HeaderMap, list: HeaderName) -> impl Iterator<Item = HeaderName> {
     tokens(headers, list).filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
 }
 
@@ -116,7 +116,7 @@ fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
 }
 
 /// Applies a route's changes.
-pub fn change(headers: &mut HeaderMap, changes: &HeaderChanges) {
+pub fn apply_header_changes(headers: &mut HeaderMap, changes: &HeaderChanges) {
     for name in &changes.remove {
         headers.remove(name);
     }
@@ -160,12 +160,12 @@ mod tests {
     #[track_caller]
     fn check(before: &[(&str, &str)], after: &[(&str, &str)]) {
         let mut map = headers(before);
-        forget_hops(&mut map);
+        strip_hop_by_hop(&mut map);
         assert_eq!(map, headers(after));
     }
 
     #[test]
-    fn what_belongs_to_one_hop_ends_there() {
+    fn hop_by_hop_headers_are_stripped() {
         check(
             &[("host", "a"), ("accept", "*/*")],
             &[("host", "a"), ("accept", "*/*")],
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_says_himself_who_he_is() {
+    fn forged_xfcc_headers_are_stripped() {
         let mut map = headers(&[
             ("x-forwarded-client-cert", "URI=a"),
             ("X_Forwarded_Client_Cert", "URI=b"),
@@ -213,20 +213,20 @@ mod tests {
             ("x-forwarded-client-certs", "kept"),
             ("x-forwarded-for", "kept"),
         ]);
-        forget_caller(&mut map);
-        let kept = [
+        strip_xfcc(&mut map);
+        let retained = [
             ("x-forwarded-client-certs", "kept"),
             ("x-forwarded-for", "kept"),
         ];
-        assert_eq!(map, headers(&kept));
+        assert_eq!(map, headers(&retained));
     }
 
     #[test]
-    fn nobody_announces_to_say_later_who_he_is() {
-        let check = |announced: &str, kept: bool| {
+    fn announced_xfcc_trailer_is_stripped() {
+        let check = |announced: &str, retained: bool| {
             let mut map = headers(&[("trailer", "x-sum"), ("trailer", announced)]);
-            forget_caller(&mut map);
-            assert_eq!(map.contains_key(TRAILER), kept, "{announced}");
+            strip_xfcc(&mut map);
+            assert_eq!(map.contains_key(TRAILER), retained, "{announced}");
         };
         check("x-time, X-Forwarded_Client-Cert", false);
         check("x-time, x-forwarded-for", true);
@@ -244,12 +244,12 @@ mod tests {
             set: vec![set("b", "new", false), set("c", "more", true)],
             remove: vec![HeaderName::from_static("a")],
         };
-        change(&mut map, &changes);
+        apply_header_changes(&mut map, &changes);
         assert_eq!(map, headers(&[("b", "new"), ("c", "3"), ("c", "more")]));
     }
 
     #[test]
-    fn grpc_is_told_by_its_content_type() {
+    fn grpc_is_detected_by_content_type() {
         let grpc = |value: &str| is_grpc(&headers(&[("content-type", value)]));
         assert!(
             grpc("application/grpc")

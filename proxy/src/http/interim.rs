@@ -3,7 +3,7 @@
 //! The proxy generates none, and does not hold back a body for `Expect: 100-continue`. The client
 //! and the server negotiate that between themselves.
 
-use super::headers::forget_hops;
+use super::headers::strip_hop_by_hop;
 use futures_util::future::MaybeDone;
 use http::header::{CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 
 /// The number of interim responses that may wait for the client. Further ones are dropped, which
 /// no client can tell from a server that sent fewer.
-const QUEUE: usize = 32;
+const MAX_QUEUED: usize = 32;
 
 /// A request extension: the queue of interim responses for the client.
 #[derive(Debug, Clone, Default)]
@@ -23,24 +23,24 @@ pub struct Interim(Arc<Mutex<VecDeque<Response<()>>>>);
 
 /// The next response to a request.
 #[derive(Debug)]
-pub(super) enum Next<T> {
+pub(super) enum NextResponse<T> {
     Interim(Response<()>),
     Final(T),
 }
 
 impl Interim {
     /// Detaches a copy of a request from the client of the original.
-    pub fn forget(parts: &mut Parts) {
+    pub fn detach(parts: &mut Parts) {
         parts.headers.remove(EXPECT);
         parts.extensions.remove::<Self>();
     }
 
     /// Queues a response. Call it only from the future that [`Self::poll_next`] polls.
     pub(super) fn push(&self, mut response: Response<()>) {
-        forget_hops(response.headers_mut());
+        strip_hop_by_hop(response.headers_mut());
         response.headers_mut().remove(CONTENT_LENGTH);
         let mut queue = self.queue();
-        if queue.len() < QUEUE {
+        if queue.len() < MAX_QUEUED {
             queue.push_back(response);
         }
     }
@@ -50,10 +50,10 @@ impl Interim {
         &self,
         mut handling: Pin<&mut MaybeDone<F>>,
         context: &mut Context<'_>,
-    ) -> Poll<Next<F::Output>> {
+    ) -> Poll<NextResponse<F::Output>> {
         let _ = handling.as_mut().poll(context);
-        let interim = self.queue().pop_front().map(Next::Interim);
-        let next = interim.or_else(|| handling.take_output().map(Next::Final));
+        let interim = self.queue().pop_front().map(NextResponse::Interim);
+        let next = interim.or_else(|| handling.take_output().map(NextResponse::Final));
         next.map_or(Poll::Pending, Poll::Ready)
     }
 

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// A head up to this size needs no reservation.
-const ORDINARY: usize = 64 * 1024;
+const MAX_UNRESERVED: usize = 64 * 1024;
 /// What all larger heads together may use beyond that. Each exists in about three copies.
 const BUDGET: usize = 16 * 1024 * 1024;
 /// What a field takes in a `HeaderMap`, beside its name and value. HPACK sends one in a byte.
@@ -42,7 +42,7 @@ impl HeadReservation {
     /// Extends the reservation to a head of this many `bytes` and `fields`.
     pub(super) fn grow_to(&mut self, bytes: usize, fields: usize) -> Result<(), Failure> {
         let held = self.0.as_ref().map_or(0, SemaphorePermit::num_permits);
-        let missing = (bytes + fields * FIELD_OVERHEAD).saturating_sub(ORDINARY + held);
+        let missing = (bytes + fields * FIELD_OVERHEAD).saturating_sub(MAX_UNRESERVED + held);
         if missing == 0 {
             return Ok(());
         }
@@ -69,12 +69,12 @@ mod tests {
     #[test]
     fn only_large_heads_count_against_the_budget() {
         let mut reservation = HeadReservation::default();
-        assert_eq!(reservation.grow_to(ORDINARY, 0), Ok(()));
+        assert_eq!(reservation.grow_to(MAX_UNRESERVED, 0), Ok(()));
         assert!(reservation.is_empty());
-        assert_eq!(reservation.grow_to(ORDINARY, 10), Ok(()));
+        assert_eq!(reservation.grow_to(MAX_UNRESERVED, 10), Ok(()));
         let held = reservation.0.as_ref().map(SemaphorePermit::num_permits);
         assert_eq!(held, Some(10 * FIELD_OVERHEAD));
-        let beyond = reservation.grow_to(ORDINARY + BUDGET + 1, 0);
-        assert_eq!(beyond, Err(Failure::OutOfCapacity));
+        let over_budget = reservation.grow_to(MAX_UNRESERVED + BUDGET + 1, 0);
+        assert_eq!(over_budget, Err(Failure::OutOfCapacity));
     }
 }

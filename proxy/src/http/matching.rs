@@ -1,7 +1,7 @@
 //! Which route a request takes: the first whose every part matches. Pure.
 
 use crate::snapshot::{
-    HeaderMatch, HeaderTest, PathMatch, QueryMatch, Route, RouteMatch, TextTest,
+    HeaderCondition, HeaderMatch, PathMatch, QueryMatch, Route, RouteMatch, StringMatch,
 };
 use http::header::HOST;
 use http::request::Parts;
@@ -9,7 +9,7 @@ use http::{Method, Uri};
 use std::borrow::Cow;
 
 /// Whether a request may ask for this: a host in place of the path is for CONNECT, and nothing else is (RFC 9112 §3.2.3).
-pub fn is_target(target: &Uri, method: &Method) -> bool {
+pub fn is_valid_target(target: &Uri, method: &Method) -> bool {
     match *method {
         Method::CONNECT => target.path().is_empty() && target.authority().is_some(),
         _ => !target.path().is_empty(),
@@ -17,73 +17,76 @@ pub fn is_target(target: &Uri, method: &Method) -> bool {
 }
 
 /// The place of the first route that matches.
-pub fn select(routes: &[Route], request: &Parts) -> Option<usize> {
+pub fn select_route(routes: &[Route], request: &Parts) -> Option<usize> {
     routes
         .iter()
         .position(|route| matches(&route.matches, request))
 }
 
-fn matches(wanted: &RouteMatch, request: &Parts) -> bool {
+fn matches(matcher: &RouteMatch, request: &Parts) -> bool {
     let path = match request.uri.path() {
         // CONNECT has no path, and `OPTIONS *` means the server (RFC 9112 §3.2.3, §3.2.4).
         "" | "*" => "/",
         path => path,
     };
-    wanted.path.matches(path)
-        && wanted
+    matcher.path.matches(path)
+        && matcher
             .method
             .as_ref()
-            .is_none_or(|test| test.passes(request.method.as_str()))
-        && wanted.headers.iter().all(|wanted| header(wanted, request))
-        && wanted
+            .is_none_or(|test| test.matches(request.method.as_str()))
+        && matcher
+            .headers
+            .iter()
+            .all(|matcher| header_matches(matcher, request))
+        && matcher
             .query
             .iter()
-            .all(|wanted| query(wanted, request.uri.query().unwrap_or_default()))
+            .all(|matcher| query_matches(matcher, request.uri.query().unwrap_or_default()))
 }
 
 impl PathMatch {
     fn matches(&self, path: &str) -> bool {
         match self {
-            Self::Exact(whole) => path == &**whole,
+            Self::Exact(exact) => path == &**exact,
             Self::Prefix(prefix) => path.starts_with(&**prefix),
             Self::Segments(prefix) => {
                 let rest = path.strip_prefix(&**prefix);
                 rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
-            Self::Regex(pattern) => whole(pattern, path),
+            Self::Regex(pattern) => full_match(pattern, path),
         }
     }
 }
 
-impl TextTest {
-    pub(super) fn passes(&self, text: &str) -> bool {
+impl StringMatch {
+    pub(super) fn matches(&self, text: &str) -> bool {
         match self {
-            Self::Exact(whole) => text == &**whole,
-            Self::Regex(pattern) => whole(pattern, text),
+            Self::Exact(exact) => text == &**exact,
+            Self::Regex(pattern) => full_match(pattern, text),
         }
     }
 }
 
 /// Patterns mean the whole text; whoever compiled them anchored them at both ends.
-fn whole(pattern: &regex::Regex, text: &str) -> bool {
+fn full_match(pattern: &regex::Regex, text: &str) -> bool {
     pattern.is_match(text)
 }
 
-fn header(wanted: &HeaderMatch, request: &Parts) -> bool {
+fn header_matches(matcher: &HeaderMatch, request: &Parts) -> bool {
     // HTTP/2 has it in the target, and where HTTP/1 has one there, too, `Host` does not count (RFC 9112 §3.2.2).
-    if wanted.name == HOST
+    if matcher.name == HOST
         && let Some(host) = request.uri.authority()
     {
-        return match &wanted.test {
-            HeaderTest::Present(present) => *present,
-            HeaderTest::Value(test) => test.passes(host.as_str()),
+        return match &matcher.condition {
+            HeaderCondition::Present(present) => *present,
+            HeaderCondition::Value(test) => test.matches(host.as_str()),
         };
     }
-    let mut values = request.headers.get_all(&wanted.name).iter();
+    let mut values = request.headers.get_all(&matcher.name).iter();
     let first = values.next();
-    let test = match &wanted.test {
-        HeaderTest::Present(present) => return first.is_some() == *present,
-        HeaderTest::Value(test) => test,
+    let test = match &matcher.condition {
+        HeaderCondition::Present(present) => return first.is_some() == *present,
+        HeaderCondition::Value(test) => test,
     };
     let Some(first) = first.and_then(|value| str::from_utf8(value.as_bytes()).ok()) else {
         return false;
@@ -97,15 +100,15 @@ fn header(wanted: &HeaderMatch, request: &Parts) -> bool {
         text.push(',');
         text.push_str(value);
     }
-    test.passes(&text)
+    test.matches(&text)
 }
 
-fn query(wanted: &QueryMatch, query: &str) -> bool {
-    let named = |pair: &str| {
+fn query_matches(matcher: &QueryMatch, query: &str) -> bool {
+    let match_pair = |pair: &str| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (*name == *wanted.name).then(|| wanted.test.passes(value))
+        (*name == *matcher.name).then(|| matcher.condition.matches(value))
     };
-    query.split('&').find_map(named).unwrap_or(false)
+    query.split('&').find_map(match_pair).unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -124,11 +127,11 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(wanted: &RouteMatch, request: Parts, expected: bool) {
+    fn check(matcher: &RouteMatch, request: Parts, expected: bool) {
         assert_eq!(
-            matches(wanted, &request),
+            matches(matcher, &request),
             expected,
-            "{wanted:?} {} {}",
+            "{matcher:?} {} {}",
             request.method,
             request.uri
         );
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_match_whole_by_bytes_by_segments_or_by_pattern() {
+    fn paths_match_exactly_by_prefix_by_segment_or_by_regex() {
         let get = |uri: &str| request("GET", uri, &[]);
         check(&path(PathMatch::Exact("/a".into())), get("/a?x=1"), true);
         check(&path(PathMatch::Exact("/a".into())), get("/a/"), false);
@@ -172,20 +175,20 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_matched_wherever_the_request_names_it() {
-        let mut wanted = RouteMatch::prefix("/");
-        wanted.headers.push(HeaderMatch {
+    fn host_is_matched_in_the_target_or_the_header() {
+        let mut matcher = RouteMatch::prefix("/");
+        matcher.headers.push(HeaderMatch {
             name: HOST,
-            test: HeaderTest::Value(TextTest::Exact("shop.example".into())),
+            condition: HeaderCondition::Value(StringMatch::Exact("shop.example".into())),
         });
         check(
-            &wanted,
+            &matcher,
             request("GET", "/", &[("host", "shop.example")]),
             true,
         );
-        check(&wanted, request("GET", "http://shop.example/", &[]), true);
+        check(&matcher, request("GET", "http://shop.example/", &[]), true);
         check(
-            &wanted,
+            &matcher,
             request("GET", "http://other.example/", &[("host", "shop.example")]),
             false,
         );
@@ -193,44 +196,44 @@ mod tests {
 
     #[test]
     fn a_header_value_is_matched_as_utf_8() {
-        let mut wanted = RouteMatch::prefix("/");
-        wanted.headers.push(HeaderMatch {
+        let mut matcher = RouteMatch::prefix("/");
+        matcher.headers.push(HeaderMatch {
             name: HeaderName::from_static("x-user"),
-            test: HeaderTest::Value(TextTest::Regex(regex("Zo.(,Zo.)?"))),
+            condition: HeaderCondition::Value(StringMatch::Regex(regex("Zo.(,Zo.)?"))),
         });
         let user = ("x-user", "Zoë");
-        check(&wanted, request("GET", "/", &[user]), true);
-        check(&wanted, request("GET", "/", &[user, user]), true);
+        check(&matcher, request("GET", "/", &[user]), true);
+        check(&matcher, request("GET", "/", &[user, user]), true);
     }
 
     #[test]
-    fn methods_headers_and_queries_must_all_hold() {
-        let mut wanted = RouteMatch::prefix("/");
-        wanted.method = Some(TextTest::Exact("POST".into()));
-        wanted.headers.push(HeaderMatch {
+    fn method_headers_and_query_must_all_match() {
+        let mut matcher = RouteMatch::prefix("/");
+        matcher.method = Some(StringMatch::Exact("POST".into()));
+        matcher.headers.push(HeaderMatch {
             name: HeaderName::from_static("x-version"),
-            test: HeaderTest::Value(TextTest::Regex(regex("2,.*"))),
+            condition: HeaderCondition::Value(StringMatch::Regex(regex("2,.*"))),
         });
-        wanted.headers.push(HeaderMatch {
+        matcher.headers.push(HeaderMatch {
             name: HeaderName::from_static("x-debug"),
-            test: HeaderTest::Present(false),
+            condition: HeaderCondition::Present(false),
         });
-        wanted.query.push(QueryMatch {
+        matcher.query.push(QueryMatch {
             name: "q".into(),
-            test: TextTest::Exact("1".into()),
+            condition: StringMatch::Exact("1".into()),
         });
-        let good: &[(&str, &str)] = &[("x-version", "2"), ("x-version", "beta")];
-        check(&wanted, request("POST", "/?a&q=1&q=2", good), true);
-        check(&wanted, request("GET", "/?q=1", good), false);
-        check(&wanted, request("POST", "/?q=2&q=1", good), false);
-        check(&wanted, request("POST", "/", good), false);
+        let valid: &[(&str, &str)] = &[("x-version", "2"), ("x-version", "beta")];
+        check(&matcher, request("POST", "/?a&q=1&q=2", valid), true);
+        check(&matcher, request("GET", "/?q=1", valid), false);
+        check(&matcher, request("POST", "/?q=2&q=1", valid), false);
+        check(&matcher, request("POST", "/", valid), false);
         check(
-            &wanted,
+            &matcher,
             request("POST", "/?q=1", &[("x-version", "2")]),
             false,
         );
         check(
-            &wanted,
+            &matcher,
             request("POST", "/?q=1", &[("x-version", "2,b"), ("x-debug", "")]),
             false,
         );

@@ -6,7 +6,7 @@ use super::large_heads::content_size;
 use super::upgrade::Upgrade;
 use crate::http1::Verbatim;
 use crate::tls::Revision;
-use crate::transport::{self, ClientPings, Server};
+use crate::transport::{self, ClientPings, ServerKind};
 use h2::ext::Protocol;
 use http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -14,11 +14,11 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, request, re
 use std::net::IpAddr;
 
 /// The number of fields in a request that a sidecar of the first release accepts.
-const ORIGINAL_FIELDS: usize = 512;
+const ORIGINAL_MAX_FIELDS: usize = 512;
 
 /// What a stream of `maille/1` carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum StreamKind {
     /// Opaque bytes.
     Tcp,
     /// An HTTP exchange.
@@ -27,11 +27,11 @@ pub enum Kind {
 
 /// The fields of `maille/1` in the head of a stream.
 #[derive(Debug)]
-pub struct Arrival {
+pub struct StreamInfo {
     /// The target port.
     pub port: u16,
     /// What the stream carries.
-    pub kind: Kind,
+    pub kind: StreamKind,
 }
 
 /// A request extension: the client sent it over HTTP/2, on a connection with these pings.
@@ -43,15 +43,15 @@ pub(super) struct FromHttp2(pub(super) ClientPings);
 pub struct ClientIp(pub IpAddr);
 
 /// Converts a request for `server`. `port` is the target port if that is a sidecar.
-pub(super) fn depart(
+pub(super) fn prepare_request(
     request: &mut request::Parts,
-    server: Server,
+    server: ServerKind,
     port: Option<&HeaderValue>,
     upgrade: Option<&Upgrade>,
 ) -> Result<(), Failure> {
-    let is_current = server == Server::Proxy(Revision::Current);
+    let is_current = server == ServerKind::Proxy(Revision::Current);
     let (headers, extensions) = (&mut request.headers, &mut request.extensions);
-    transport::forget_own(headers);
+    transport::strip_mesh_headers(headers);
     if upgrade.is_some() {
         hide_length(headers, is_current);
     }
@@ -78,14 +78,14 @@ pub(super) fn depart(
             _ => {}
         }
     } else {
-        name_authority(request);
+        host_to_authority(request);
     }
-    if server == Server::Proxy(Revision::Original) {
+    if server == ServerKind::Proxy(Revision::Original) {
         let target = request
             .uri
             .path_and_query()
             .map_or(0, |it| it.as_str().len());
-        if request.headers.len() > ORIGINAL_FIELDS || !fits_original(&request.headers, target) {
+        if request.headers.len() > ORIGINAL_MAX_FIELDS || !fits_original(&request.headers, target) {
             return Err(Failure::HeadersTooLarge);
         }
     }
@@ -116,7 +116,7 @@ fn hide_length(headers: &mut HeaderMap, is_current: bool) {
 }
 
 /// An HTTP/2 application expects `:authority` where HTTP/1 has `Host`.
-fn name_authority(request: &mut request::Parts) {
+fn host_to_authority(request: &mut request::Parts) {
     if request.uri.authority().is_some() {
         return;
     }
@@ -136,16 +136,16 @@ fn name_authority(request: &mut request::Parts) {
 }
 
 /// Restores a request that a sidecar has sent. Returns `None` if it is not valid `maille/1`.
-pub fn arrive(request: &mut request::Parts, pings: ClientPings) -> Option<Arrival> {
+pub fn restore_request(request: &mut request::Parts, pings: ClientPings) -> Option<StreamInfo> {
     let (headers, extensions) = (&mut request.headers, &mut request.extensions);
     let port = headers.remove(transport::PORT)?;
     let port = port.to_str().ok()?.parse().ok().filter(|port| *port > 0)?;
     let form = headers.remove(transport::FORM);
     let (version, kind) = match form.as_ref().map(HeaderValue::as_bytes) {
-        None => (Version::HTTP_11, Kind::Http),
-        Some(b"http/1.0") => (Version::HTTP_10, Kind::Http),
-        Some(b"h2") => (Version::HTTP_2, Kind::Http),
-        Some(b"tcp") => (Version::HTTP_2, Kind::Tcp),
+        None => (Version::HTTP_11, StreamKind::Http),
+        Some(b"http/1.0") => (Version::HTTP_10, StreamKind::Http),
+        Some(b"h2") => (Version::HTTP_2, StreamKind::Http),
+        Some(b"tcp") => (Version::HTTP_2, StreamKind::Tcp),
         Some(_) => return None,
     };
     if version == Version::HTTP_2 {
@@ -166,7 +166,7 @@ pub fn arrive(request: &mut request::Parts, pings: ClientPings) -> Option<Arriva
     }
     request.version = version;
     restore_upgrade(request)?;
-    Some(Arrival { port, kind })
+    Some(StreamInfo { port, kind })
 }
 
 /// Turns an extended CONNECT into the upgrade that it stands for, and marks a plain CONNECT.
@@ -176,7 +176,7 @@ pub(super) fn restore_upgrade(request: &mut request::Parts) -> Option<()> {
     if let Some(protocol) = protocol {
         let mut offered = protocol.as_str().split(',');
         // An application that switched to h2c would receive requests that no policy has seen.
-        if offered.any(|one| one.trim().eq_ignore_ascii_case("h2c")) {
+        if offered.any(|token| token.trim().eq_ignore_ascii_case("h2c")) {
             return None;
         }
         let protocol = HeaderValue::try_from(protocol.as_str()).ok()?;
@@ -246,11 +246,11 @@ impl Recipient {
 /// Restores an interim or a final response that `server` has sent.
 pub(super) fn restore_response(
     response: &mut response::Parts,
-    server: Server,
+    server: ServerKind,
     upgrade: Option<&Upgrade>,
 ) {
     let headers = &mut response.headers;
-    if server == Server::Proxy(Revision::Current) {
+    if server == ServerKind::Proxy(Revision::Current) {
         if let Some(verbatim) = Verbatim::take_from(headers) {
             response.extensions.insert(verbatim);
         }
@@ -262,8 +262,8 @@ pub(super) fn restore_response(
         // From a sidecar, a 200 without this header comes from an application that has declined.
         // From any other server, it accepts the upgrade (RFC 8441 §5).
         let accepted = match server {
-            Server::Proxy(_) => headers.remove(transport::UPGRADE),
-            Server::Other => Some(offered.clone()),
+            ServerKind::Proxy(_) => headers.remove(transport::UPGRADE),
+            ServerKind::Other => Some(offered.clone()),
         };
         if let Some(accepted) = accepted {
             headers.insert(UPGRADE, accepted);

@@ -2,7 +2,7 @@
 
 use super::h1::Connection;
 use crate::supervise::Tasks;
-use crate::tls::Mesh;
+use crate::tls::TlsContext;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -13,28 +13,28 @@ use tokio::time::Instant;
 const CAPACITY: usize = 256;
 
 /// A connection, and the certificate that it was opened with.
-pub(super) type Pooled = (Connection, Option<Arc<Mesh>>);
+pub(super) type Pooled = (Connection, Option<Arc<TlsContext>>);
 
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(super) struct Http1Pool {
     /// How long a connection may be idle and still take a request.
-    idle_limit: Duration,
+    idle_timeout: Duration,
     tasks: Tasks,
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct PoolState {
     /// The most recently used connection is the last.
     idle: Vec<(Pooled, Instant)>,
     /// Wakes the task that closes unusable connections. It runs while there are idle ones.
     sweeper: Option<Waker>,
 }
 
-impl Pool {
-    pub(super) fn new(idle_limit: Duration, tasks: Tasks) -> Arc<Self> {
+impl Http1Pool {
+    pub(super) fn new(idle_timeout: Duration, tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
-            idle_limit,
+            idle_timeout,
             tasks,
             state: Mutex::default(),
         })
@@ -44,7 +44,7 @@ impl Pool {
     pub(super) fn take(&self) -> Option<Pooled> {
         loop {
             let (pooled, since) = self.state().idle.pop()?;
-            if since.elapsed() < self.idle_limit && pooled.0.is_usable() {
+            if since.elapsed() < self.idle_timeout && pooled.0.is_usable() {
                 return Some(pooled);
             }
         }
@@ -65,12 +65,12 @@ impl Pool {
 
     /// Closes a connection as soon as its server does, because some servers wait for that.
     async fn sweep(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(self.idle_limit / 2);
+        let mut ticks = tokio::time::interval(self.idle_timeout / 2);
         let sweeping = poll_fn(|context| {
             while ticks.poll_tick(context).is_ready() {}
             let mut state = self.state();
             state.idle.retain(|(pooled, since)| {
-                since.elapsed() < self.idle_limit && pooled.0.poll_unusable(context).is_pending()
+                since.elapsed() < self.idle_timeout && pooled.0.poll_unusable(context).is_pending()
             });
             state.sweeper = (!state.idle.is_empty()).then(|| context.waker().clone());
             match state.sweeper {
@@ -86,7 +86,7 @@ impl Pool {
         self.state().idle.is_empty()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PoolState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,8 +3,8 @@
 use super::body::BodyError;
 use super::failure::Failure;
 use super::retry::grpc_status;
-use crate::access_log::Entry;
-use crate::metrics::{Flight, RequestMetrics, is_failure};
+use crate::access_log::AccessLogEntry;
+use crate::metrics::{InFlightGuard, RequestMetrics, is_grpc_server_error};
 use bytes::Bytes;
 use http::StatusCode;
 use http_body::Frame;
@@ -22,66 +22,66 @@ const UNKNOWN: u32 = 2;
 
 /// Counts the exchange when it is dropped with the response's body.
 #[derive(Debug)]
-pub struct Watch {
+pub struct ResponseGuard {
     metrics: Arc<RequestMetrics>,
     status: StatusCode,
-    grpc: bool,
+    is_grpc: bool,
     grpc_status: Option<u32>,
     started: Instant,
     deadline: Option<Pin<Box<Sleep>>>,
     /// The try that was answered.
-    flight: Option<Flight>,
+    in_flight: Option<InFlightGuard>,
     /// Its line in the access log.
-    entry: Option<Box<Entry>>,
+    log_entry: Option<Box<AccessLogEntry>>,
     /// Whether all of the body was there.
     complete: bool,
     /// Leases and permits, given back at the end.
-    _held: Option<Box<dyn Any + Send>>,
+    _resources: Option<Box<dyn Any + Send>>,
 }
 
-impl Watch {
+impl ResponseGuard {
     /// Over a response whose request came at `started`.
     pub fn new<B>(
         metrics: Arc<RequestMetrics>,
         response: &http::Response<B>,
-        grpc: bool,
+        is_grpc: bool,
         started: Instant,
     ) -> Self {
         Self {
             metrics,
             status: response.status(),
-            grpc,
-            grpc_status: grpc.then(|| grpc_status(response.headers())).flatten(),
+            is_grpc,
+            grpc_status: is_grpc.then(|| grpc_status(response.headers())).flatten(),
             started,
             deadline: None,
-            flight: None,
-            entry: None,
+            in_flight: None,
+            log_entry: None,
             complete: false,
-            _held: None,
+            _resources: None,
         }
     }
 
     /// The body must have ended by then.
-    pub fn until(mut self, deadline: Option<Instant>) -> Self {
+    pub fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
         self
     }
 
     /// Counts the try that was answered with it.
-    pub fn counting(mut self, flight: Flight) -> Self {
-        self.flight = Some(flight);
+    pub fn with_in_flight(mut self, in_flight: InFlightGuard) -> Self {
+        self.in_flight = Some(in_flight);
         self
     }
 
     /// Writes the exchange down when it has ended.
-    pub fn logging(mut self, entry: Option<Box<Entry>>) -> Self {
-        self.entry = entry;
+    pub fn with_log_entry(mut self, log_entry: Option<Box<AccessLogEntry>>) -> Self {
+        self.log_entry = log_entry;
         self
     }
 
     /// Keeps `held` until the end.
-    pub fn holding(mut self, held: impl Any + Send) -> Self {
-        self._held = Some(Box::new(held));
+    pub fn with_resources(mut self, resources: impl Any + Send) -> Self {
+        self._resources = Some(Box::new(resources));
         self
     }
 
@@ -93,28 +93,28 @@ impl Watch {
     }
 
     /// Looks at what the body brought.
-    pub(super) fn saw(&mut self, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
+    pub(super) fn on_frame(&mut self, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
         self.complete = match frame {
             Some(Ok(frame)) => frame.is_trailers(),
             Some(Err(_)) => false,
             None => true,
         };
         if let Some(Err(error)) = frame
-            && error.of_client()
+            && error.is_client_abort()
         {
-            return self.unfinished();
+            return self.on_cancel();
         }
-        if let Some(entry) = &mut self.entry {
+        if let Some(log_entry) = &mut self.log_entry {
             match frame {
                 Some(Ok(frame)) => {
-                    entry.sent.inc_by(size(frame));
+                    log_entry.sent.inc_by(data_len(frame));
                 }
-                Some(Err(_)) => entry.broke_off(),
+                Some(Err(_)) => log_entry.mark_reset(),
                 None => {}
             }
         }
         match frame {
-            Some(Ok(frame)) if self.grpc => {
+            Some(Ok(frame)) if self.is_grpc => {
                 if let Some(trailers) = frame.trailers_ref() {
                     self.grpc_status = grpc_status(trailers);
                 }
@@ -124,7 +124,7 @@ impl Watch {
                 if matches!(error, BodyError::TimedOut) {
                     self.metrics.error(Failure::Timeout.name());
                 }
-                self.grpc_status = self.grpc.then_some(UNKNOWN);
+                self.grpc_status = self.is_grpc.then_some(UNKNOWN);
                 self.fail();
             }
         }
@@ -132,37 +132,37 @@ impl Watch {
 
     /// Whether somebody wants to know if the body has ended, and it was not seen to.
     pub(super) fn may_be_unfinished(&self) -> bool {
-        (self.entry.is_some() || self.grpc) && !self.complete
+        (self.log_entry.is_some() || self.is_grpc) && !self.complete
     }
 
     /// The client has not waited for the body's end.
-    pub(super) fn unfinished(&mut self) {
-        if self.grpc {
+    pub(super) fn on_cancel(&mut self) {
+        if self.is_grpc {
             self.grpc_status.get_or_insert(CANCELLED);
         }
-        if let Some(entry) = &mut self.entry {
-            entry.cancelled();
+        if let Some(log_entry) = &mut self.log_entry {
+            log_entry.mark_cancelled();
         }
     }
 
     fn fail(&mut self) {
-        if let Some(flight) = &mut self.flight {
-            flight.failed();
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.mark_failed();
         }
     }
 }
 
-impl Drop for Watch {
+impl Drop for ResponseGuard {
     fn drop(&mut self) {
         self.metrics.finished(self.status, self.started.elapsed());
-        if self.grpc_status.is_some_and(is_failure) {
+        if self.grpc_status.is_some_and(is_grpc_server_error) {
             self.fail();
         }
-        if self.grpc {
+        if self.is_grpc {
             let status = self.grpc_status.unwrap_or(UNKNOWN);
             self.metrics.grpc(status);
-            if let Some(entry) = &mut self.entry {
-                entry.grpc(status);
+            if let Some(log_entry) = &mut self.log_entry {
+                log_entry.set_grpc_status(status);
             }
         }
     }
@@ -170,43 +170,43 @@ impl Drop for Watch {
 
 /// A request that waits for its answer. Dropped before that is there, it is counted without one: its client did not wait.
 #[derive(Debug)]
-pub struct Waiting<'a> {
+pub struct PendingRequest<'a> {
     metrics: &'a RequestMetrics,
-    grpc: bool,
+    is_grpc: bool,
     started: Instant,
-    answered: bool,
+    has_response: bool,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> PendingRequest<'a> {
     /// It came at `started`.
-    pub fn new(metrics: &'a RequestMetrics, grpc: bool, started: Instant) -> Self {
+    pub fn new(metrics: &'a RequestMetrics, is_grpc: bool, started: Instant) -> Self {
         Self {
             metrics,
-            grpc,
+            is_grpc,
             started,
-            answered: false,
+            has_response: false,
         }
     }
 
     /// From now on a [`Watch`] counts it.
-    pub fn answered(mut self) {
-        self.answered = true;
+    pub fn disarm(mut self) {
+        self.has_response = true;
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if self.answered {
+        if self.has_response {
             return;
         }
-        self.metrics.unanswered(self.started.elapsed());
-        if self.grpc {
+        self.metrics.cancelled(self.started.elapsed());
+        if self.is_grpc {
             self.metrics.grpc(CANCELLED);
         }
     }
 }
 
 /// Bytes of a body in a frame.
-pub(super) fn size(frame: &Frame<Bytes>) -> u64 {
+pub(super) fn data_len(frame: &Frame<Bytes>) -> u64 {
     frame.data_ref().map_or(0, |data| data.len() as u64)
 }

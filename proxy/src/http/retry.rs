@@ -13,24 +13,26 @@ pub fn grpc_status(headers: &HeaderMap) -> Option<u32> {
 }
 
 /// Whether this answer, or the lack of one, is worth another try.
-pub fn worth_retrying<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
+pub fn should_retry<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
     match result {
-        Ok(response) => retriable_answer(policy, response),
-        Err(failure) => retriable_failure(policy, *failure),
+        Ok(response) => is_retriable_response(policy, response),
+        Err(failure) => is_retriable_failure(policy, *failure),
     }
 }
 
-fn retriable_answer<B>(policy: &RetryPolicy, response: &Response<B>) -> bool {
+fn is_retriable_response<B>(policy: &RetryPolicy, response: &Response<B>) -> bool {
     let (on, status) = (&policy.on, response.status());
     let gateway = is_gateway_error(status);
     let listed = on.retriable_status_codes && policy.statuses.contains(&status);
     let by_status =
         listed || (on.server_error && status.is_server_error()) || (on.gateway_error && gateway);
-    by_status || grpc_status(response.headers()).is_some_and(|status| retriable_status(on, status))
+    by_status
+        || grpc_status(response.headers())
+            .is_some_and(|status| is_retriable_grpc_status(on, status))
 }
 
 /// Whether a call that ends with this gRPC status is.
-pub fn retriable_status(on: &RetryOn, status: u32) -> bool {
+pub fn is_retriable_grpc_status(on: &RetryOn, status: u32) -> bool {
     match status {
         1 => on.cancelled,
         4 => on.deadline_exceeded,
@@ -41,13 +43,13 @@ pub fn retriable_status(on: &RetryOn, status: u32) -> bool {
     }
 }
 
-fn retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
+fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
     let on = &policy.on;
     match failure {
         Failure::Connect | Failure::Tls => {
             on.connect_failure || on.server_error || on.gateway_error
         }
-        Failure::Refused | Failure::Unseen => {
+        Failure::Refused | Failure::Unprocessed => {
             on.refused_stream || on.server_error || on.gateway_error
         }
         // The lack of an answer counts as a 5xx, as in Envoy.
@@ -64,10 +66,10 @@ pub fn is_gateway_error(status: StatusCode) -> bool {
 }
 
 /// The pause before try `number` (1: the first retry), drawn from a range that doubles. `random` is from 0 to 1.
-pub fn backoff(policy: &RetryPolicy, number: u32, random: f64) -> Duration {
+pub fn backoff(policy: &RetryPolicy, retry: u32, random: f64) -> Duration {
     let range = policy
         .backoff_base
-        .saturating_mul(1_u32.checked_shl(number - 1).unwrap_or(u32::MAX));
+        .saturating_mul(1_u32.checked_shl(retry - 1).unwrap_or(u32::MAX));
     range
         .min(policy.backoff_max.max(policy.backoff_base))
         .mul_f64(random.clamp(0.0, 1.0))
@@ -82,7 +84,7 @@ mod tests {
         RetryPolicy {
             on,
             statuses: vec![StatusCode::CONFLICT],
-            limit: 2,
+            max_retries: 2,
             safe_only: false,
             per_try_timeout: None,
             backoff_base: Duration::from_millis(25),
@@ -90,7 +92,7 @@ mod tests {
         }
     }
 
-    fn answer(status: u16, grpc: Option<&str>) -> Result<Response<()>, Failure> {
+    fn response(status: u16, grpc: Option<&str>) -> Result<Response<()>, Failure> {
         let mut response = Response::builder().status(status);
         if let Some(grpc) = grpc {
             response = response.header(GRPC_STATUS, grpc);
@@ -99,17 +101,17 @@ mod tests {
     }
 
     #[test]
-    fn each_token_retries_what_it_names_and_nothing_else() {
+    fn each_condition_retries_only_its_own_cases() {
         let cases = [
-            answer(500, None),
-            answer(503, None),
-            answer(409, None),
-            answer(200, None),
-            answer(200, Some("1")),
-            answer(200, Some("4")),
-            answer(200, Some("8")),
-            answer(200, Some("13")),
-            answer(200, Some("14")),
+            response(500, None),
+            response(503, None),
+            response(409, None),
+            response(200, None),
+            response(200, Some("1")),
+            response(200, Some("4")),
+            response(200, Some("8")),
+            response(200, Some("13")),
+            response(200, Some("14")),
             Err(Failure::Connect),
             Err(Failure::Reset),
             Err(Failure::Refused),
@@ -120,10 +122,10 @@ mod tests {
             let mut on = RetryOn::default();
             *set(&mut on) = true;
             let policy = policy(on);
-            let found: Vec<_> = (0..cases.len())
-                .filter(|case| worth_retrying(&policy, &cases[*case]))
+            let retried: Vec<_> = (0..cases.len())
+                .filter(|case| should_retry(&policy, &cases[*case]))
                 .collect();
-            assert_eq!(found, expected, "{on:?}");
+            assert_eq!(retried, expected, "{on:?}");
         };
         check(|on| &mut on.server_error, &[0, 1, 9, 10, 11, 12]);
         check(|on| &mut on.gateway_error, &[1, 9, 10, 11, 12]);
@@ -139,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_their_limit() {
+    fn backoff_doubles_up_to_its_maximum() {
         let policy = policy(RetryOn::default());
-        let pauses: Vec<_> = [1, 2, 3, 4, 5, 40]
-            .map(|number| backoff(&policy, number, 1.0).as_millis())
+        let delays: Vec<_> = [1, 2, 3, 4, 5, 40]
+            .map(|retry| backoff(&policy, retry, 1.0).as_millis())
             .into();
-        assert_eq!(pauses, [25, 50, 100, 200, 250, 250]);
+        assert_eq!(delays, [25, 50, 100, 200, 250, 250]);
         assert_eq!(backoff(&policy, 3, 0.5).as_millis(), 50);
     }
 }

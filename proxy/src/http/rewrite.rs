@@ -12,7 +12,9 @@ use http::{HeaderValue, Response, Uri};
 pub fn rewrite(uri: &Uri, matched: &PathMatch, rewrite: &PathRewrite) -> Option<Uri> {
     let path = match rewrite {
         PathRewrite::Prefix(prefix) => replace_prefix(uri.path(), matched, prefix),
-        PathRewrite::Regex(pattern, by) => pattern.replace_all(uri.path(), &**by).into_owned(),
+        PathRewrite::Regex(pattern, replacement) => {
+            pattern.replace_all(uri.path(), &**replacement).into_owned()
+        }
     };
     let path = match uri.query() {
         Some(query) => format!("{path}?{query}"),
@@ -24,7 +26,7 @@ pub fn rewrite(uri: &Uri, matched: &PathMatch, rewrite: &PathRewrite) -> Option<
 }
 
 /// Replaces what matched. By segments, `/a` → `/` of `/a/b` is `/b`, not `//b` (Gateway API, ReplacePrefixMatch).
-fn replace_prefix(path: &str, matched: &PathMatch, by: &str) -> String {
+fn replace_prefix(path: &str, matched: &PathMatch, replacement: &str) -> String {
     let (prefix, segments) = match matched {
         PathMatch::Segments(prefix) => (&**prefix, true),
         PathMatch::Prefix(prefix) | PathMatch::Exact(prefix) => (&**prefix, false),
@@ -32,16 +34,16 @@ fn replace_prefix(path: &str, matched: &PathMatch, by: &str) -> String {
     };
     let rest = path.strip_prefix(prefix).unwrap_or_default();
     if segments && rest.starts_with('/') {
-        return format!("{}{rest}", by.trim_end_matches('/'));
+        return format!("{}{rest}", replacement.trim_end_matches('/'));
     }
-    match format!("{by}{rest}") {
-        whole if whole.is_empty() => "/".to_owned(),
-        whole => whole,
+    match format!("{replacement}{rest}") {
+        full if full.is_empty() => "/".to_owned(),
+        full => full,
     }
 }
 
 /// The answer that sends the client elsewhere.
-pub fn redirect(request: &Parts, matched: &PathMatch, to: &Redirect) -> Response<Body> {
+pub fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Response<Body> {
     let host = request.uri.authority().map(http::uri::Authority::as_str);
     let host = host.or_else(|| {
         request
@@ -49,18 +51,25 @@ pub fn redirect(request: &Parts, matched: &PathMatch, to: &Redirect) -> Response
             .get(HOST)
             .and_then(|host| host.to_str().ok())
     });
-    let (host, own_port) = split_port(host.unwrap_or_default());
-    let host = to.host.as_deref().unwrap_or(host);
-    let scheme = to.scheme.as_deref().unwrap_or("http");
-    let default = if scheme == "https" { 443 } else { 80 };
+    let (host, request_port) = split_port(host.unwrap_or_default());
+    let host = config.host.as_deref().unwrap_or(host);
+    let scheme = config.scheme.as_deref().unwrap_or("http");
+    let default_port = if scheme == "https" { 443 } else { 80 };
     // A new scheme or host without a port means that scheme's port (Gateway API, HTTPRequestRedirectFilter.port).
-    let kept = if to.scheme.is_some() { None } else { own_port };
-    let port = to.port.or(kept).filter(|port| *port != default);
+    let inherited_port = if config.scheme.is_some() {
+        None
+    } else {
+        request_port
+    };
+    let port = config
+        .port
+        .or(inherited_port)
+        .filter(|port| *port != default_port);
     let port = port.map_or_else(String::new, |port| format!(":{port}"));
-    let path = redirected_path(&request.uri, matched, to.path.as_ref());
+    let path = redirected_path(&request.uri, matched, config.path.as_ref());
     let location = format!("{scheme}://{host}{port}{path}");
     let mut response = Response::new(Body::full(Bytes::new()));
-    *response.status_mut() = to.status;
+    *response.status_mut() = config.status;
     if let Ok(location) = HeaderValue::try_from(location) {
         response.headers_mut().insert(LOCATION, location);
     }
@@ -73,10 +82,13 @@ fn redirected_path(uri: &Uri, matched: &PathMatch, path: Option<&RedirectPath>) 
         .map_or_else(String::new, |query| format!("?{query}"));
     match path {
         None => format!("{}{query}", uri.path()),
-        Some(RedirectPath::Whole(whole)) if whole.contains('?') => whole.to_string(),
-        Some(RedirectPath::Whole(whole)) => format!("{whole}{query}"),
-        Some(RedirectPath::Prefix(by)) => {
-            format!("{}{query}", replace_prefix(uri.path(), matched, by))
+        Some(RedirectPath::Full(full)) if full.contains('?') => full.to_string(),
+        Some(RedirectPath::Full(full)) => format!("{full}{query}"),
+        Some(RedirectPath::Prefix(replacement)) => {
+            format!(
+                "{}{query}",
+                replace_prefix(uri.path(), matched, replacement)
+            )
         }
     }
 }
@@ -99,29 +111,32 @@ mod tests {
     use http::{Request, StatusCode};
 
     #[track_caller]
-    fn check(uri: &str, matched: PathMatch, by: PathRewrite, expected: &str) {
+    fn check(uri: &str, matched: PathMatch, replacement: PathRewrite, expected: &str) {
         let uri: Uri = uri.parse().unwrap();
-        assert_eq!(rewrite(&uri, &matched, &by).unwrap().to_string(), expected);
+        assert_eq!(
+            rewrite(&uri, &matched, &replacement).unwrap().to_string(),
+            expected
+        );
     }
 
     #[test]
-    fn prefixes_and_patterns_are_replaced_and_queries_stay() {
+    fn rewrites_replace_the_path_and_keep_the_query() {
         let segments = |prefix: &str| PathMatch::Segments(prefix.into());
-        let prefix = |by: &str| PathRewrite::Prefix(by.into());
+        let prefix = |replacement: &str| PathRewrite::Prefix(replacement.into());
         check("/a/b?q=1", segments("/a"), prefix("/x"), "/x/b?q=1");
         check("/a", segments("/a"), prefix("/x"), "/x");
         check("/a/b", segments("/a"), prefix("/"), "/b");
         check("/a", segments("/a"), prefix("/"), "/");
         check("/a/b", PathMatch::Prefix("/a/".into()), prefix("/"), "/b");
         check("/a/b", segments(""), prefix("/x"), "/x/a/b");
-        let whole = PathRewrite::Regex(regex::Regex::new("^/.*$").unwrap(), "/all".into());
-        check("/a/b?q", segments("/a"), whole, "/all?q");
+        let full = PathRewrite::Regex(regex::Regex::new("^/.*$").unwrap(), "/all".into());
+        check("/a/b?q", segments("/a"), full, "/all?q");
         let group = PathRewrite::Regex(regex::Regex::new("/v([0-9])").unwrap(), "/w${1}".into());
         check("http://h/v1/v2", segments(""), group, "http://h/w1/w2");
     }
 
     #[track_caller]
-    fn check_redirect(host: &str, to: Redirect, expected: &str) {
+    fn check_redirect(host: &str, config: Redirect, expected: &str) {
         let request = Request::builder()
             .uri("/a/b?q=1")
             .header(HOST, host)
@@ -130,14 +145,14 @@ mod tests {
         let response = redirect(
             &request.into_parts().0,
             &PathMatch::Segments("/a".into()),
-            &to,
+            &config,
         );
         assert_eq!(response.headers()[LOCATION], expected);
-        assert_eq!(response.status(), to.status);
+        assert_eq!(response.status(), config.status);
     }
 
     #[test]
-    fn redirects_change_what_they_name() {
+    fn redirects_change_only_the_configured_parts() {
         let to = |scheme: Option<&str>, host: Option<&str>, port, path| Redirect {
             status: StatusCode::FOUND,
             scheme: scheme.map(Into::into),
@@ -165,10 +180,10 @@ mod tests {
             to(None, Some("o.example"), Some(80), None),
             "http://o.example/a/b?q=1",
         );
-        let whole = Some(RedirectPath::Whole("/new".into()));
+        let full = Some(RedirectPath::Full("/new".into()));
         check_redirect(
             "[::1]:90",
-            to(None, None, None, whole),
+            to(None, None, None, full),
             "http://[::1]:90/new?q=1",
         );
         let prefix = Some(RedirectPath::Prefix("/".into()));

@@ -2,15 +2,15 @@
 
 use super::admission::{Admission, SharedSlots};
 use super::body::Body;
-use super::failure::{Asked, Failure};
+use super::failure::{Failure, ResponseStyle};
 use super::handler::Handler;
 use super::headers::{is_grpc, join_cookies};
-use super::interim::{Interim, Next};
+use super::interim::{Interim, NextResponse};
 use super::large_heads::HeadReservation;
 use super::mesh::{self, FromHttp2, Recipient};
 use super::upgrade::Upgrade;
 use crate::config::HttpLimits;
-use crate::drain::Work;
+use crate::drain::DrainGuard;
 use crate::transport;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
@@ -29,40 +29,40 @@ use tokio::sync::{Notify, SemaphorePermit};
 /// has begun or `ending` has completed, it takes no new request.
 pub async fn serve_http2(
     io: impl AsyncRead + AsyncWrite + Unpin,
-    client: transport::Client,
+    client: transport::ClientKind,
     (limits, slots): (HttpLimits, SharedSlots),
-    work: Work,
-    ending: impl Future<Output = ()>,
+    work: DrainGuard,
+    shutdown: impl Future<Output = ()>,
     handler: impl Handler,
 ) {
-    let server = Server {
+    let server = Http2Server {
         handler,
         limits,
         admission: Admission::new(slots),
         closing: Notify::new(),
     };
-    let ending = async {
+    let shutdown = async {
         tokio::select! {
-            () = ending => {}
+            () = shutdown => {}
             () = server.closing.notified() => {}
         }
     };
-    let ended = transport::serve(io, client, limits, work, ending, |it| server.admit(it)).await;
-    if let Err(error) = ended {
+    let result = transport::serve(io, client, limits, work, shutdown, |it| server.admit(it)).await;
+    if let Err(error) = result {
         tracing::debug!(%error, "HTTP/2 connection closed");
     }
 }
 
-struct Server<H> {
+struct Http2Server<H> {
     handler: H,
     limits: HttpLimits,
     admission: Admission,
     closing: Notify,
 }
 
-impl<H: Handler> Server<H> {
+impl<H: Handler> Http2Server<H> {
     /// The futures that follow are boxed, so that a stream is small while it waits.
-    async fn admit(&self, mut stream: transport::Stream) {
+    async fn admit(&self, mut stream: transport::ServerStream) {
         let (uri, headers) = (stream.request.uri(), stream.request.headers());
         let admitted = match HeadReservation::for_http2(uri, headers, &self.limits) {
             Err(failure) => Err(failure),
@@ -75,25 +75,29 @@ impl<H: Handler> Server<H> {
             },
         };
         match admitted {
-            Ok(held) => Box::pin(self.serve(stream, held)).await,
+            Ok(permits) => Box::pin(self.serve(stream, permits)).await,
             Err(failure) => {
-                let asked = Asked::of(&stream.request);
-                Box::pin(self.reject(stream.respond, failure, asked)).await;
+                let style = ResponseStyle::from_request(&stream.request);
+                Box::pin(self.reject(stream.respond, failure, style)).await;
             }
         }
     }
 
-    async fn reject(&self, respond: SendResponse<Bytes>, failure: Failure, asked: Asked) {
+    async fn reject(&self, respond: SendResponse<Bytes>, failure: Failure, style: ResponseStyle) {
         self.handler.count_rejection(failure);
-        respond_with(respond, Recipient::APPLICATION, failure.response(asked)).await;
+        send_final_response(respond, Recipient::APPLICATION, failure.response(style)).await;
     }
 
     /// `held` is released when the response begins.
-    async fn serve(&self, stream: transport::Stream, held: (SemaphorePermit<'_>, HeadReservation)) {
+    async fn serve(
+        &self,
+        stream: transport::ServerStream,
+        permits: (SemaphorePermit<'_>, HeadReservation),
+    ) {
         let (mut parts, body) = stream.request.into_parts();
         parts.version = Version::HTTP_2;
         parts.extensions.insert(FromHttp2(stream.pings));
-        transport::forget_own(&mut parts.headers);
+        transport::strip_mesh_headers(&mut parts.headers);
         // Routes and applications must see the same host (RFC 9113 §8.3.1).
         if parts.uri.authority().is_some() {
             parts.headers.remove(HOST);
@@ -101,31 +105,35 @@ impl<H: Handler> Server<H> {
         // Routes and balancers look at the header as a whole.
         join_cookies(&mut parts.headers);
         if mesh::restore_upgrade(&mut parts).is_none() {
-            let rejecting = self.reject(stream.respond, Failure::BadRequest, Asked::default());
+            let rejecting = self.reject(
+                stream.respond,
+                Failure::BadRequest,
+                ResponseStyle::default(),
+            );
             return rejecting.await;
         }
         let is_extended = matches!(parts.extensions.get(), Some(Upgrade(Some(_))));
         let request = Request::from_parts(parts, Body::http2(body));
         let handle = |request| {
             self.handler.handle(request).map_ok(move |mut response| {
-                drop(held);
+                drop(permits);
                 // HTTP/2 forbids this header (RFC 9113 §8.2.2).
                 if response.headers_mut().remove(CONNECTION).is_some() {
                     self.closing.notify_one();
                 }
                 if is_extended {
-                    fit_extended_connect(&mut response);
+                    adapt_extended_connect(&mut response);
                 }
                 response
             })
         };
-        answer(stream.respond, Recipient::APPLICATION, request, handle).await;
+        serve_request(stream.respond, Recipient::APPLICATION, request, handle).await;
     }
 }
 
 /// A 200 accepts an extended CONNECT (RFC 8441 §5), so a server that has declined the upgrade with
 /// another success must not appear to accept it (RFC 9220 §3).
-fn fit_extended_connect(response: &mut Response<Body>) {
+fn adapt_extended_connect(response: &mut Response<Body>) {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().remove(UPGRADE);
         *response.status_mut() = StatusCode::OK;
@@ -136,7 +144,7 @@ fn fit_extended_connect(response: &mut Response<Body>) {
 
 /// Sends the interim responses and the final response that `handle` produces for `request`, or
 /// resets the stream. Stops early if the client resets it.
-pub async fn answer<F>(
+pub async fn serve_request<F>(
     mut respond: SendResponse<Bytes>,
     recipient: Recipient,
     mut request: Request<Body>,
@@ -146,22 +154,24 @@ pub async fn answer<F>(
 {
     let interim = Interim::default();
     request.extensions_mut().insert(interim.clone());
-    let answered = {
+    let result = {
         let mut handling = pin!(maybe_done(handle(request)));
         poll_fn(|context| {
             // First, because a cancelled request also fails, which would be blamed on the server.
             while respond.poll_reset(context).is_pending() {
                 match ready!(interim.poll_next(handling.as_mut(), context)) {
-                    Next::Final(answered) => return Poll::Ready(Some(answered)),
-                    Next::Interim(response) => send_interim(&mut respond, recipient, response),
+                    NextResponse::Final(result) => return Poll::Ready(Some(result)),
+                    NextResponse::Interim(response) => {
+                        send_interim(&mut respond, recipient, response)
+                    }
                 }
             }
             Poll::Ready(None)
         })
         .await
     };
-    match answered {
-        Some(Ok(response)) => respond_with(respond, recipient, response).await,
+    match result {
+        Some(Ok(response)) => send_final_response(respond, recipient, response).await,
         Some(Err(reason)) => respond.send_reset(reason),
         None => {}
     }
@@ -177,7 +187,7 @@ fn send_interim(respond: &mut SendResponse<Bytes>, recipient: Recipient, respons
 }
 
 /// Sends a final response.
-pub async fn respond_with(
+pub async fn send_final_response(
     mut respond: SendResponse<Bytes>,
     recipient: Recipient,
     response: Response<Body>,
@@ -185,10 +195,10 @@ pub async fn respond_with(
     let sending = {
         let (mut parts, mut body) = response.into_parts();
         if let Err(failure) = recipient.prepare(&mut parts) {
-            (parts, body) = failure.response(Asked::default()).into_parts();
+            (parts, body) = failure.response(ResponseStyle::default()).into_parts();
         }
         if is_grpc(&parts.headers) {
-            body = body.with_status();
+            body = body.with_grpc_status();
         }
         if !recipient.understands_verbatim() {
             body.strip_field_names();
@@ -197,7 +207,7 @@ pub async fn respond_with(
         match respond.send_response(Response::from_parts(parts, ()), is_empty) {
             Ok(_) if is_empty => return,
             // Not CANCEL, which a client takes for its own doing.
-            Ok(stream) => transport::Send::new(stream, body, Reason::INTERNAL_ERROR),
+            Ok(stream) => transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR),
             Err(error) => return tracing::debug!(%error, "cannot send the response"),
         }
     };

@@ -8,113 +8,113 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{mpsc, oneshot};
 
 /// What is copied of one body; of a larger one there is no copy.
-const COPIED: usize = 64 * 1024;
+const MAX_COPY_SIZE: usize = 64 * 1024;
 
 /// Why there is no copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Uncopied {
+pub enum CopyError {
     /// More than is kept.
     #[error("the body is too large to copy")]
     TooLarge,
     /// It was not read to its end.
     #[error("the body was interrupted")]
-    BrokenOff,
+    Interrupted,
 }
 
 /// A body on its way, and its copy so far.
 #[derive(Debug)]
-pub(super) struct Copied {
+pub(super) struct TeeBody {
     source: Body,
-    copying: Option<Copying>,
+    sink: Option<CopySender>,
 }
 
 /// What was copied lies with the other end: where that gives up, nothing is kept.
 #[derive(Debug)]
-struct Copying {
+struct CopySender {
     frames: mpsc::UnboundedSender<Frame<Bytes>>,
     size: usize,
-    ended: oneshot::Sender<Result<(), Uncopied>>,
+    done: oneshot::Sender<Result<(), CopyError>>,
 }
 
 /// The copy of a body that may still be on its way.
 #[derive(Debug)]
 pub struct BodyCopy {
     frames: mpsc::UnboundedReceiver<Frame<Bytes>>,
-    ended: oneshot::Receiver<Result<(), Uncopied>>,
+    done: oneshot::Receiver<Result<(), CopyError>>,
 }
 
 impl BodyCopy {
     /// The same body, and its copy.
-    pub fn of(source: Body) -> (Body, Self) {
+    pub fn tee(source: Body) -> (Body, Self) {
         // Bounded by what is copied.
         let (sender, frames) = mpsc::unbounded_channel();
-        let (ending, ended) = oneshot::channel();
-        let mut copied = Copied {
+        let (done_tx, done) = oneshot::channel();
+        let mut tee = TeeBody {
             source,
-            copying: Some(Copying {
+            sink: Some(CopySender {
                 frames: sender,
                 size: 0,
-                ended: ending,
+                done: done_tx,
             }),
         };
-        let body = match copied.source.is_end_stream() {
+        let body = match tee.source.is_end_stream() {
             true => {
-                copied.end(Ok(()));
-                copied.source
+                tee.finish(Ok(()));
+                tee.source
             }
-            false => Body::copied(copied),
+            false => Body::tee(tee),
         };
-        (body, Self { frames, ended })
+        (body, Self { frames, done })
     }
 
     /// Waits until it is whole.
-    pub async fn whole(self) -> Result<Body, Uncopied> {
-        self.ended.await.unwrap_or(Err(Uncopied::BrokenOff))?;
-        Ok(Body::copy(self.frames))
+    pub async fn collect(self) -> Result<Body, CopyError> {
+        self.done.await.unwrap_or(Err(CopyError::Interrupted))?;
+        Ok(Body::buffered(self.frames))
     }
 }
 
-impl Copied {
+impl TeeBody {
     pub(super) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let frame = ready!(Pin::new(&mut self.source).poll_frame(context));
         match &frame {
-            Some(Ok(frame)) => self.keep(frame),
-            Some(Err(_)) => self.copying = None,
+            Some(Ok(frame)) => self.copy_frame(frame),
+            Some(Err(_)) => self.sink = None,
             None => {}
         }
         // A reader that knows the end does not ask again.
         if frame.is_none() || self.source.is_end_stream() {
-            self.end(Ok(()));
+            self.finish(Ok(()));
         }
         Poll::Ready(frame)
     }
 
-    fn keep(&mut self, frame: &Frame<Bytes>) {
-        let Some(copying) = &mut self.copying else {
+    fn copy_frame(&mut self, frame: &Frame<Bytes>) {
+        let Some(sink) = &mut self.sink else {
             return;
         };
         let copy = match (frame.data_ref(), frame.trailers_ref()) {
             (Some(data), _) => {
-                copying.size += data.len();
+                sink.size += data.len();
                 Frame::data(data.clone())
             }
             (None, Some(trailers)) => Frame::trailers(trailers.clone()),
             (None, None) => return,
         };
-        if copying.size > COPIED {
-            self.end(Err(Uncopied::TooLarge));
-        } else if copying.frames.send(copy).is_err() {
-            self.copying = None;
+        if sink.size > MAX_COPY_SIZE {
+            self.finish(Err(CopyError::TooLarge));
+        } else if sink.frames.send(copy).is_err() {
+            self.sink = None;
         }
     }
 
-    fn end(&mut self, how: Result<(), Uncopied>) {
-        if let Some(copying) = self.copying.take() {
+    fn finish(&mut self, result: Result<(), CopyError>) {
+        if let Some(sink) = self.sink.take() {
             // Nobody may want it any more.
-            copying.ended.send(how).ok();
+            sink.done.send(result).ok();
         }
     }
 
@@ -138,27 +138,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_is_whole_or_none() {
-        let (body, copy) = BodyCopy::of(Body::full(Bytes::from_static(b"small")));
+    async fn copy_is_complete_or_fails() {
+        let (body, copy) = BodyCopy::tee(Body::full(Bytes::from_static(b"small")));
         assert_eq!(read(body).await, "small");
-        assert_eq!(read(copy.whole().await.unwrap()).await, "small");
+        assert_eq!(read(copy.collect().await.unwrap()).await, "small");
 
-        let (body, copy) = BodyCopy::of(Body::empty());
+        let (body, copy) = BodyCopy::tee(Body::empty());
         assert!(body.is_end_stream());
-        assert!(copy.whole().await.unwrap().is_end_stream());
+        assert!(copy.collect().await.unwrap().is_end_stream());
 
-        let (body, copy) = BodyCopy::of(Body::full(Bytes::from(vec![0; COPIED + 1])));
-        assert_eq!(read(body).await.len(), COPIED + 1);
-        assert_eq!(copy.whole().await.unwrap_err(), Uncopied::TooLarge);
+        let (body, copy) = BodyCopy::tee(Body::full(Bytes::from(vec![0; MAX_COPY_SIZE + 1])));
+        assert_eq!(read(body).await.len(), MAX_COPY_SIZE + 1);
+        assert_eq!(copy.collect().await.unwrap_err(), CopyError::TooLarge);
 
-        let (body, copy) = BodyCopy::of(Body::full(Bytes::from_static(b"unread")));
+        let (body, copy) = BodyCopy::tee(Body::full(Bytes::from_static(b"unread")));
         drop(body);
-        assert_eq!(copy.whole().await.unwrap_err(), Uncopied::BrokenOff);
+        assert_eq!(copy.collect().await.unwrap_err(), CopyError::Interrupted);
     }
 
     #[tokio::test]
-    async fn a_body_goes_on_without_its_copy() {
-        let (body, copy) = BodyCopy::of(Body::full(Bytes::from_static(b"small")));
+    async fn body_is_readable_after_its_copy_is_dropped() {
+        let (body, copy) = BodyCopy::tee(Body::full(Bytes::from_static(b"small")));
         drop(copy);
         assert_eq!(read(body).await, "small");
     }

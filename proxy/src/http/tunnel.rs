@@ -1,15 +1,15 @@
 //! Connections to a peer's application, each of them a stream of `maille/1`.
 
-use super::exchange::unreachable;
-use super::failure::{ERROR, Failure};
-use crate::transport::{self, DialError, Peer, Tunnel};
+use super::exchange::classify_dial_error;
+use super::failure::{ERROR_HEADER, Failure};
+use crate::transport::{self, DialError, Http2Pool, Tunnel};
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Connections that may turn out to be closing before one takes the stream.
-const LEASES: usize = 4;
+const MAX_LEASE_ATTEMPTS: usize = 4;
 
 /// Why there is no connection to a peer's application.
 #[derive(Debug, thiserror::Error)]
@@ -22,10 +22,10 @@ pub enum TunnelError {
     Stream(#[from] h2::Error),
     /// By its rules.
     #[error("the peer rejected the stream: {0}")]
-    Refused(String),
+    Denied(String),
     /// The application is not there, or has no time.
     #[error("the peer's application did not accept the connection: {0}")]
-    Unserved(String),
+    Unavailable(String),
     /// Its proxy says nothing.
     #[error("no response within {0:?}")]
     TimedOut(Duration),
@@ -35,9 +35,9 @@ impl TunnelError {
     /// As metrics and answers call it.
     pub(super) fn failure(&self) -> Failure {
         match self {
-            Self::Dial(error) => unreachable(error),
-            Self::Refused(_) => Failure::Denied,
-            Self::Stream(_) | Self::Unserved(_) | Self::TimedOut(_) => {
+            Self::Dial(error) => classify_dial_error(error),
+            Self::Denied(_) => Failure::Denied,
+            Self::Stream(_) | Self::Unavailable(_) | Self::TimedOut(_) => {
                 tracing::debug!(error = %self, "cannot open a tunnel to the endpoint");
                 Failure::Connect
             }
@@ -47,23 +47,23 @@ impl TunnelError {
 
 /// Connects to the application behind `port` of a peer. `connected` is called when there is a connection to its proxy.
 pub async fn tunnel(
-    peer: &Arc<Peer>,
+    peer: &Arc<Http2Pool>,
     port: &HeaderValue,
-    limit: Duration,
-    connected: impl FnOnce(),
+    timeout: Duration,
+    on_connected: impl FnOnce(),
 ) -> Result<Tunnel, TunnelError> {
-    let mut leases = 0;
+    let mut attempts = 0;
     let (lease, mut send) = loop {
-        let lease = peer.lease(limit).await?;
+        let lease = peer.lease(timeout).await?;
         let mut send = lease.send();
         match poll_fn(|context| send.poll_ready(context)).await {
             Ok(()) => break (lease, send),
-            Err(error) if leases >= LEASES => return Err(error.into()),
+            Err(error) if attempts >= MAX_LEASE_ATTEMPTS => return Err(error.into()),
             Err(_) => lease.close(),
         }
-        leases += 1;
+        attempts += 1;
     };
-    connected();
+    on_connected();
     let mut request = Request::new(());
     *request.method_mut() = Method::CONNECT;
     *request.uri_mut() = Uri::from_static("maille");
@@ -73,18 +73,18 @@ pub async fn tunnel(
         .insert(transport::FORM, transport::TCP);
     let (response, stream) = send.send_request(request, false)?;
     // The peer answers once its application has taken the connection.
-    let response = tokio::time::timeout(limit, response)
+    let response = tokio::time::timeout(timeout, response)
         .await
-        .map_err(|_| TunnelError::TimedOut(limit))??;
+        .map_err(|_| TunnelError::TimedOut(timeout))??;
     if response.status() != StatusCode::OK {
-        let reason = response.headers().get(ERROR);
+        let reason = response.headers().get(ERROR_HEADER);
         let reason = reason
             .and_then(|reason| reason.to_str().ok())
             .unwrap_or("no reason given");
-        let by_policy = [Failure::Denied, Failure::BadRequest].map(Failure::name);
-        return Err(match by_policy.contains(&reason) {
-            true => TunnelError::Refused(reason.to_owned()),
-            false => TunnelError::Unserved(reason.to_owned()),
+        let denials = [Failure::Denied, Failure::BadRequest].map(Failure::name);
+        return Err(match denials.contains(&reason) {
+            true => TunnelError::Denied(reason.to_owned()),
+            false => TunnelError::Unavailable(reason.to_owned()),
         });
     }
     let receive = lease.receive(response.into_body());

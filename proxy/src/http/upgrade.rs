@@ -23,14 +23,14 @@ impl Upgrade {
         }
         // An application that switched to h2c would receive requests that no policy has seen.
         // Clients that offer it (Java, `curl --http2`) accept an HTTP/1 response.
-        let offered = tokens(headers, UPGRADE).filter(|one| !one.eq_ignore_ascii_case("h2c"));
+        let offered = tokens(headers, UPGRADE).filter(|token| !token.eq_ignore_ascii_case("h2c"));
         let offered = offered.collect::<Vec<_>>().join(", ");
         let offered = HeaderValue::try_from(offered).ok();
         offered.filter(|it| !it.is_empty()).map(|it| Self(Some(it)))
     }
 
     /// Returns whether a response with this status accepts the upgrade.
-    pub fn begins(&self, status: StatusCode) -> bool {
+    pub fn is_accepted_by(&self, status: StatusCode) -> bool {
         match self.0 {
             Some(_) => status == StatusCode::SWITCHING_PROTOCOLS,
             None => status.is_success(),

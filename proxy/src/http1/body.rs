@@ -31,10 +31,10 @@ pub enum Decoded {
 
 /// The state of a body that is being received.
 #[derive(Debug)]
-pub struct BodyDecoder(State);
+pub struct BodyDecoder(DecoderState);
 
 #[derive(Debug)]
-enum State {
+enum DecoderState {
     Length(u64),
     UntilClose,
     ChunkSize(SizeLine),
@@ -65,9 +65,9 @@ impl BodyDecoder {
     /// Creates a decoder at the start of a body.
     pub fn new(framing: Framing) -> Self {
         Self(match framing {
-            Framing::Length(length) => State::Length(length),
-            Framing::Chunked => State::ChunkSize(SizeLine::default()),
-            Framing::UntilClose => State::UntilClose,
+            Framing::Length(length) => DecoderState::Length(length),
+            Framing::Chunked => DecoderState::ChunkSize(SizeLine::default()),
+            Framing::UntilClose => DecoderState::UntilClose,
         })
     }
 
@@ -75,7 +75,7 @@ impl BodyDecoder {
     /// complete.
     pub fn remaining(&self) -> Option<u64> {
         match self.0 {
-            State::Length(remaining) => Some(remaining),
+            DecoderState::Length(remaining) => Some(remaining),
             _ => None,
         }
     }
@@ -84,27 +84,27 @@ impl BodyDecoder {
     pub fn decode(&mut self, input: &mut Bytes) -> Result<Option<Decoded>, SyntaxError> {
         while !input.is_empty() {
             match &mut self.0 {
-                State::Length(0) => break,
-                State::Length(remaining) => return Ok(Some(take(input, remaining))),
-                State::UntilClose => return Ok(Some(Decoded::Data(std::mem::take(input)))),
-                State::ChunkSize(line) => match line.push(input.get_u8())? {
-                    Some(0) => self.0 = State::Trailers(SectionReader::default()),
-                    Some(size) => self.0 = State::ChunkData(size),
+                DecoderState::Length(0) => break,
+                DecoderState::Length(remaining) => return Ok(Some(take(input, remaining))),
+                DecoderState::UntilClose => return Ok(Some(Decoded::Data(std::mem::take(input)))),
+                DecoderState::ChunkSize(line) => match line.push(input.get_u8())? {
+                    Some(0) => self.0 = DecoderState::Trailers(SectionReader::default()),
+                    Some(size) => self.0 = DecoderState::ChunkData(size),
                     None => {}
                 },
-                State::ChunkData(0) => self.0 = State::ChunkEnd(b"\r\n"),
-                State::ChunkData(remaining) => return Ok(Some(take(input, remaining))),
-                State::ChunkEnd([]) => self.0 = State::ChunkSize(SizeLine::default()),
-                State::ChunkEnd([expected, rest @ ..]) => {
+                DecoderState::ChunkData(0) => self.0 = DecoderState::ChunkEnd(b"\r\n"),
+                DecoderState::ChunkData(remaining) => return Ok(Some(take(input, remaining))),
+                DecoderState::ChunkEnd([]) => self.0 = DecoderState::ChunkSize(SizeLine::default()),
+                DecoderState::ChunkEnd([expected, rest @ ..]) => {
                     if input.get_u8() != *expected {
                         return Err(SyntaxError::Chunk);
                     }
-                    self.0 = State::ChunkEnd(rest);
+                    self.0 = DecoderState::ChunkEnd(rest);
                 }
-                State::Trailers(reader) => {
+                DecoderState::Trailers(reader) => {
                     if let Some(section) = reader.read(input, &TRAILER_LIMITS)? {
                         let trailers = parse_trailers(&section)?;
-                        self.0 = State::Length(0);
+                        self.0 = DecoderState::Length(0);
                         return Ok(trailers.map(Decoded::Trailers));
                     }
                 }
@@ -115,16 +115,17 @@ impl BodyDecoder {
 
     /// Handles the end of the connection, which completes only a body that it delimits.
     pub fn close(&mut self) -> Result<(), SyntaxError> {
-        if !matches!(self.0, State::UntilClose | State::Length(0)) {
+        if !matches!(self.0, DecoderState::UntilClose | DecoderState::Length(0)) {
             return Err(SyntaxError::Incomplete);
         }
-        self.0 = State::Length(0);
+        self.0 = DecoderState::Length(0);
         Ok(())
     }
 }
 
 fn take(input: &mut Bytes, remaining: &mut u64) -> Decoded {
-    let count = usize::try_from(*remaining).map_or(input.len(), |all| all.min(input.len()));
+    let count =
+        usize::try_from(*remaining).map_or(input.len(), |remaining| remaining.min(input.len()));
     *remaining -= count as u64;
     Decoded::Data(input.split_to(count))
 }

@@ -11,7 +11,7 @@ use http::{request, response};
 use std::collections::{HashMap, VecDeque};
 
 /// Most heads fit into this many bytes.
-const USUAL_HEAD: usize = 1024;
+const HEAD_CAPACITY: usize = 1024;
 const CHUNKED: HeaderValue = HeaderValue::from_static("chunked");
 
 /// Encodes a request head. `length` is the size of the body, if it is known.
@@ -27,13 +27,13 @@ pub fn encode_request(
         (None, None, Some(0)) => Framing::EMPTY,
         (None, codings, _) => {
             let codings = codings.unwrap_or(CHUNKED);
-            let framing = Framing::of_coded_request(&codings)?;
+            let framing = Framing::from_request_codings(&codings)?;
             headers.insert(TRANSFER_ENCODING, codings);
             framing
         }
     };
     let is_http_10 = parts.version == Version::HTTP_10 && framing != Framing::Chunked;
-    let mut out = Vec::with_capacity(USUAL_HEAD);
+    let mut out = Vec::with_capacity(HEAD_CAPACITY);
     out.put_slice(parts.method.as_str().as_bytes());
     out.put_u8(b' ');
     put_target(&mut out, &parts.uri, line);
@@ -75,7 +75,7 @@ pub fn encode_response(
         }
         (None, Some(_), _) if version == Version::HTTP_10 => Framing::UntilClose,
         (None, Some(codings), _) => {
-            let framing = Framing::of_coded_response(&codings);
+            let framing = Framing::from_response_codings(&codings);
             headers.insert(TRANSFER_ENCODING, codings);
             framing
         }
@@ -108,7 +108,7 @@ pub fn encode_response(
             headers.insert(CONNECTION, HeaderValue::from_static("keep-alive"));
         }
     }
-    let mut out = Vec::with_capacity(USUAL_HEAD);
+    let mut out = Vec::with_capacity(HEAD_CAPACITY);
     put_status_line(&mut out, parts.status, line.map(|(line, _)| line));
     put_fields(&mut out, parts.headers, names);
     Ok(Head {

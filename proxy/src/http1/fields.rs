@@ -7,9 +7,9 @@ use bytes::{BufMut, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Most messages have fewer fields, including those that the proxy adds.
-const USUAL_FIELDS: usize = 12;
+const FIELDS_CAPACITY: usize = 12;
 /// The names of that many fields fit into this many bytes.
-const USUAL_NAMES: usize = 192;
+const NAMES_CAPACITY: usize = 192;
 
 /// What to do with a malformed field line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +29,8 @@ pub(super) fn parse<'a>(
     malformed: Malformed,
     limits: &HttpLimits,
 ) -> Result<(HeaderMap, HeaderValue), SyntaxError> {
-    let mut fields = HeaderMap::with_capacity(USUAL_FIELDS);
-    let mut names = Vec::with_capacity(USUAL_NAMES);
+    let mut fields = HeaderMap::with_capacity(FIELDS_CAPACITY);
+    let mut names = Vec::with_capacity(NAMES_CAPACITY);
     let mut lines = lines.peekable();
     let repair = malformed == Malformed::Repair;
     while let Some(line) = lines.next() {

@@ -27,7 +27,7 @@ impl Framing {
     pub const EMPTY: Self = Self::Length(0);
 
     /// Returns the framing of a request with this `Transfer-Encoding`.
-    pub(super) fn of_coded_request(value: &HeaderValue) -> Result<Self, SyntaxError> {
+    pub(super) fn from_request_codings(value: &HeaderValue) -> Result<Self, SyntaxError> {
         let is_known = |coding: &[u8]| {
             let mut known = COMPRESSIONS.iter();
             known.any(|known| coding.eq_ignore_ascii_case(known.as_bytes()))
@@ -41,7 +41,7 @@ impl Framing {
     }
 
     /// Returns the framing of a response with this `Transfer-Encoding`.
-    pub(super) fn of_coded_response(value: &HeaderValue) -> Self {
+    pub(super) fn from_response_codings(value: &HeaderValue) -> Self {
         if codings(value).next_back().is_some_and(is_chunked) {
             Self::Chunked
         } else {

@@ -51,7 +51,7 @@ pub fn parse_request(
             // A proxy in front may have used the length, so the rest of the connection cannot be
             // trusted (RFC 9112 §6.1).
             keep_alive &= headers.remove(CONTENT_LENGTH).is_none();
-            Framing::of_coded_request(codings)?
+            Framing::from_request_codings(codings)?
         }
     };
     let is_canonical = target::origin_form(&parts.uri) == Some(&target);
@@ -91,7 +91,7 @@ pub fn parse_response(
             }
             Framing::EMPTY
         }
-        Some(codings) => Framing::of_coded_response(codings),
+        Some(codings) => Framing::from_response_codings(codings),
         None => length?.map_or(Framing::UntilClose, Framing::Length),
     };
     let keep_alive = framing != Framing::UntilClose && keeps_alive(version, &headers);

@@ -140,7 +140,7 @@ fn requests_that_enable_smuggling_are_rejected() {
 }
 
 #[test]
-fn a_request_with_two_framings_loses_its_length_and_is_the_last() {
+fn request_with_two_framings_drops_its_length_and_keep_alive() {
     let head = b"POST / HTTP/1.1\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n";
     let head = request(head).unwrap();
     assert_eq!((head.framing, head.keep_alive), (Framing::Chunked, false));

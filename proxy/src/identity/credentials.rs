@@ -1,7 +1,7 @@
 //! One certificate with its key and the roots beside it, ready for handshakes.
 
 use super::key::{KeyError, PrivateKey};
-use super::verify::{AnyServer, ExpectIdentity};
+use super::verify::{BootstrapVerifier, SpiffeVerifier};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -24,10 +24,10 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 pub enum CredentialError {
     /// rustls refuses them.
     #[error("the certificate and its key cannot be used together")]
-    Unusable(#[from] rustls::Error),
+    Rejected(#[from] rustls::Error),
     /// There is nobody to trust.
     #[error("there are no usable trust roots")]
-    Roots,
+    NoRoots,
 }
 
 /// The workload's certificate, key and roots with ready TLS settings. TLS 1.3 only.
@@ -49,13 +49,13 @@ pub struct Credentials {
     /// When the certificate is to be renewed, in seconds since the epoch.
     pub renew_at: i64,
     key: PrivateKey,
-    trust: Arc<RootCertStore>,
-    controller: Arc<ClientConfig>,
+    root_store: Arc<RootCertStore>,
+    controller_tls: Arc<ClientConfig>,
 }
 
 /// What credentials are made of.
 #[derive(Debug, Clone)]
-pub(super) struct Parts {
+pub(super) struct CredentialParts {
     pub(super) identity: Arc<str>,
     pub(super) trust_domain: Arc<str>,
     pub(super) key: PrivateKey,
@@ -68,15 +68,15 @@ pub(super) struct Parts {
 }
 
 impl Credentials {
-    pub(super) fn new(parts: Parts) -> Result<Self, CredentialError> {
+    pub(super) fn new(parts: CredentialParts) -> Result<Self, CredentialError> {
         let key = PROVIDER.key_provider.load_private_key(parts.key.der())?;
         let certified = CertifiedKey::new(parts.chain.clone(), key);
         certified.keys_match()?;
-        let trust = Arc::new(trust(&parts.roots));
-        if trust.is_empty() {
-            return Err(CredentialError::Roots);
+        let root_store = Arc::new(build_root_store(&parts.roots));
+        if root_store.is_empty() {
+            return Err(CredentialError::NoRoots);
         }
-        let controller = controller(certified, trust.clone(), &parts.trust_domain);
+        let controller_tls = controller_config(certified, root_store.clone(), &parts.trust_domain);
         Ok(Self {
             identity: parts.identity,
             trust_domain: parts.trust_domain,
@@ -87,8 +87,8 @@ impl Credentials {
             not_after: parts.not_after,
             renew_at: parts.renew_at,
             key: parts.key,
-            trust,
-            controller: Arc::new(controller),
+            root_store,
+            controller_tls: Arc::new(controller_tls),
         })
     }
 
@@ -101,7 +101,7 @@ impl Credentials {
         leaf: &[u8],
         root: &CertificateDer<'static>,
     ) -> Self {
-        let parts = Parts {
+        let parts = CredentialParts {
             identity: identity.into(),
             trust_domain: trust_domain.into(),
             key,
@@ -115,8 +115,8 @@ impl Credentials {
         Self::new(parts).expect("a test's authority issues what fits together")
     }
 
-    pub(super) fn parts(&self) -> Parts {
-        Parts {
+    pub(super) fn to_parts(&self) -> CredentialParts {
+        CredentialParts {
             identity: self.identity.clone(),
             trust_domain: self.trust_domain.clone(),
             key: self.key.clone(),
@@ -135,7 +135,7 @@ impl Credentials {
     }
 
     /// What says who asks with `csr`, once the certificate has ended.
-    pub(super) fn lapsed(&self, csr: &[u8]) -> Result<LapsedCertificate, KeyError> {
+    pub(super) fn sign_expired_renewal(&self, csr: &[u8]) -> Result<LapsedCertificate, KeyError> {
         Ok(LapsedCertificate {
             chain: self.chain.iter().map(|der| der.to_vec().into()).collect(),
             signature: self.key.sign(&signed(csr))?.into(),
@@ -143,19 +143,19 @@ impl Credentials {
     }
 
     /// The roots, ready for verifiers.
-    pub fn trust(&self) -> &Arc<RootCertStore> {
-        &self.trust
+    pub fn root_store(&self) -> &Arc<RootCertStore> {
+        &self.root_store
     }
 
     /// For a connection to a controller of the own trust domain.
-    pub fn controller(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.controller)
+    pub fn controller_tls(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.controller_tls)
     }
 }
 
 impl fmt::Debug for Credentials {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Credentials")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials")
             .field("identity", &self.identity)
             .field("not_after", &self.not_after)
             .finish_non_exhaustive()
@@ -164,9 +164,9 @@ impl fmt::Debug for Credentials {
 
 /// The own certificate, whoever asks.
 #[derive(Debug)]
-struct Own(Arc<CertifiedKey>);
+struct ClientCertResolver(Arc<CertifiedKey>);
 
-impl rustls::client::ResolvesClientCert for Own {
+impl rustls::client::ResolvesClientCert for ClientCertResolver {
     fn resolve(
         &self,
         _hints: &[&[u8]],
@@ -180,7 +180,7 @@ impl rustls::client::ResolvesClientCert for Own {
     }
 }
 
-fn trust(roots: &[CertificateDer<'static>]) -> RootCertStore {
+fn build_root_store(roots: &[CertificateDer<'static>]) -> RootCertStore {
     let mut store = RootCertStore::empty();
     let (_, unusable) = store.add_parsable_certificates(roots.iter().cloned());
     if unusable > 0 {
@@ -189,15 +189,15 @@ fn trust(roots: &[CertificateDer<'static>]) -> RootCertStore {
     store
 }
 
-fn controller(
+fn controller_config(
     certified: CertifiedKey,
-    trust: Arc<RootCertStore>,
+    root_store: Arc<RootCertStore>,
     trust_domain: &str,
 ) -> ClientConfig {
-    let expected = super::controller_of(trust_domain).into();
-    let verifier = ExpectIdentity::new(trust, expected, &PROVIDER);
+    let expected = super::controller_id(trust_domain).into();
+    let verifier = SpiffeVerifier::new(root_store, expected, &PROVIDER);
     let mut config = client_builder(Arc::new(verifier))
-        .with_client_cert_resolver(Arc::new(Own(Arc::new(certified))));
+        .with_client_cert_resolver(Arc::new(ClientCertResolver(Arc::new(certified))));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config
 }
@@ -213,18 +213,23 @@ fn client_builder(
 }
 
 /// Without a certificate that holds: the controller must prove its identity by these roots; who we are is said in the request.
-pub(super) fn joining(roots: &[CertificateDer<'static>], trust_domain: &str) -> Arc<ClientConfig> {
-    let expected = super::controller_of(trust_domain).into();
-    let verifier = ExpectIdentity::new(Arc::new(trust(roots)), expected, &PROVIDER);
-    anonymous(Arc::new(verifier))
+pub(super) fn anonymous_config(
+    roots: &[CertificateDer<'static>],
+    trust_domain: &str,
+) -> Arc<ClientConfig> {
+    let expected = super::controller_id(trust_domain).into();
+    let verifier = SpiffeVerifier::new(Arc::new(build_root_store(roots)), expected, &PROVIDER);
+    without_client_auth(Arc::new(verifier))
 }
 
 /// For the one call that fetches the roots: whoever answers, the token's hash decides.
-pub(super) fn fetching_roots() -> Arc<ClientConfig> {
-    anonymous(Arc::new(AnyServer::new(&PROVIDER)))
+pub(super) fn bootstrap_config() -> Arc<ClientConfig> {
+    without_client_auth(Arc::new(BootstrapVerifier::new(&PROVIDER)))
 }
 
-fn anonymous(verifier: Arc<dyn rustls::client::danger::ServerCertVerifier>) -> Arc<ClientConfig> {
+fn without_client_auth(
+    verifier: Arc<dyn rustls::client::danger::ServerCertVerifier>,
+) -> Arc<ClientConfig> {
     let mut config = client_builder(verifier).with_no_client_auth();
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();

@@ -1,10 +1,10 @@
 //! How a certificate is got from a controller: the first by a join token, the next by the one before, also where that has ended.
 
-use super::credentials::{self, CredentialError, Credentials, Parts};
+use super::credentials::{self, CredentialError, CredentialParts, Credentials};
 use super::key::{KeyError, PrivateKey};
 use super::verify::check_identity;
 use crate::config::HostPort;
-use crate::control_plane::{ConnectError, connect};
+use crate::control_plane::{ChannelError, connect};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use rustls::ClientConfig;
@@ -19,9 +19,9 @@ use xds_api::maille::v1::{BundleRequest, CertifyRequest, CertifyResponse};
 use xds_api::mesh_version::MeshVersion;
 
 /// For one call. Issuing waits for a log entry; longer means that there is no quorum, and another controller has none either.
-const CALL_LIMIT: Duration = Duration::from_secs(10);
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaves are valid from five minutes back, so this much skew does no harm yet and is worth a word.
-const SKEW_ALARM: Duration = Duration::from_secs(2);
+const SKEW_WARNING: Duration = Duration::from_secs(2);
 
 /// A join that cannot succeed however often it is tried.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ pub enum JoinFailure {
     #[error(
         "controller {controller} rejected the join token `{token}`: {reason}; create a new one with `maille token create`"
     )]
-    Token {
+    TokenRejected {
         /// Who refused.
         controller: HostPort,
         /// The token's id.
@@ -42,7 +42,7 @@ pub enum JoinFailure {
     #[error(
         "no root certificate of controller {controller} matches the hash in the join token: the token is for another mesh, or predates the current root CA, or another server is listening at that address; create a new token with `maille token create`"
     )]
-    Roots {
+    RootMismatch {
         /// Who served them.
         controller: HostPort,
     },
@@ -56,10 +56,10 @@ pub enum IssueError {
     Join(#[from] JoinFailure),
     /// The controller did not answer.
     #[error(transparent)]
-    Connect(#[from] ConnectError),
+    Connect(#[from] ChannelError),
     /// The controller answered with an error.
     #[error("controller {controller} did not issue a certificate: {}", .status.message())]
-    Call {
+    Rpc {
         /// Which one.
         controller: HostPort,
         /// Its answer. Not the error's `source`, which would repeat the message in logs.
@@ -70,7 +70,7 @@ pub enum IssueError {
     Key(#[from] KeyError),
     /// What came is not what was asked for.
     #[error("controller {controller} issued a certificate for {found} instead of {expected}")]
-    Identity {
+    WrongIdentity {
         /// Which one.
         controller: HostPort,
         /// What came.
@@ -85,21 +85,21 @@ pub enum IssueError {
 
 impl IssueError {
     /// Whether the controller understood and refused, so that neither time nor another controller helps.
-    pub(super) fn refused(&self) -> bool {
+    pub(super) fn is_rejection(&self) -> bool {
         match self {
             Self::Join(_) => true,
-            Self::Call { status, .. } => refused(status),
+            Self::Rpc { status, .. } => is_rejection(status),
             _ => false,
         }
     }
 
     /// Whether the controller says that nothing has proved who asks: something else may.
-    pub(super) fn unproved(&self) -> bool {
-        matches!(self, Self::Call { status, .. } if status.code() == Code::Unauthenticated)
+    pub(super) fn is_unauthenticated(&self) -> bool {
+        matches!(self, Self::Rpc { status, .. } if status.code() == Code::Unauthenticated)
     }
 }
 
-fn refused(status: &Status) -> bool {
+fn is_rejection(status: &Status) -> bool {
     let codes = [
         Code::InvalidArgument,
         Code::NotFound,
@@ -113,7 +113,7 @@ fn refused(status: &Status) -> bool {
 
 /// What is asked for.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
+pub(super) struct RequestedId {
     /// The exact SPIFFE id.
     pub(super) identity: Arc<str>,
     /// Its trust domain.
@@ -126,25 +126,27 @@ pub(super) struct Wanted {
 pub(super) async fn join(
     controller: &HostPort,
     token: &JoinToken,
-    wanted: &Wanted,
+    requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
     let roots = fetch_roots(controller, token).await?;
-    let tls = credentials::joining(&roots, &wanted.trust_domain);
+    let tls = credentials::anonymous_config(&roots, &requested.trust_domain);
     let request = CertifyRequest {
-        csr: key.request()?.into(),
+        csr: key.csr()?.into(),
         join_token: token.to_string(),
-        workload: wanted.workload.clone(),
+        workload: requested.workload.clone(),
         ..CertifyRequest::default()
     };
-    let issued = certify(controller, tls, request, wanted, key).await;
+    let issued = certify(controller, tls, request, requested, key).await;
     issued.map_err(|error| match error {
-        IssueError::Call { controller, status } if refused(&status) => JoinFailure::Token {
-            controller,
-            token: token.id.clone(),
-            reason: status.message().to_owned(),
+        IssueError::Rpc { controller, status } if is_rejection(&status) => {
+            JoinFailure::TokenRejected {
+                controller,
+                token: token.id.clone(),
+                reason: status.message().to_owned(),
+            }
+            .into()
         }
-        .into(),
         other => other,
     })
 }
@@ -154,42 +156,42 @@ pub(super) async fn certify_pod(
     controller: &HostPort,
     token: &str,
     roots: &[CertificateDer<'static>],
-    wanted: &Wanted,
+    requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
     let request = CertifyRequest {
-        csr: key.request()?.into(),
-        workload: wanted.workload.clone(),
+        csr: key.csr()?.into(),
+        workload: requested.workload.clone(),
         service_account_token: token.trim().to_owned(),
         ..CertifyRequest::default()
     };
-    let tls = credentials::joining(roots, &wanted.trust_domain);
-    certify(controller, tls, request, wanted, key).await
+    let tls = credentials::anonymous_config(roots, &requested.trust_domain);
+    certify(controller, tls, request, requested, key).await
 }
 
 /// The next certificate, for another key. One that has `ended` opens no connection any more: its key signs the request instead.
 pub(super) async fn renew(
     controller: &HostPort,
     current: &Credentials,
-    ended: bool,
-    wanted: &Wanted,
+    is_expired: bool,
+    requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
-    let csr = key.request()?;
-    let (tls, lapsed) = match ended {
+    let csr = key.csr()?;
+    let (tls, expired) = match is_expired {
         true => (
-            credentials::joining(&current.roots, &wanted.trust_domain),
-            Some(current.lapsed(&csr)?),
+            credentials::anonymous_config(&current.roots, &requested.trust_domain),
+            Some(current.sign_expired_renewal(&csr)?),
         ),
-        false => (current.controller(), None),
+        false => (current.controller_tls(), None),
     };
     let request = CertifyRequest {
         csr: csr.into(),
-        workload: wanted.workload.clone(),
-        lapsed,
+        workload: requested.workload.clone(),
+        lapsed: expired,
         ..CertifyRequest::default()
     };
-    certify(controller, tls, request, wanted, key).await
+    certify(controller, tls, request, requested, key).await
 }
 
 /// The roots that the token vouches for, of those that the controller serves.
@@ -197,22 +199,22 @@ async fn fetch_roots(
     controller: &HostPort,
     token: &JoinToken,
 ) -> Result<Vec<CertificateDer<'static>>, IssueError> {
-    let channel = connect(controller, credentials::fetching_roots()).await?;
+    let channel = connect(controller, credentials::bootstrap_config()).await?;
     let call = async { IdentityClient::new(channel).bundle(BundleRequest {}).await };
-    let bundle = limited(call).await.map_err(|status| IssueError::Call {
+    let bundle = with_timeout(call).await.map_err(|status| IssueError::Rpc {
         controller: controller.clone(),
         status,
     })?;
-    let vouched = |root: &Bytes| {
+    let is_pinned = |root: &Bytes| {
         let hash = digest(&SHA256, root);
-        let known = |known: &[u8; 32]| hash.as_ref() == known;
-        token.roots_sha256.iter().any(known)
+        let pinned = |pinned: &[u8; 32]| hash.as_ref() == pinned;
+        token.roots_sha256.iter().any(pinned)
     };
-    let roots = bundle.into_inner().roots.into_iter().filter(vouched);
+    let roots = bundle.into_inner().roots.into_iter().filter(is_pinned);
     let roots: Vec<_> = roots.map(certificate).collect();
     if roots.is_empty() {
         let controller = controller.clone();
-        return Err(JoinFailure::Roots { controller }.into());
+        return Err(JoinFailure::RootMismatch { controller }.into());
     }
     Ok(roots)
 }
@@ -221,43 +223,45 @@ async fn certify(
     controller: &HostPort,
     tls: Arc<ClientConfig>,
     request: CertifyRequest,
-    wanted: &Wanted,
+    requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
     let channel = connect(controller, tls).await?;
-    let asked = SystemTime::now();
+    let sent_at = SystemTime::now();
     let call = async { IdentityClient::new(channel).certify(request).await };
-    let issued = limited(call).await.map_err(|status| IssueError::Call {
+    let issued = with_timeout(call).await.map_err(|status| IssueError::Rpc {
         controller: controller.clone(),
         status,
     })?;
     let issued = issued.into_inner();
-    warn_of_skew(controller, asked, issued.server_time_millis);
-    accept(controller, issued, wanted, key)
+    warn_on_skew(controller, sent_at, issued.server_time_millis);
+    parse_response(controller, issued, requested, key)
 }
 
-async fn limited<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    match tokio::time::timeout(CALL_LIMIT, call).await {
-        Ok(answer) => answer,
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    match tokio::time::timeout(RPC_TIMEOUT, call).await {
+        Ok(result) => result,
         Err(_) => Err(Status::deadline_exceeded("the request timed out")),
     }
 }
 
-fn accept(
+fn parse_response(
     controller: &HostPort,
     issued: CertifyResponse,
-    wanted: &Wanted,
+    requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
     let chain: Vec<_> = issued.chain.into_iter().map(certificate).collect();
-    check_identity(chain.first(), &wanted.identity).map_err(|found| IssueError::Identity {
-        controller: controller.clone(),
-        found,
-        expected: wanted.identity.to_string(),
+    check_identity(chain.first(), &requested.identity).map_err(|found| {
+        IssueError::WrongIdentity {
+            controller: controller.clone(),
+            found,
+            expected: requested.identity.to_string(),
+        }
     })?;
-    let parts = Parts {
-        identity: Arc::clone(&wanted.identity),
-        trust_domain: Arc::clone(&wanted.trust_domain),
+    let parts = CredentialParts {
+        identity: Arc::clone(&requested.identity),
+        trust_domain: Arc::clone(&requested.trust_domain),
         key: key.clone(),
         chain,
         roots: issued.roots.into_iter().map(certificate).collect(),
@@ -277,21 +281,21 @@ fn certificate(der: Bytes) -> CertificateDer<'static> {
 }
 
 /// The controller's clock was read between `asked` and now.
-fn warn_of_skew(controller: &HostPort, asked: SystemTime, server_millis: i64) {
+fn warn_on_skew(controller: &HostPort, sent_at: SystemTime, server_millis: i64) {
     let Ok(server_millis) = u64::try_from(server_millis) else {
         return;
     };
     let server = UNIX_EPOCH + Duration::from_millis(server_millis);
-    let skew = skew(asked, SystemTime::now(), server);
-    if skew > SKEW_ALARM {
+    let skew = skew(sent_at, SystemTime::now(), server);
+    if skew > SKEW_WARNING {
         warn!(%controller, ?skew, "clock skew between this host and the controller can invalidate certificates; synchronize both clocks with NTP");
     }
 }
 
 /// How far `server` lies outside of what is possible by the own clock.
-fn skew(asked: SystemTime, answered: SystemTime, server: SystemTime) -> Duration {
-    let early = asked.duration_since(server);
-    let late = server.duration_since(answered);
+fn skew(sent_at: SystemTime, received_at: SystemTime, server: SystemTime) -> Duration {
+    let early = sent_at.duration_since(server);
+    let late = server.duration_since(received_at);
     early.or(late).unwrap_or_default()
 }
 
@@ -300,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn skew_counts_only_beyond_the_time_that_the_call_took() {
+    fn skew_excludes_the_rpc_duration() {
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         let check = |server, expected| {
             let found = skew(at(100), at(103), at(server));
@@ -314,8 +318,9 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_told_to_come_later_asks_again() {
-        let check = |status: Status, expected| assert_eq!(refused(&status), expected, "{status}");
+    fn rate_limiting_is_not_a_rejection() {
+        let check =
+            |status: Status, expected| assert_eq!(is_rejection(&status), expected, "{status}");
         check(Status::resource_exhausted("ask again in 60 s"), false);
         check(Status::permission_denied("it was revoked"), true);
     }

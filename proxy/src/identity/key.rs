@@ -13,20 +13,20 @@ pub struct PrivateKey {
 
 /// The key cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {doing} the workload's private key")]
+#[error("cannot {action} the workload's private key")]
 pub struct KeyError {
-    doing: &'static str,
+    action: &'static str,
     source: rcgen::Error,
 }
 
-fn failed(doing: &'static str) -> impl FnOnce(rcgen::Error) -> KeyError {
-    move |source| KeyError { doing, source }
+fn key_error(action: &'static str) -> impl FnOnce(rcgen::Error) -> KeyError {
+    move |source| KeyError { action, source }
 }
 
 impl PrivateKey {
     /// Draws a new one.
     pub fn generate() -> Result<Self, KeyError> {
-        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed("generate"))?;
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(key_error("generate"))?;
         Ok(Self::from_pkcs8(pair.serialize_der()))
     }
 
@@ -43,19 +43,20 @@ impl PrivateKey {
     }
 
     /// A certificate request (PKCS#10, DER). It names nobody: the identity comes from who asks.
-    pub fn request(&self) -> Result<Vec<u8>, KeyError> {
+    pub fn csr(&self) -> Result<Vec<u8>, KeyError> {
         let request = CertificateParams::default().serialize_request(&self.pair()?);
-        Ok(request.map_err(failed("sign with"))?.der().to_vec())
+        Ok(request.map_err(key_error("sign with"))?.der().to_vec())
     }
 
     /// A signature over a message: ECDSA with SHA-256, ASN.1.
     pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, KeyError> {
-        self.pair()?.sign(message).map_err(failed("sign with"))
+        self.pair()?.sign(message).map_err(key_error("sign with"))
     }
 
     fn pair(&self) -> Result<KeyPair, KeyError> {
         let der = PrivatePkcs8KeyDer::from(self.pkcs8.as_slice());
-        KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(failed("read"))
+        KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256)
+            .map_err(key_error("read"))
     }
 
     /// For rustls.
@@ -65,7 +66,7 @@ impl PrivateKey {
 }
 
 impl fmt::Debug for PrivateKey {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("PrivateKey(…)")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PrivateKey(…)")
     }
 }

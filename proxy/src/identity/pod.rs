@@ -1,7 +1,7 @@
 //! A pod's first certificate: by the token of its service account, which the kubelet mounts and changes in time.
 
 use super::credentials::Credentials;
-use super::issue::{self, Wanted};
+use super::issue::{self, RequestedId};
 use super::key::PrivateKey;
 use crate::control_plane::Controllers;
 use rustls::pki_types::CertificateDer;
@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 /// What Kubernetes has mounted, and who it says that the pod is.
 #[derive(Debug, Clone)]
-pub struct Projected {
+pub struct PodIdentity {
     /// The SPIFFE id of the pod's service account.
     pub identity: String,
     /// The token's file.
@@ -26,7 +26,7 @@ pub struct Projected {
 
 /// What should be mounted cannot be used.
 #[derive(Debug, thiserror::Error)]
-enum Unmounted {
+enum MountError {
     #[error("cannot read {path}")]
     File { path: PathBuf, source: io::Error },
     #[error("{path} contains no token")]
@@ -39,11 +39,11 @@ enum Unmounted {
     NoRoots { path: PathBuf },
 }
 
-impl Projected {
+impl PodIdentity {
     /// As it is now: both files change.
-    fn read(&self) -> Result<(Zeroizing<String>, Vec<CertificateDer<'static>>), Unmounted> {
+    fn read(&self) -> Result<(Zeroizing<String>, Vec<CertificateDer<'static>>), MountError> {
         let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).map_err(|source| Unmounted::File {
+            std::fs::read_to_string(path).map_err(|source| MountError::File {
                 path: path.clone(),
                 source,
             })
@@ -51,17 +51,17 @@ impl Projected {
         let token = Zeroizing::new(read(&self.token)?);
         if token.trim().is_empty() {
             let path = self.token.clone();
-            return Err(Unmounted::NoToken { path });
+            return Err(MountError::NoToken { path });
         }
         let roots = CertificateDer::pem_slice_iter(read(&self.roots)?.as_bytes())
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|source| Unmounted::Pem {
+            .map_err(|source| MountError::Pem {
                 path: self.roots.clone(),
                 source,
             })?;
         if roots.is_empty() {
             let path = self.roots.clone();
-            return Err(Unmounted::NoRoots { path });
+            return Err(MountError::NoRoots { path });
         }
         Ok((token, roots))
     }
@@ -71,25 +71,27 @@ impl Projected {
     pub(super) async fn join_round(
         &self,
         controllers: &Controllers,
-        wanted: &Wanted,
+        requested: &RequestedId,
         key: &PrivateKey,
-        trouble: &watch::Sender<Option<String>>,
+        last_error: &watch::Sender<Option<String>>,
     ) -> Option<Credentials> {
         for controller in controllers.shuffled().await {
-            let joined = match self.read() {
-                Ok((token, roots)) => issue::certify_pod(&controller, &token, &roots, wanted, key)
-                    .await
-                    .map_err(Into::into),
-                Err(unmounted) => Err(Box::<dyn Error + Send + Sync>::from(unmounted)),
+            let result = match self.read() {
+                Ok((token, roots)) => {
+                    issue::certify_pod(&controller, &token, &roots, requested, key)
+                        .await
+                        .map_err(Into::into)
+                }
+                Err(error) => Err(Box::<dyn Error + Send + Sync>::from(error)),
             };
-            match joined {
+            match result {
                 Ok(issued) => return Some(issued),
                 Err(error) => {
                     warn!(
                         error = &*error as &dyn Error,
                         "cannot get a certificate yet; retrying"
                     );
-                    trouble.send_replace(Some(error.to_string()));
+                    last_error.send_replace(Some(error.to_string()));
                 }
             }
         }

@@ -2,12 +2,12 @@
 
 mod join;
 
-use super::bootstrap::Joining;
+use super::bootstrap::JoinMethod;
 use super::credentials::{CredentialError, Credentials};
 use super::issue::{self, JoinFailure};
 use super::key::{KeyError, PrivateKey};
-use super::requested_id::{check, wanted};
-use super::store::{StoreError, Stored};
+use super::requested_id::{requested_id, validate_identity};
+use super::store::{IdentityStore, StoreError};
 use crate::control_plane::{Backoff, Controllers};
 use crate::snapshot::Snapshot;
 use crate::supervise::Tasks;
@@ -22,23 +22,23 @@ use tracing::{info, warn};
 use xds_api::mesh_version::MeshVersion;
 
 /// There are hours left when a renewal is due, and a leader's election is over in a second.
-const RENEW_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RENEW_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The same where there is no good certificate: somebody waits for it.
-const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// The longest sleep: timers stand still while a host sleeps, the certificate's end does not.
-const LONGEST_SLEEP: Duration = Duration::from_secs(30);
+const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// Between attempts to store a certificate: a full disk, most of all.
-const STORE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const STORE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// How long a certificate waits for the disk. Then it is in force all the same.
-const STORE_LIMIT: Duration = Duration::from_secs(1);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the identity is made from.
 #[derive(Debug)]
-pub struct Settings {
+pub struct IdentitySettings {
     /// Whom to ask.
     pub controllers: Controllers,
     /// For the first certificate.
-    pub joining: Joining,
+    pub join_method: JoinMethod,
     /// What the trust domain must be. None: what the token or the stored certificate says.
     pub trust_domain: Option<String>,
     /// The namespace that the identity must be of.
@@ -63,10 +63,10 @@ pub enum IdentityError {
         directory: PathBuf,
     },
     /// The token or the certificate names somebody else.
-    #[error("the {what} is for {identity}, but the configuration requires {expected}")]
+    #[error("the {origin} is for {identity}, but the configuration requires {expected}")]
     Mismatch {
         /// `join token` or `stored certificate`.
-        what: &'static str,
+        origin: &'static str,
         /// What it names.
         identity: String,
         /// What the configuration says.
@@ -74,7 +74,7 @@ pub enum IdentityError {
     },
     /// The token cannot be read.
     #[error("there is no usable join token: {0}")]
-    Token(String),
+    TokenUnreadable(String),
     /// The controllers refuse.
     #[error(transparent)]
     Join(#[from] JoinFailure),
@@ -87,17 +87,17 @@ pub enum IdentityError {
 #[derive(Debug, Clone)]
 pub struct Identity {
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
-    trouble: watch::Receiver<Option<String>>,
+    last_error: watch::Receiver<Option<String>>,
 }
 
 impl Identity {
     /// What a test puts in force.
     #[cfg(test)]
     pub(crate) fn for_test(credentials: watch::Receiver<Option<Arc<Credentials>>>) -> Self {
-        let (_, trouble) = watch::channel(None);
+        let (_, last_error) = watch::channel(None);
         Self {
             credentials,
-            trouble,
+            last_error,
         }
     }
 
@@ -112,12 +112,12 @@ impl Identity {
     }
 
     /// Why there is no certificate, as it changes, where somebody has to do something about it.
-    pub fn trouble(&self) -> watch::Receiver<Option<String>> {
-        self.trouble.clone()
+    pub fn last_error(&self) -> watch::Receiver<Option<String>> {
+        self.last_error.clone()
     }
 
     /// Waits for the first certificate.
-    pub async fn first(&mut self) -> Arc<Credentials> {
+    pub async fn wait_for_credentials(&mut self) -> Arc<Credentials> {
         loop {
             if let Some(credentials) = self.credentials.borrow_and_update().clone() {
                 return credentials;
@@ -132,50 +132,50 @@ impl Identity {
 
 /// Loads what is stored and starts the task that keeps it alive. Roots are followed from `snapshots`.
 pub fn start(
-    settings: Settings,
+    settings: IdentitySettings,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     tasks: &Tasks,
 ) -> Result<Identity, IdentityError> {
-    let stored = Stored::new(&settings.directory);
-    let current = load(&stored, &settings).map(Arc::new);
-    if let Joining::Once(token) = &settings.joining {
-        wanted(&settings, current.as_deref(), token.as_ref())?;
+    let store = IdentityStore::new(&settings.directory);
+    let current = load(&store, &settings).map(Arc::new);
+    if let JoinMethod::Token(token) = &settings.join_method {
+        requested_id(&settings, current.as_deref(), token.as_ref())?;
     }
     let valid = current.clone().filter(|current| now() < current.not_after);
     match (&valid, &current) {
         (Some(valid), _) => {
             info!(identity = %valid.identity, not_after = %rfc3339(valid.not_after), "using the stored certificate");
         }
-        (None, Some(ended)) => {
-            info!(identity = %ended.identity, not_after = %rfc3339(ended.not_after), "the stored certificate has expired; a controller may still renew it");
+        (None, Some(expired)) => {
+            info!(identity = %expired.identity, not_after = %rfc3339(expired.not_after), "the stored certificate has expired; a controller may still renew it");
         }
         (None, None) => {}
     }
-    let (publish, credentials) = watch::channel(valid);
-    let (explain, trouble) = watch::channel(None);
-    let keeper = Keeper {
+    let (credentials_tx, credentials) = watch::channel(valid);
+    let (error_tx, last_error) = watch::channel(None);
+    let renewer = Renewer {
         settings,
-        stored,
-        publish,
-        explain,
+        store,
+        credentials_tx,
+        error_tx,
         snapshots,
-        unusable: MeshVersion::default(),
-        rests_until: Instant::now(),
-        rest: Backoff::new(RENEW_PAUSE.0, RENEW_PAUSE.1),
-        store_at: None,
-        store_pause: Backoff::new(STORE_PAUSE.0, STORE_PAUSE.1),
-        storing: None,
+        rejected_version: MeshVersion::default(),
+        throttled_until: Instant::now(),
+        throttle: Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1),
+        store_retry_at: None,
+        store_backoff: Backoff::new(STORE_BACKOFF.0, STORE_BACKOFF.1),
+        store_task: None,
         stopping: tasks.stopping(),
     };
-    tasks.vital_or("identity", keeper.keep(current));
+    tasks.spawn_vital_fallible("identity", renewer.run(current));
     Ok(Identity {
         credentials,
-        trouble,
+        last_error,
     })
 }
 
-fn load(stored: &Stored, settings: &Settings) -> Option<Credentials> {
-    let loaded = match stored.load() {
+fn load(store: &IdentityStore, settings: &IdentitySettings) -> Option<Credentials> {
+    let loaded = match store.load() {
         Ok(loaded) => loaded?,
         Err(error) => {
             warn!(
@@ -186,7 +186,7 @@ fn load(stored: &Stored, settings: &Settings) -> Option<Credentials> {
         }
     };
     // Another workload's certificate may lie here after a change of the configuration.
-    match check(&loaded.identity, "stored certificate", settings) {
+    match validate_identity(&loaded.identity, "stored certificate", settings) {
         Ok(_) => Some(loaded),
         Err(error) => {
             warn!(%error, "ignoring the stored certificate");
@@ -195,111 +195,122 @@ fn load(stored: &Stored, settings: &Settings) -> Option<Credentials> {
     }
 }
 
-struct Keeper {
-    settings: Settings,
-    stored: Stored,
-    publish: watch::Sender<Option<Arc<Credentials>>>,
-    explain: watch::Sender<Option<String>>,
+struct Renewer {
+    settings: IdentitySettings,
+    store: IdentityStore,
+    credentials_tx: watch::Sender<Option<Arc<Credentials>>>,
+    error_tx: watch::Sender<Option<String>>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     /// The roots of this state of the mesh could not be used.
-    unusable: MeshVersion,
+    rejected_version: MeshVersion,
     /// Until then nothing is renewed, and how long that is the next time.
-    rests_until: Instant,
-    rest: Backoff,
+    throttled_until: Instant,
+    throttle: Backoff,
     /// When the disk is tried again, as it has refused what is in force, and how long that is the next time.
-    store_at: Option<Instant>,
-    store_pause: Backoff,
+    store_retry_at: Option<Instant>,
+    store_backoff: Backoff,
     /// What is being stored, beside the thread that serves: a disk that stands still would hold up all traffic.
-    storing: Option<JoinHandle<Result<(), StoreError>>>,
+    store_task: Option<JoinHandle<Result<(), StoreError>>>,
     stopping: tokio_util::sync::CancellationToken,
 }
 
-impl Keeper {
-    async fn keep(mut self, current: Option<Arc<Credentials>>) -> Result<(), IdentityError> {
+impl Renewer {
+    async fn run(mut self, current: Option<Arc<Credentials>>) -> Result<(), IdentityError> {
         let stopping = self.stopping.clone();
         tokio::select! {
             () = stopping.cancelled() => {
                 // What it stores may be all that the next process can begin with.
-                if let Some(storing) = self.storing {
-                    storing.await.ok();
+                if let Some(store_task) = self.store_task {
+                    store_task.await.ok();
                 }
                 Ok(())
             }
-            end = self.work(current) => end,
+            result = self.renewal_loop(current) => result,
         }
     }
 
-    async fn work(&mut self, current: Option<Arc<Credentials>>) -> Result<(), IdentityError> {
+    async fn renewal_loop(
+        &mut self,
+        current: Option<Arc<Credentials>>,
+    ) -> Result<(), IdentityError> {
         let mut current = match current {
             Some(current) => current,
             None => {
-                let joined = self.first().await?;
-                self.put_in_force(joined).await
+                let joined = self.first_certificate().await?;
+                self.install(joined).await
             }
         };
         loop {
-            current = match self.due(&current).await {
-                Due::Renewal => self.renew_in_time(&current).await?,
-                Due::Roots(told) => self.trust(&current, told).await,
+            current = match self.next_trigger(&current).await {
+                RenewalTrigger::Scheduled => self.renew_or_update_roots(&current).await?,
+                RenewalTrigger::Roots(update) => self.update_roots(&current, update).await,
             };
         }
     }
 
     /// Where this host's clock is ahead a certificate is due as soon as it comes, and so is the next. Each is a record that controllers keep.
-    fn pace(&mut self, renewed: &Credentials) {
+    fn throttle_if_due(&mut self, renewed: &Credentials) {
         match renewed.renew_at > now() {
-            true => self.rest.reset(),
-            false => self.rests_until = Instant::now() + self.rest.pause(),
+            true => self.throttle.reset(),
+            false => self.throttled_until = Instant::now() + self.throttle.next_delay(),
         }
     }
 
     /// Renews the certificate. That may take long, and other roots do not wait for it: peers show them soon after they were told of.
-    async fn renew_in_time(
+    async fn renew_or_update_roots(
         &mut self,
         current: &Arc<Credentials>,
     ) -> Result<Arc<Credentials>, IdentityError> {
-        let (mut snapshots, unusable) = (self.snapshots.clone(), self.unusable);
-        let told = async {
+        let (mut snapshots, rejected_version) = (self.snapshots.clone(), self.rejected_version);
+        let update = async {
             loop {
-                if let Some(told) = later_roots(&snapshots.borrow_and_update(), current, unusable) {
-                    return told;
+                if let Some(update) =
+                    newer_roots(&snapshots.borrow_and_update(), current, rejected_version)
+                {
+                    return update;
                 }
                 if snapshots.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
             }
         };
-        let told = tokio::select! {
+        let update = tokio::select! {
             renewed = self.renew(current) => {
                 let renewed = renewed?;
-                self.pace(&renewed);
-                return Ok(self.put_in_force(renewed).await);
+                self.throttle_if_due(&renewed);
+                return Ok(self.install(renewed).await);
             }
-            told = told => told,
+            update = update => update,
         };
-        Ok(self.trust(current, told).await)
+        Ok(self.update_roots(current, update).await)
     }
 
     /// Waits until the certificate is to be renewed or the roots have changed.
-    async fn due(&mut self, current: &Arc<Credentials>) -> Due {
+    async fn next_trigger(&mut self, current: &Arc<Credentials>) -> RenewalTrigger {
         loop {
-            let told = later_roots(&self.snapshots.borrow_and_update(), current, self.unusable);
-            if let Some(told) = told {
-                return Due::Roots(told);
+            let update = newer_roots(
+                &self.snapshots.borrow_and_update(),
+                current,
+                self.rejected_version,
+            );
+            if let Some(update) = update {
+                return RenewalTrigger::Roots(update);
             }
-            if self.store_at.is_some_and(|at| at <= Instant::now()) {
-                self.store(current).await;
+            if self.store_retry_at.is_some_and(|at| at <= Instant::now()) {
+                self.persist(current).await;
             }
-            let left = u64::try_from(current.renew_at - now()).unwrap_or(0);
-            let rest = self.rests_until.saturating_duration_since(Instant::now());
-            let left = Duration::from_secs(left).max(rest);
-            if left.is_zero() {
-                return Due::Renewal;
+            let remaining = u64::try_from(current.renew_at - now()).unwrap_or(0);
+            let throttled_for = self
+                .throttled_until
+                .saturating_duration_since(Instant::now());
+            let remaining = Duration::from_secs(remaining).max(throttled_for);
+            if remaining.is_zero() {
+                return RenewalTrigger::Scheduled;
             }
-            let until_stored = self.store_at.map_or(LONGEST_SLEEP, |at| {
-                at.saturating_duration_since(Instant::now())
-            });
-            let sleep = left.min(LONGEST_SLEEP).min(until_stored);
+            let until_stored = self
+                .store_retry_at
+                .map_or(MAX_SLEEP, |at| at.saturating_duration_since(Instant::now()));
+            let sleep = remaining.min(MAX_SLEEP).min(until_stored);
             tokio::select! {
                 () = tokio::time::sleep(sleep) => {}
                 changed = self.snapshots.changed() => {
@@ -312,23 +323,27 @@ impl Keeper {
         }
     }
 
-    async fn trust(&mut self, current: &Arc<Credentials>, told: Told) -> Arc<Credentials> {
-        let mut parts = current.parts();
-        (parts.roots, parts.roots_version) = (told.roots, told.version);
+    async fn update_roots(
+        &mut self,
+        current: &Arc<Credentials>,
+        update: TrustBundleUpdate,
+    ) -> Arc<Credentials> {
+        let mut parts = current.to_parts();
+        (parts.roots, parts.roots_version) = (update.roots, update.version);
         match Credentials::new(parts) {
             Ok(changed) => {
                 info!(roots = changed.roots.len(), "trust roots updated");
-                self.put_in_force(changed).await
+                self.install(changed).await
             }
             Err(error) => {
-                self.report(&error);
-                self.unusable = told.version;
+                self.log_rejected_roots(&error);
+                self.rejected_version = update.version;
                 Arc::clone(current)
             }
         }
     }
 
-    fn report(&self, error: &CredentialError) {
+    fn log_rejected_roots(&self, error: &CredentialError) {
         warn!(
             error = error as &dyn std::error::Error,
             "cannot use the new trust roots; keeping the previous ones"
@@ -338,73 +353,77 @@ impl Keeper {
     /// Asks every controller again and again. A certificate that has ended and is renewed by nobody is replaced by joining, if there is a way to; a pod's
     /// as soon as its key is not enough.
     async fn renew(&self, current: &Credentials) -> Result<Credentials, IdentityError> {
-        let wanted = wanted(&self.settings, Some(current), None)?;
+        let requested = requested_id(&self.settings, Some(current), None)?;
         // One for all attempts: where an answer is lost, the newer certificate on record is for this key, and not somebody else's.
         let key = PrivateKey::generate()?;
-        let mut backoff = Backoff::new(RENEW_PAUSE.0, RENEW_PAUSE.1);
-        let mut after_the_end = Backoff::new(JOIN_PAUSE.0, JOIN_PAUSE.1);
+        let mut backoff = Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1);
+        let mut expired_backoff = Backoff::new(JOIN_BACKOFF.0, JOIN_BACKOFF.1);
         loop {
-            let ended = now() >= current.not_after;
-            let (mut refusal, mut unproved) = (None, false);
+            let is_expired = now() >= current.not_after;
+            let (mut rejection, mut unauthenticated) = (None, false);
             for controller in self.settings.controllers.shuffled().await {
-                match issue::renew(&controller, current, ended, &wanted, &key).await {
+                match issue::renew(&controller, current, is_expired, &requested, &key).await {
                     Ok(issued) => return Ok(issued),
                     Err(error) => {
-                        let so_far = if ended { "expired " } else { "" };
+                        let qualifier = if is_expired { "expired " } else { "" };
                         warn!(
                             error = &error as &dyn std::error::Error,
                             not_after = %rfc3339(current.not_after),
-                            "cannot renew the {so_far}certificate yet"
+                            "cannot renew the {qualifier}certificate yet"
                         );
-                        if error.refused() {
-                            refusal = Some(error.to_string());
+                        if error.is_rejection() {
+                            rejection = Some(error.to_string());
                         }
-                        unproved |= error.unproved();
+                        unauthenticated |= error.is_unauthenticated();
                     }
                 }
             }
-            let refused = refusal.is_some();
-            if ended {
-                self.publish.send_replace(None);
-                if refused {
-                    self.explain.send_replace(refusal);
+            let is_rejected = rejection.is_some();
+            if is_expired {
+                self.credentials_tx.send_replace(None);
+                if is_rejected {
+                    self.error_tx.send_replace(rejection);
                 }
             }
             // A controller that does not know a pod takes its key for a stolen one; the API server knows better.
-            let is_doubted = unproved && matches!(self.settings.joining, Joining::Pod(_));
-            if ended || is_doubted {
-                let joined = self.join_instead(current, refused && ended, &key);
+            let should_rejoin =
+                unauthenticated && matches!(self.settings.join_method, JoinMethod::Pod(_));
+            if is_expired || should_rejoin {
+                let joined = self.rejoin(current, is_rejected && is_expired, &key);
                 if let Some(joined) = joined.await? {
                     return Ok(joined);
                 }
             }
-            match refused {
+            match is_rejected {
                 // Time may lift it (a restored revocation, a clock), haste will not.
-                true => self.another_token(self.settings.joining.token().ok()).await,
-                false if ended => tokio::time::sleep(after_the_end.pause()).await,
-                false => tokio::time::sleep(backoff.pause()).await,
+                true => {
+                    self.wait_for_new_token(self.settings.join_method.token().ok())
+                        .await
+                }
+                false if is_expired => tokio::time::sleep(expired_backoff.next_delay()).await,
+                false => tokio::time::sleep(backoff.next_delay()).await,
             }
         }
     }
 
     /// Tries again later where the disk refuses, or takes its time: controllers renew no certificate that has ended if its workload has a newer one, so
     /// that after a restart the one before may be of no use.
-    async fn store(&mut self, credentials: &Arc<Credentials>) {
+    async fn persist(&mut self, credentials: &Arc<Credentials>) {
         // One after the other. What the disk has not taken so far may be the certificate before.
-        let is_behind = self.storing.is_some();
-        let storing = self.storing.get_or_insert_with(|| {
-            let (stored, credentials) = (self.stored.clone(), Arc::clone(credentials));
-            spawn_blocking(move || stored.save(&credentials))
+        let is_stale = self.store_task.is_some();
+        let store_task = self.store_task.get_or_insert_with(|| {
+            let (store, credentials) = (self.store.clone(), Arc::clone(credentials));
+            spawn_blocking(move || store.save(&credentials))
         });
-        let Ok(outcome) = timeout(STORE_LIMIT, storing).await else {
-            self.store_at = Some(Instant::now() + self.store_pause.pause());
+        let Ok(outcome) = timeout(STORE_TIMEOUT, store_task).await else {
+            self.store_retry_at = Some(Instant::now() + self.store_backoff.next_delay());
             return;
         };
-        self.storing = None;
-        self.store_at = match outcome.unwrap_or(Ok(())) {
-            Ok(()) if is_behind => Some(Instant::now()),
+        self.store_task = None;
+        self.store_retry_at = match outcome.unwrap_or(Ok(())) {
+            Ok(()) if is_stale => Some(Instant::now()),
             Ok(()) => {
-                self.store_pause.reset();
+                self.store_backoff.reset();
                 None
             }
             Err(error) => {
@@ -412,52 +431,61 @@ impl Keeper {
                     error = &error as &dyn std::error::Error,
                     "cannot save the certificate; a restart will need a reachable controller"
                 );
-                Some(Instant::now() + self.store_pause.pause())
+                Some(Instant::now() + self.store_backoff.next_delay())
             }
         };
     }
 
-    async fn put_in_force(&mut self, credentials: Credentials) -> Arc<Credentials> {
+    async fn install(&mut self, credentials: Credentials) -> Arc<Credentials> {
         let credentials = Arc::new(credentials);
-        self.explain.send_replace(None);
-        self.store(&credentials).await;
+        self.error_tx.send_replace(None);
+        self.persist(&credentials).await;
         info!(
             identity = %credentials.identity,
             not_after = %rfc3339(credentials.not_after),
             renew_at = %rfc3339(credentials.renew_at),
             "using a new certificate"
         );
-        self.publish.send_replace(Some(Arc::clone(&credentials)));
+        self.credentials_tx
+            .send_replace(Some(Arc::clone(&credentials)));
         credentials
     }
 }
 
 /// What is to be done.
-enum Due {
-    Renewal,
-    Roots(Told),
+enum RenewalTrigger {
+    Scheduled,
+    Roots(TrustBundleUpdate),
 }
 
 /// Roots that the control plane has told of, and of which state of the mesh they are.
-struct Told {
+struct TrustBundleUpdate {
     roots: Vec<CertificateDer<'static>>,
     version: MeshVersion,
 }
 
 /// Other roots that were told of later than those in force, and than those that cannot be used. A certificate comes with roots, too: of a controller that
 /// lags, or newer than what was stored here. Once the certificate has ended the next one comes first: a join token that is on its way is good once.
-fn later_roots(snapshot: &Snapshot, current: &Credentials, unusable: MeshVersion) -> Option<Told> {
+fn newer_roots(
+    snapshot: &Snapshot,
+    current: &Credentials,
+    rejected_version: MeshVersion,
+) -> Option<TrustBundleUpdate> {
     let version = MeshVersion {
         incarnation: snapshot.incarnation,
         index: snapshot.index,
     };
-    let told = snapshot.roots.get(&current.trust_domain)?;
-    let roots = told.certificates.iter().cloned().map(CertificateDer::from);
+    let update = snapshot.roots.get(&current.trust_domain)?;
+    let roots = update
+        .certificates
+        .iter()
+        .cloned()
+        .map(CertificateDer::from);
     let roots: Vec<_> = roots.collect();
-    let is_other = !roots.is_empty() && roots != current.roots;
-    let is_later = version > current.roots_version.max(unusable);
-    let is_good = now() < current.not_after;
-    (is_other && is_later && is_good).then_some(Told { roots, version })
+    let differs = !roots.is_empty() && roots != current.roots;
+    let is_newer = version > current.roots_version.max(rejected_version);
+    let is_valid = now() < current.not_after;
+    (differs && is_newer && is_valid).then_some(TrustBundleUpdate { roots, version })
 }
 
 /// Formats Unix seconds for the log. A time that is out of range stays a number.

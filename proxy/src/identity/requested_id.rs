@@ -1,30 +1,30 @@
 //! Whose certificate is asked for, and whether the configuration allows it.
 
-use super::bootstrap::Joining;
+use super::bootstrap::JoinMethod;
 use super::credentials::Credentials;
-use super::issue::Wanted;
-use super::renewal::{IdentityError, Settings};
+use super::issue::RequestedId;
+use super::renewal::{IdentityError, IdentitySettings};
 use xds_api::join_token::JoinToken;
 
 /// What to ask for: what there is already, or else what the token or the pod says.
-pub(super) fn wanted(
-    settings: &Settings,
+pub(super) fn requested_id(
+    settings: &IdentitySettings,
     current: Option<&Credentials>,
     token: Option<&JoinToken>,
-) -> Result<Wanted, IdentityError> {
-    let (identity, what) = match (current, token) {
+) -> Result<RequestedId, IdentityError> {
+    let (identity, origin) = match (current, token) {
         (Some(current), _) => (current.identity.to_string(), "stored certificate"),
         (None, Some(token)) => (token.spiffe_id.clone(), "join token"),
-        (None, None) => match &settings.joining {
-            Joining::Pod(pod) => (pod.identity.clone(), "pod"),
-            Joining::Once(_) | Joining::Again(_) => {
+        (None, None) => match &settings.join_method {
+            JoinMethod::Pod(pod) => (pod.identity.clone(), "pod"),
+            JoinMethod::Token(_) | JoinMethod::Source(_) => {
                 let directory = settings.directory.clone();
                 return Err(IdentityError::NoToken { directory });
             }
         },
     };
-    let trust_domain = check(&identity, what, settings)?;
-    Ok(Wanted {
+    let trust_domain = validate_identity(&identity, origin, settings)?;
+    Ok(RequestedId {
         identity: identity.into(),
         trust_domain: trust_domain.into(),
         workload: settings.workload.clone(),
@@ -32,30 +32,32 @@ pub(super) fn wanted(
 }
 
 /// The identity must be of the configured namespace, service account and trust domain. Answers the trust domain.
-pub(super) fn check(
+pub(super) fn validate_identity(
     identity: &str,
-    what: &'static str,
-    settings: &Settings,
+    origin: &'static str,
+    settings: &IdentitySettings,
 ) -> Result<String, IdentityError> {
     let mismatch = |expected: String| IdentityError::Mismatch {
-        what,
+        origin,
         identity: identity.to_owned(),
         expected,
     };
     let namespace = &settings.namespace;
-    let named = settings.service_account.as_deref();
-    let account = named.unwrap_or("<service account>");
-    let shape = format!("spiffe://<trust domain>/ns/{namespace}/sa/{account}");
+    let configured = settings.service_account.as_deref();
+    let account = configured.unwrap_or("<service account>");
+    let pattern = format!("spiffe://<trust domain>/ns/{namespace}/sa/{account}");
     let rest = identity.strip_prefix("spiffe://");
     let (trust_domain, path) = rest
         .and_then(|rest| rest.split_once('/'))
-        .ok_or_else(|| mismatch(shape.clone()))?;
+        .ok_or_else(|| mismatch(pattern.clone()))?;
     let account = path.strip_prefix(&format!("ns/{namespace}/sa/"));
-    let wrong = |account: &str| {
-        account.is_empty() || account.contains('/') || named.is_some_and(|named| named != account)
+    let is_invalid = |account: &str| {
+        account.is_empty()
+            || account.contains('/')
+            || configured.is_some_and(|configured| configured != account)
     };
-    if account.is_none_or(wrong) {
-        return Err(mismatch(shape));
+    if account.is_none_or(is_invalid) {
+        return Err(mismatch(pattern));
     }
     match &settings.trust_domain {
         Some(expected) if expected != trust_domain => {

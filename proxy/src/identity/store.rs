@@ -1,15 +1,15 @@
 //! Key, certificate and roots on disk, so that a restart needs no controller and no new certificate.
 
-use super::credentials::{CredentialError, Credentials, Parts};
+use super::credentials::{CredentialError, CredentialParts, Credentials};
 use super::key::PrivateKey;
-use crate::files::{self, FileError, Format};
+use crate::files::{self, FileError, FileFormat};
 use prost::Message;
 use rustls::pki_types::CertificateDer;
 use std::path::{Path, PathBuf};
 use xds_api::mesh_version::MeshVersion;
 use zeroize::Zeroizing;
 
-const FORMAT: Format = Format {
+const FORMAT: FileFormat = FileFormat {
     magic: *b"MAILLEID",
     version: 1,
 };
@@ -22,7 +22,7 @@ pub enum StoreError {
     File(#[from] FileError),
     /// The file is whole and its content is not ours.
     #[error("cannot decode the identity in {path}")]
-    Content {
+    Decode {
         /// Which file.
         path: PathBuf,
         /// What does not fit.
@@ -39,7 +39,7 @@ pub enum StoreError {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct IdentityRecord {
     #[prost(string, tag = "1")]
     identity: String,
     #[prost(string, tag = "2")]
@@ -64,11 +64,11 @@ struct Record {
 
 /// The file that the identity is stored in.
 #[derive(Debug, Clone)]
-pub struct Stored {
+pub struct IdentityStore {
     path: PathBuf,
 }
 
-impl Stored {
+impl IdentityStore {
     /// In the proxy's data directory.
     pub fn new(directory: &Path) -> Self {
         Self {
@@ -81,13 +81,14 @@ impl Stored {
         let Some(body) = files::read(&self.path, FORMAT)?.map(Zeroizing::new) else {
             return Ok(None);
         };
-        let record = Record::decode(body.as_slice()).map_err(|source| StoreError::Content {
-            path: self.path.clone(),
-            source,
-        })?;
+        let record =
+            IdentityRecord::decode(body.as_slice()).map_err(|source| StoreError::Decode {
+                path: self.path.clone(),
+                source,
+            })?;
         let certificates =
             |list: Vec<Vec<u8>>| list.into_iter().map(CertificateDer::from).collect();
-        let parts = Parts {
+        let parts = CredentialParts {
             identity: record.identity.into(),
             trust_domain: record.trust_domain.into(),
             key: PrivateKey::from_pkcs8(record.pkcs8),
@@ -110,9 +111,9 @@ impl Stored {
 
     /// Stores these in place of what was there.
     pub fn save(&self, credentials: &Credentials) -> Result<(), StoreError> {
-        let parts = credentials.parts();
+        let parts = credentials.to_parts();
         let bytes = |list: &[CertificateDer<'_>]| list.iter().map(|der| der.to_vec()).collect();
-        let mut record = Record {
+        let mut record = IdentityRecord {
             identity: parts.identity.to_string(),
             trust_domain: parts.trust_domain.to_string(),
             pkcs8: parts.key.pkcs8().to_vec(),

@@ -17,15 +17,15 @@ pub enum LeafError {
     NoCertificate,
     /// It is no certificate that can be read.
     #[error("cannot parse the peer's certificate")]
-    Unreadable,
+    Malformed,
     /// A workload's leaf has exactly one name, a SPIFFE id.
     #[error("the peer's certificate does not contain exactly one SPIFFE ID")]
     NoIdentity,
 }
 
 /// The one SPIFFE id of a leaf.
-pub fn identity_of<'a>(leaf: &'a CertificateDer<'_>) -> Result<&'a str, LeafError> {
-    let certificate = EndEntityCert::try_from(leaf).map_err(|_| LeafError::Unreadable)?;
+pub fn spiffe_id_of<'a>(leaf: &'a CertificateDer<'_>) -> Result<&'a str, LeafError> {
+    let certificate = EndEntityCert::try_from(leaf).map_err(|_| LeafError::Malformed)?;
     let mut names = certificate.valid_uri_names();
     let name = names.next().filter(|name| name.starts_with("spiffe://"));
     match (name, names.next()) {
@@ -39,7 +39,7 @@ pub(super) fn check_identity(
     leaf: Option<&CertificateDer<'_>>,
     expected: &str,
 ) -> Result<(), String> {
-    match leaf.ok_or(LeafError::NoCertificate).and_then(identity_of) {
+    match leaf.ok_or(LeafError::NoCertificate).and_then(spiffe_id_of) {
         Ok(found) if found == expected => Ok(()),
         Ok(found) => Err(found.to_owned()),
         Err(error) => Err(format!("a certificate without an identity ({error})")),
@@ -48,13 +48,13 @@ pub(super) fn check_identity(
 
 /// Takes a server whose chain leads to the roots and whose leaf holds exactly the expected SPIFFE id.
 #[derive(Debug)]
-pub(crate) struct ExpectIdentity {
+pub(crate) struct SpiffeVerifier {
     roots: Arc<RootCertStore>,
     expected: Arc<str>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ExpectIdentity {
+impl SpiffeVerifier {
     pub(crate) fn new(
         roots: Arc<RootCertStore>,
         expected: Arc<str>,
@@ -68,7 +68,7 @@ impl ExpectIdentity {
     }
 }
 
-impl ServerCertVerifier for ExpectIdentity {
+impl ServerCertVerifier for SpiffeVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -85,7 +85,7 @@ impl ServerCertVerifier for ExpectIdentity {
             now,
             self.algorithms.all,
         )?;
-        match identity_of(end_entity) {
+        match spiffe_id_of(end_entity) {
             Ok(found) if found == &*self.expected => Ok(ServerCertVerified::assertion()),
             Ok(found) => Err(Error::General(format!(
                 "the server's identity is {found}, expected {}",
@@ -101,7 +101,7 @@ impl ServerCertVerifier for ExpectIdentity {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
+        Err(tls12_unsupported())
     }
 
     fn verify_tls13_signature(
@@ -120,11 +120,11 @@ impl ServerCertVerifier for ExpectIdentity {
 
 /// Takes any server: for the one call whose answer is checked against the join token's hash instead.
 #[derive(Debug)]
-pub(super) struct AnyServer {
+pub(super) struct BootstrapVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl AnyServer {
+impl BootstrapVerifier {
     pub(super) fn new(provider: &CryptoProvider) -> Self {
         Self {
             algorithms: provider.signature_verification_algorithms,
@@ -132,7 +132,7 @@ impl AnyServer {
     }
 }
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for BootstrapVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -150,7 +150,7 @@ impl ServerCertVerifier for AnyServer {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
+        Err(tls12_unsupported())
     }
 
     fn verify_tls13_signature(
@@ -167,6 +167,6 @@ impl ServerCertVerifier for AnyServer {
     }
 }
 
-fn only_tls13() -> Error {
+fn tls12_unsupported() -> Error {
     Error::InvalidCertificate(CertificateError::BadSignature)
 }

@@ -1,9 +1,9 @@
 //! One connection of a client, over any transport: its protocol, then its requests or its bytes.
 
 use super::port::PortView;
-use super::request::{Caller, ToPort};
-use crate::detect::Detected;
-use crate::detect_io::open;
+use super::request::{InboundCaller, PortHandler};
+use crate::detect::DetectedProtocol;
+use crate::detect_io::detect_protocol;
 use crate::metrics::Direction;
 use crate::snapshot::Protocol;
 use crate::tcp::{Stream, relay};
@@ -16,51 +16,59 @@ use std::time::Duration;
 /// HTTP is served as HTTP even if the client's proxy calls it opaque. Otherwise a peer could bypass
 /// the rules for requests, or forge its identity header.
 pub(super) async fn serve(
-    caller: &Arc<Caller>,
+    caller: &Arc<InboundCaller>,
     view: &PortView,
     mut client: Stream,
     head_start: Duration,
 ) {
-    let opening = if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
-        Detected::Opaque.into()
+    let detection = if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
+        DetectedProtocol::Opaque.into()
     } else {
         let head_start = view.head_start(head_start);
-        match open(&mut client, head_start, async || view.connect().await).await {
-            Ok(opening) => opening,
+        match detect_protocol(&mut client, head_start, async || view.connect().await).await {
+            Ok(detection) => detection,
             Err(error) => {
-                caller.turned_away(view, &error);
+                caller.record_rejection(view, &error);
                 return client.reset();
             }
         }
     };
     let shared = &caller.inbound.shared;
     let metrics = &shared.metrics;
-    metrics.detected(Direction::Inbound, opening.detected.name());
-    let handler = ToPort {
+    metrics.detected(Direction::Inbound, detection.detected.name());
+    let handler = PortHandler {
         caller: caller.clone(),
         port: view.port,
         pooled: false,
     };
-    match opening.detected {
-        Detected::Http1 => shared.serve_http1(client, caller.lapses(), handler).await,
-        Detected::Http2 => {
+    match detection.detected {
+        DetectedProtocol::Http1 => {
+            shared
+                .serve_http1(client, caller.cert_expired(), handler)
+                .await
+        }
+        DetectedProtocol::Http2 => {
             let kind = match caller.peer {
-                Some(_) => transport::Client::Workload,
-                None => transport::Client::Unknown,
+                Some(_) => transport::ClientKind::Workload,
+                None => transport::ClientKind::Unknown,
             };
-            let serving = shared.serve_http2(client, kind, caller.lapses(), handler);
+            let serving = shared.serve_http2(client, kind, caller.cert_expired(), handler);
             serving.await;
         }
-        Detected::Tls | Detected::Opaque if caller.keeps_out(view, client.buffered()) => {
+        DetectedProtocol::Tls | DetectedProtocol::Opaque
+            if caller.reject_non_http(view, client.buffered()) =>
+        {
             client.reset();
         }
-        Detected::Tls | Detected::Opaque => forward(caller, view, client, opening.upstream).await,
+        DetectedProtocol::Tls | DetectedProtocol::Opaque => {
+            forward(caller, view, client, detection.upstream).await
+        }
     }
 }
 
 /// Relays opaque bytes to the application, over `application` if that is connected already.
 pub(super) async fn forward(
-    caller: &Caller,
+    caller: &InboundCaller,
     view: &PortView,
     mut client: Stream,
     application: Option<Stream>,
@@ -70,14 +78,14 @@ pub(super) async fn forward(
         None => match view.connect().await {
             Ok(application) => application,
             Err(error) => {
-                caller.turned_away(view, &error);
+                caller.record_rejection(view, &error);
                 return client.reset();
             }
         },
     };
-    let opaque = caller.opaque(view);
-    let revoked = no_longer_allowed(caller, view.port);
-    let ended = relay(
+    let opaque = caller.track_opaque(view);
+    let revoked = wait_until_denied(caller, view.port);
+    let result = relay(
         client,
         application,
         view.first_line(),
@@ -85,12 +93,12 @@ pub(super) async fn forward(
         revoked,
     )
     .await;
-    opaque.ended(caller, view, ended);
+    opaque.finish(caller, view, result);
 }
 
 /// Completes when the current policy denies the connection.
-async fn no_longer_allowed(caller: &Caller, port: u16) {
-    let mut snapshots = caller.inbound.shared.directory.snapshots().clone();
+async fn wait_until_denied(caller: &InboundCaller, port: u16) {
+    let mut snapshots = caller.inbound.shared.resolver.snapshots().clone();
     while snapshots.changed().await.is_ok() {
         snapshots.borrow_and_update();
         if caller.view(port).is_none_or(|view| !view.still_allows()) {

@@ -1,9 +1,9 @@
 //! The mesh port of a host with several workloads: what arrives goes to the workload that has the port it is for.
 
-use super::{Ends, Inbound, Way, mesh};
+use super::{ConnectionAddrs, Inbound, InboundKind, mesh};
 use crate::metrics::Direction;
 use crate::net;
-use crate::shared::{Process, accept_all};
+use crate::shared::{ProcessContext, accept_all};
 use crate::tls;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,16 +15,20 @@ const NO_WORKLOAD: &str = "no_workload";
 
 /// The inbound side of one worker, for several workloads.
 #[derive(Debug)]
-pub struct Arrivals {
+pub struct InboundDemux {
     /// What is nobody's: counted without a workload's name.
-    process: Process,
-    own: Vec<SocketAddr>,
-    owners: HashMap<u16, Arc<Inbound>>,
+    process: ProcessContext,
+    listen_addresses: Vec<SocketAddr>,
+    by_port: HashMap<u16, Arc<Inbound>>,
 }
 
-impl Arrivals {
+impl InboundDemux {
     /// Serves nothing yet. No two of `workloads` have a port in common: the configuration has seen to that.
-    pub fn new(process: Process, own: Vec<SocketAddr>, workloads: &[Arc<Inbound>]) -> Arc<Self> {
+    pub fn new(
+        process: ProcessContext,
+        listen_addresses: Vec<SocketAddr>,
+        workloads: &[Arc<Inbound>],
+    ) -> Arc<Self> {
         let ports = |inbound: &Arc<Inbound>| {
             let ports = inbound.settings.applications.keys();
             ports
@@ -33,50 +37,52 @@ impl Arrivals {
         };
         Arc::new(Self {
             process,
-            own,
-            owners: workloads.iter().flat_map(ports).collect(),
+            listen_addresses,
+            by_port: workloads.iter().flat_map(ports).collect(),
         })
     }
 
     /// Serves what `listener` accepts, until the drain begins.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
-        let (arrivals, begun) = (self.clone(), drain.begun());
+        let (demux, draining) = (self.clone(), drain.started());
         let accepting = accept_all(tasks, drain, listener, move |stream, client| {
-            arrivals.clone().serve(stream, client)
+            demux.clone().serve(stream, client)
         });
         tokio::select! {
             () = accepting => {}
-            () = begun => {}
+            () = draining => {}
         }
     }
 
     /// One connection, from its first byte to its last.
     pub async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
-        match Way::of(&stream, client, &self.own) {
-            Ok(Way::Mesh(ends)) => self.serve_peer(stream, ends).await,
-            Ok(Way::Redirected(original)) => self.serve_redirected(stream, client, original).await,
+        match InboundKind::classify(&stream, client, &self.listen_addresses) {
+            Ok(InboundKind::Mesh(addrs)) => self.serve_peer(stream, addrs).await,
+            Ok(InboundKind::Redirected(original)) => {
+                self.serve_redirected(stream, client, original).await
+            }
             Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
 
     /// A peer says first for which port it comes: so it is told by the right certificate who answers.
-    async fn serve_peer(&self, stream: TcpStream, ends: Ends) {
-        let greeting = match tls::greeted(stream).await {
-            Ok(greeting) => greeting,
+    async fn serve_peer(&self, stream: TcpStream, addrs: ConnectionAddrs) {
+        let hello = match tls::read_client_hello(stream).await {
+            Ok(hello) => hello,
             Err(error) => {
                 tracing::debug!(%error, "rejected a peer connection");
                 return self.process.metrics.handshake("server", "failed");
             }
         };
-        match greeting.port.and_then(|port| self.owners.get(&port)) {
-            Some(inbound) => mesh::serve_greeted(inbound.clone(), greeting, ends).await,
-            None => self.refuse(greeting.port),
+        match hello.port.and_then(|port| self.by_port.get(&port)) {
+            Some(inbound) => mesh::serve_after_hello(inbound.clone(), hello, addrs).await,
+            None => self.reject(hello.port),
         }
     }
 
     async fn serve_redirected(&self, stream: TcpStream, client: SocketAddr, original: SocketAddr) {
-        match self.owners.get(&original.port()) {
+        match self.by_port.get(&original.port()) {
             Some(inbound) => {
                 inbound
                     .clone()
@@ -84,13 +90,13 @@ impl Arrivals {
                     .await
             }
             None => {
-                self.refuse(Some(original.port()));
+                self.reject(Some(original.port()));
                 net::reset(stream);
             }
         }
     }
 
-    fn refuse(&self, port: Option<u16>) {
+    fn reject(&self, port: Option<u16>) {
         tracing::debug!(
             port,
             "rejected a connection to a port that no workload declares"

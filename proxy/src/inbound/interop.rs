@@ -2,30 +2,34 @@
 //! opaque connection. SNI names the target port.
 
 use super::connection;
-use super::request::{Caller, ToPort};
+use super::request::{InboundCaller, PortHandler};
 use crate::metrics::Direction;
 use crate::tcp::Stream;
-use crate::tls::Form;
+use crate::tls::Alpn;
 use crate::transport;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) async fn serve(caller: Arc<Caller>, stream: Stream, form: Form, port: u16) {
+pub(super) async fn serve(caller: Arc<InboundCaller>, stream: Stream, alpn: Alpn, port: u16) {
     let shared = &caller.inbound.shared;
-    let handler = ToPort {
+    let handler = PortHandler {
         caller: caller.clone(),
         port,
         // An Envoy sends the requests of all its clients over a few connections.
         pooled: true,
     };
-    match form {
-        Form::Http1 => shared.serve_http1(stream, caller.lapses(), handler).await,
-        Form::Http2 | Form::Native => {
-            let client = transport::Client::Workload;
-            let serving = shared.serve_http2(stream, client, caller.lapses(), handler);
+    match alpn {
+        Alpn::Http1 => {
+            shared
+                .serve_http1(stream, caller.cert_expired(), handler)
+                .await
+        }
+        Alpn::Http2 | Alpn::Native => {
+            let client = transport::ClientKind::Workload;
+            let serving = shared.serve_http2(stream, client, caller.cert_expired(), handler);
             serving.await;
         }
-        Form::Opaque => match caller.view(port) {
+        Alpn::Opaque => match caller.view(port) {
             // The client's own proxy has already waited for it to send first.
             Some(view) => connection::serve(&caller, &view, stream, Duration::ZERO).await,
             None => shared.metrics.error(Direction::Inbound, "", "not_told_yet"),

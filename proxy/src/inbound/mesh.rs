@@ -1,15 +1,16 @@
 //! A connection of a peer: mutual TLS, then `maille/1`; what others speak goes to `foreign`.
 
-use super::request::Caller;
-use super::{ANOTHER_WORKLOAD, Ends, Inbound, connection, interop};
+use super::request::InboundCaller;
+use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, connection, interop};
 use crate::http::{
-    Arrival, Asked, Body, Failure, HeadReservation, Kind, Recipient, answer, arrive, respond_with,
+    Body, Failure, HeadReservation, Recipient, ResponseStyle, StreamInfo, StreamKind,
+    restore_request, send_final_response, serve_request,
 };
 use crate::metrics::Direction;
 use crate::snapshot::Protocol;
 use crate::tcp;
-use crate::tls::{self, Accepted, Form, Greeting, Mesh, Revision, TlsError};
-use crate::transport::{self, Receive, Stream, Tunnel};
+use crate::tls::{self, AcceptedTls, Alpn, PendingHandshake, Revision, TlsContext, TlsError};
+use crate::transport::{self, RecvBody, ServerStream, Tunnel};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::server::SendResponse;
@@ -19,38 +20,46 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-pub(super) async fn serve(inbound: Arc<Inbound>, stream: TcpStream, ends: Ends) {
-    let Some(mesh) = certificate(&inbound) else {
+pub(super) async fn serve(inbound: Arc<Inbound>, stream: TcpStream, addrs: ConnectionAddrs) {
+    let Some(tls_context) = current_tls_context(&inbound) else {
         return;
     };
-    let accepted = mesh.accept(stream).await;
-    serve_accepted(inbound, accepted, ends).await;
+    let accepted = tls_context.accept(stream).await;
+    serve_accepted(inbound, accepted, addrs).await;
 }
 
 /// The same for a peer whose first words have chosen this workload.
-pub(super) async fn serve_greeted(inbound: Arc<Inbound>, greeting: Greeting, ends: Ends) {
-    let Some(mesh) = certificate(&inbound) else {
+pub(super) async fn serve_after_hello(
+    inbound: Arc<Inbound>,
+    hello: PendingHandshake,
+    addrs: ConnectionAddrs,
+) {
+    let Some(tls_context) = current_tls_context(&inbound) else {
         return;
     };
-    let accepted = mesh.answer(greeting).await;
-    serve_accepted(inbound, accepted, ends).await;
+    let accepted = tls_context.finish_accept(hello).await;
+    serve_accepted(inbound, accepted, addrs).await;
 }
 
-fn certificate(inbound: &Inbound) -> Option<Arc<Mesh>> {
-    let mesh = inbound.shared.mesh.borrow().clone();
-    if mesh.is_none() {
+fn current_tls_context(inbound: &Inbound) -> Option<Arc<TlsContext>> {
+    let tls_context = inbound.shared.tls_context.borrow().clone();
+    if tls_context.is_none() {
         let metrics = &inbound.shared.metrics;
         metrics.error(Direction::Inbound, "", "no_certificate");
     }
-    mesh
+    tls_context
 }
 
-async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsError>, ends: Ends) {
+async fn serve_accepted(
+    inbound: Arc<Inbound>,
+    accepted: Result<AcceptedTls, TlsError>,
+    addrs: ConnectionAddrs,
+) {
     let shared = inbound.shared.clone();
-    let Accepted {
+    let AcceptedTls {
         tls,
         peer,
-        form,
+        alpn,
         port,
     } = match accepted {
         Ok(accepted) => accepted,
@@ -68,14 +77,14 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
             "full"
         },
     );
-    let (peer, revision) = ((peer, tls::valid_for(state)), Revision::of(state));
-    let caller = Caller::new(inbound, ends, Some(peer));
-    match (form, port) {
-        (Form::Native, _) => {}
+    let (peer, revision) = ((peer, tls::valid_for(state)), Revision::negotiated(state));
+    let caller = InboundCaller::new(inbound, addrs, Some(peer));
+    match (alpn, port) {
+        (Alpn::Native, _) => {}
         // Boxed: what peers mostly speak must not take its room.
-        (form, Some(port)) if caller.inbound.serves(port) => {
+        (alpn, Some(port)) if caller.inbound.serves_port(port) => {
             let stream = tcp::Stream::new(TlsStream::Server(tls));
-            return Box::pin(interop::serve(caller, stream, form, port)).await;
+            return Box::pin(interop::serve(caller, stream, alpn, port)).await;
         }
         (_, Some(_)) => {
             return shared
@@ -88,39 +97,51 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
                 .error(Direction::Inbound, "", "no_target_port");
         }
     }
-    let (client, work) = (transport::Client::Proxy(revision), shared.drain.work());
-    let ended = transport::serve(
+    let (client, work) = (transport::ClientKind::Proxy(revision), shared.drain.guard());
+    let serving = transport::serve(
         tls,
         client,
         shared.limits,
         work,
-        caller.lapses(),
+        caller.cert_expired(),
         |stream| serve_stream(&caller, revision, stream),
     );
-    if let Err(error) = ended.await {
+    if let Err(error) = serving.await {
         tracing::debug!(%error, "peer connection closed");
     }
 }
 
-async fn serve_stream(caller: &Arc<Caller>, revision: Revision, stream: Stream) {
+async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: ServerStream) {
     let (mut parts, body) = stream.request.into_parts();
-    let arrival = arrive(&mut parts, stream.pings);
+    let info = restore_request(&mut parts, stream.pings);
     let (respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
-    let Some(Arrival { port, kind }) = arrival else {
-        return reject(respond, recipient, Failure::BadRequest, Asked::default()).await;
+    let Some(StreamInfo { port, kind }) = info else {
+        return reject(
+            respond,
+            recipient,
+            Failure::BadRequest,
+            ResponseStyle::default(),
+        )
+        .await;
     };
     let shared = &caller.inbound.shared;
     // The peer has verified the certificate of another workload than the one that has this port.
-    if !caller.inbound.serves(port) {
+    if !caller.inbound.serves_port(port) {
         tracing::debug!(
             port,
             "peer requested a port that this workload does not declare"
         );
         let metrics = &shared.metrics;
         metrics.error(Direction::Inbound, "", ANOTHER_WORKLOAD);
-        return reject(respond, recipient, Failure::Denied, Asked::default()).await;
+        return reject(
+            respond,
+            recipient,
+            Failure::Denied,
+            ResponseStyle::default(),
+        )
+        .await;
     }
-    if kind == Kind::Tcp {
+    if kind == StreamKind::Tcp {
         // Boxed, so that requests need no space for it.
         return Box::pin(serve_tunnel(caller, port, body, respond, recipient)).await;
     }
@@ -128,42 +149,59 @@ async fn serve_stream(caller: &Arc<Caller>, revision: Revision, stream: Stream) 
     match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
         Ok(reservation) => {
             let handle = |request| {
-                let answering = caller.answer_peer(port, request);
-                answering.inspect(move |_| drop(reservation))
+                let responding = caller.respond_to_peer(port, request);
+                responding.inspect(move |_| drop(reservation))
             };
-            answer(respond, recipient, request, handle).await;
+            serve_request(respond, recipient, request, handle).await;
         }
         Err(failure) => {
             caller.count_rejection(port, failure);
-            reject(respond, recipient, failure, Asked::of(&request)).await;
+            reject(
+                respond,
+                recipient,
+                failure,
+                ResponseStyle::from_request(&request),
+            )
+            .await;
         }
     }
 }
 
-async fn reject(respond: SendResponse<Bytes>, to: Recipient, failure: Failure, asked: Asked) {
-    respond_with(respond, to, failure.response(asked)).await;
+async fn reject(
+    respond: SendResponse<Bytes>,
+    recipient: Recipient,
+    failure: Failure,
+    style: ResponseStyle,
+) {
+    send_final_response(respond, recipient, failure.response(style)).await;
 }
 
 /// Serves a CONNECT stream. On an opaque port the application is connected first, so that the
 /// client's sidecar can try another endpoint if that fails.
 async fn serve_tunnel(
-    caller: &Arc<Caller>,
+    caller: &Arc<InboundCaller>,
     port: u16,
-    body: Receive,
+    body: RecvBody,
     mut respond: SendResponse<Bytes>,
     recipient: Recipient,
 ) {
     let Some(view) = caller.view(port) else {
-        return reject(respond, recipient, Failure::Refused, Asked::default()).await;
+        return reject(
+            respond,
+            recipient,
+            Failure::Refused,
+            ResponseStyle::default(),
+        )
+        .await;
     };
     let mut application = None;
     if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
         match view.connect().await {
             Ok(connected) => application = Some(connected),
             Err(error) => {
-                caller.turned_away(&view, &error);
+                caller.record_rejection(&view, &error);
                 let failure = error.failure().unwrap_or(Failure::Reset);
-                return reject(respond, recipient, failure, Asked::default()).await;
+                return reject(respond, recipient, failure, ResponseStyle::default()).await;
             }
         }
     }

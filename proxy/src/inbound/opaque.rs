@@ -1,8 +1,8 @@
 //! An opaque connection towards the application: whether it gets there, and what is counted and logged of it until it ends.
 
 use super::port::PortView;
-use super::request::Caller;
-use crate::access_log::Entry;
+use super::request::InboundCaller;
+use crate::access_log::AccessLogEntry;
 use crate::detect::{FirstLine, HiddenRequest};
 use crate::http::Failure;
 use crate::metrics::{ConnectionLabels, ConnectionMetrics, Direction, OpenConnection};
@@ -12,7 +12,7 @@ use std::io;
 
 /// Why it does not get to the application.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TurnedAway {
+pub(super) enum RejectReason {
     #[error("denied by policy")]
     Denied,
     #[error("received non-HTTP data on an HTTP port")]
@@ -23,7 +23,7 @@ pub(super) enum TurnedAway {
     Client(#[from] io::Error),
 }
 
-impl TurnedAway {
+impl RejectReason {
     /// None: nobody has failed.
     pub(super) fn failure(&self) -> Option<Failure> {
         match self {
@@ -37,40 +37,47 @@ impl TurnedAway {
 
 impl PortView {
     /// A connection to the application for one that its rules let in.
-    pub(super) async fn connect(&self) -> Result<Stream, TurnedAway> {
+    pub(super) async fn connect(&self) -> Result<Stream, RejectReason> {
         if !self.allows(None) {
-            return Err(TurnedAway::Denied);
+            return Err(RejectReason::Denied);
         }
         let Some(application) = &self.application else {
-            return Err(TurnedAway::Connect(io::ErrorKind::AddrNotAvailable.into()));
+            return Err(RejectReason::Connect(
+                io::ErrorKind::AddrNotAvailable.into(),
+            ));
         };
         let connected = application.connect().await.map(Stream::new);
-        connected.map_err(|error| TurnedAway::Connect(io::Error::other(error)))
+        connected.map_err(|error| RejectReason::Connect(io::Error::other(error)))
     }
 
     /// What is to be seen of the first line. Where it is declared that nobody sends requests none is looked for.
     pub(super) fn first_line(&self) -> FirstLine {
         match self.policy.protocol {
-            Protocol::Tcp | Protocol::Tls => FirstLine::OVER,
+            Protocol::Tcp | Protocol::Tls => FirstLine::DONE,
             _ => FirstLine::EMPTY,
         }
     }
 }
 
 /// What there is of it beside its bytes.
-pub(super) struct Opaque {
+pub(super) struct OpaqueConnection {
     open: OpenConnection,
-    entry: Option<Box<Entry>>,
+    entry: Option<Box<AccessLogEntry>>,
 }
 
-impl Opaque {
+impl OpaqueConnection {
     pub(super) fn metrics(&self) -> &ConnectionMetrics {
         &self.open.metrics
     }
 
     /// It has ended, and perhaps not by itself.
-    pub(super) fn ended(mut self, caller: &Caller, view: &PortView, outcome: io::Result<()>) {
-        let Err(error) = outcome else { return };
+    pub(super) fn finish(
+        mut self,
+        caller: &InboundCaller,
+        view: &PortView,
+        result: io::Result<()>,
+    ) {
+        let Err(error) = result else { return };
         tracing::debug!(%error, "opaque connection failed");
         let cause = error.get_ref();
         let failure = if cause.is_some_and(|cause| cause.is::<HiddenRequest>()) {
@@ -83,14 +90,14 @@ impl Opaque {
             return;
         };
         if let Some(entry) = &mut self.entry {
-            entry.ended(failure.name());
+            entry.set_reason(failure.name());
         }
     }
 }
 
-impl Caller {
+impl InboundCaller {
     /// One that the application has taken.
-    pub(super) fn opaque(&self, view: &PortView) -> Opaque {
+    pub(super) fn track_opaque(&self, view: &PortView) -> OpaqueConnection {
         let peer = self.peer.as_ref();
         let metrics = &self.inbound.shared.metrics;
         let mut open = metrics.connection(&ConnectionLabels {
@@ -102,45 +109,45 @@ impl Caller {
         });
         let entry = self.connection_entry(view);
         if let Some(entry) = &entry {
-            open.metrics.read.count_in(&entry.received);
-            open.metrics.written.count_in(&entry.sent);
+            open.metrics.read.add_counter(&entry.received);
+            open.metrics.written.add_counter(&entry.sent);
         }
-        Opaque { open, entry }
+        OpaqueConnection { open, entry }
     }
 
     /// Whether one that began with `first` is kept out as it is not HTTP and its port is. The application would take it for HTTP all
     /// the same, if it can, and believe whatever it says of who sends it.
-    pub(super) fn keeps_out(&self, view: &PortView, first: &[u8]) -> bool {
-        let kept_out = view.policy.protocol.is_http();
+    pub(super) fn reject_non_http(&self, view: &PortView, prefix: &[u8]) -> bool {
+        let is_rejected = view.policy.protocol.is_http();
         // Whoever has said nothing has only looked whether somebody listens.
-        if kept_out && !first.is_empty() {
-            self.turned_away(view, &TurnedAway::NotHttp);
+        if is_rejected && !prefix.is_empty() {
+            self.record_rejection(view, &RejectReason::NotHttp);
         }
-        kept_out
+        is_rejected
     }
 
     /// One that does not get to the application.
-    pub(super) fn turned_away(&self, view: &PortView, error: &TurnedAway) {
+    pub(super) fn record_rejection(&self, view: &PortView, error: &RejectReason) {
         tracing::debug!(%error, port = view.port, "rejected an opaque connection");
         if let Some(failure) = error.failure() {
             let metrics = &self.inbound.shared.metrics;
             metrics.error(Direction::Inbound, &view.service, failure.name());
-            self.log_refused(view, failure);
+            self.log_rejection(view, failure);
         }
     }
 
     /// Its line in the access log.
-    pub(super) fn log_refused(&self, view: &PortView, failure: Failure) {
+    pub(super) fn log_rejection(&self, view: &PortView, failure: Failure) {
         if let Some(mut entry) = self.connection_entry(view) {
-            entry.ended(failure.name());
+            entry.set_reason(failure.name());
             if failure == Failure::Denied {
-                entry.judged(view.policy_of_connection());
+                entry.set_policy(view.connection_policy());
             }
         }
     }
 
-    fn connection_entry(&self, view: &PortView) -> Option<Box<Entry>> {
+    fn connection_entry(&self, view: &PortView) -> Option<Box<AccessLogEntry>> {
         let log = &self.inbound.shared.access_log;
-        Some(log.connection(view.access_log()?, self.logged(view)))
+        Some(log.connection(view.access_log()?, self.log_info(view)))
     }
 }

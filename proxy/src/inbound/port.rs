@@ -1,12 +1,12 @@
 //! One port as one connection sees it: its policy, its application, its counters, looked up once and again when told anew.
 
-use super::{Ends, Inbound};
+use super::{ConnectionAddrs, Inbound};
 use crate::config::HttpLimits;
-use crate::http::Application;
+use crate::http::HttpClient;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
 use crate::net::Dialer;
-use crate::policy::{PeerIdentity, RequestFacts, Verdict, judge, may_let_in_requests};
-use crate::snapshot::{self, InboundPort, LogForm, Protocol};
+use crate::policy::{PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests};
+use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
@@ -16,60 +16,60 @@ use std::time::Duration;
 
 /// Applications of one host that are remembered, once for all peers and once for each. A host has few, of which some have hundreds of
 /// peers, and a scan of all its ports must not stay in memory.
-const APPLICATIONS: usize = 1_024;
+const MAX_CACHED_CLIENTS: usize = 1_024;
 
 /// Where an application listens, and who alone uses the connections to it.
-type Place = (Vec<SocketAddr>, Option<Arc<str>>);
+type PoolKey = (Vec<SocketAddr>, Option<Arc<str>>);
 
 /// The applications behind the proxy, and the connections to them.
 #[derive(Debug)]
-pub(super) struct Applications {
-    connect_limit: Duration,
+pub(super) struct ClientCache {
+    connect_timeout: Duration,
     limits: HttpLimits,
     tasks: Tasks,
-    known: Mutex<HashMap<Place, Arc<Application>>>,
+    clients: Mutex<HashMap<PoolKey, Arc<HttpClient>>>,
 }
 
-impl Applications {
-    pub(super) fn new(connect_limit: Duration, limits: HttpLimits, tasks: Tasks) -> Self {
+impl ClientCache {
+    pub(super) fn new(connect_timeout: Duration, limits: HttpLimits, tasks: Tasks) -> Self {
         Self {
-            connect_limit,
+            connect_timeout,
             limits,
             tasks,
-            known: Mutex::default(),
+            clients: Mutex::default(),
         }
     }
 
-    pub(super) fn get(&self, place: Place) -> Arc<Application> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(application) = known.get(&place) {
+    pub(super) fn get(&self, key: PoolKey) -> Arc<HttpClient> {
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(application) = clients.get(&key) {
             return application.clone();
         }
-        if known.len() >= APPLICATIONS {
-            known.clear();
+        if clients.len() >= MAX_CACHED_CLIENTS {
+            clients.clear();
         }
-        let application = self.create(Dialer::new(place.0.clone()));
-        known.insert(place, application.clone());
+        let application = self.create(Dialer::new(key.0.clone()));
+        clients.insert(key, application.clone());
         application
     }
 
     /// Returns an application with connections of its own.
-    pub(super) fn create(&self, dialer: Dialer) -> Arc<Application> {
-        let (limit, tasks) = (self.connect_limit, self.tasks.clone());
-        Arc::new(Application::new(dialer, limit, self.limits, tasks))
+    pub(super) fn create(&self, dialer: Dialer) -> Arc<HttpClient> {
+        let (timeout, tasks) = (self.connect_timeout, self.tasks.clone());
+        Arc::new(HttpClient::new(dialer, timeout, self.limits, tasks))
     }
 }
 
 /// What holds for one port, for one peer, under one inbound resource.
 #[derive(Debug)]
 pub(super) struct PortView {
-    inbound: Arc<snapshot::Inbound>,
+    inbound: Arc<snapshot::InboundResource>,
     pub(super) port: u16,
     pub(super) policy: Arc<InboundPort>,
-    pub(super) application: Option<Arc<Application>>,
+    pub(super) application: Option<Arc<HttpClient>>,
     /// The same over connections that only this peer's requests take. In HTTP/2 one of them can have a server end the connection with all that is
     /// on it: many do after some hundred resets, or too large a head.
-    pub(super) http2: Option<Arc<Application>>,
+    pub(super) http2: Option<Arc<HttpClient>>,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) service: Arc<str>,
     peer: Option<PeerIdentity>,
@@ -82,11 +82,12 @@ impl Inbound {
     pub(super) fn view(
         &self,
         port: u16,
-        ends: Ends,
+        addrs: ConnectionAddrs,
         peer: Option<&PeerIdentity>,
     ) -> Option<Arc<PortView>> {
         let inbound = self.shared.snapshot(|snapshot| snapshot.inbound.clone())?;
-        let application = |of: Option<&PeerIdentity>| self.application(port, ends, of);
+        let application =
+            |dedicated_to: Option<&PeerIdentity>| self.application(port, addrs, dedicated_to);
         Some(Arc::new(PortView::new(
             self.shared.metrics.clone(),
             inbound,
@@ -98,8 +99,8 @@ impl Inbound {
     }
 
     /// Whether a view still is what the control plane says.
-    pub(super) fn current(&self, view: &PortView) -> bool {
-        let same = |inbound: &Arc<snapshot::Inbound>| Arc::ptr_eq(inbound, &view.inbound);
+    pub(super) fn is_current(&self, view: &PortView) -> bool {
+        let same = |inbound: &Arc<snapshot::InboundResource>| Arc::ptr_eq(inbound, &view.inbound);
         self.shared
             .snapshot(|snapshot| snapshot.inbound.as_ref().is_some_and(same))
     }
@@ -108,10 +109,10 @@ impl Inbound {
 impl PortView {
     fn new(
         metrics: Metrics,
-        inbound: Arc<snapshot::Inbound>,
+        inbound: Arc<snapshot::InboundResource>,
         port: u16,
-        application: Option<Arc<Application>>,
-        http2: Option<Arc<Application>>,
+        application: Option<Arc<HttpClient>>,
+        http2: Option<Arc<HttpClient>>,
         peer: Option<&PeerIdentity>,
     ) -> Self {
         let service: Arc<str> = format!("{}/{}:{port}", inbound.namespace, inbound.workload).into();
@@ -144,7 +145,7 @@ impl PortView {
     }
 
     /// As what the log names it. Ports that the control plane has not told of are one: somebody may try them all.
-    pub(super) fn named(&self) -> String {
+    pub(super) fn log_key(&self) -> String {
         match self.inbound.ports.contains_key(&self.port) {
             true => self.service.to_string(),
             false => format!("{}/{}", self.inbound.namespace, self.inbound.workload),
@@ -152,51 +153,51 @@ impl PortView {
     }
 
     /// What is written of whatever comes in.
-    pub(super) fn access_log(&self) -> Option<LogForm> {
+    pub(super) fn access_log(&self) -> Option<AccessLogFormat> {
         self.inbound.access_log
     }
 
     /// Judges a request, or the connection as a whole, and counts the decision.
-    pub(super) fn allows(&self, request: Option<RequestFacts<'_>>) -> bool {
-        self.judged(request).lets_in()
+    pub(super) fn allows(&self, request: Option<RequestAttributes<'_>>) -> bool {
+        self.authorize(request).is_allowed()
     }
 
     /// The same, and by which policy.
-    pub(super) fn judged(&self, request: Option<RequestFacts<'_>>) -> Verdict<'_> {
-        let verdict = judge(&self.policy, self.peer.as_ref(), request);
+    pub(super) fn authorize(&self, request: Option<RequestAttributes<'_>>) -> Verdict<'_> {
+        let verdict = authorize(&self.policy, self.peer.as_ref(), request);
         match verdict {
             Verdict::Allow(_) => {
                 self.allowed.inc();
             }
             Verdict::Audit(policy) => {
                 self.allowed.inc();
-                self.noted("audit", policy);
+                self.record_decision("audit", policy);
             }
-            Verdict::Deny(denial) => self.noted("deny", denial.policy()),
+            Verdict::Deny(denial) => self.record_decision("deny", denial.policy()),
         }
         verdict
     }
 
     /// The policy that decides about the connection as a whole.
-    pub(super) fn policy_of_connection(&self) -> Option<&str> {
-        judge(&self.policy, self.peer.as_ref(), None).policy()
+    pub(super) fn connection_policy(&self) -> Option<&str> {
+        authorize(&self.policy, self.peer.as_ref(), None).policy()
     }
 
     /// The same without counting, for connections that are judged again.
     pub(super) fn still_allows(&self) -> bool {
-        judge(&self.policy, self.peer.as_ref(), None).lets_in()
+        authorize(&self.policy, self.peer.as_ref(), None).is_allowed()
     }
 
     /// How long a client may be silent before the application is asked whether it speaks first. None: for as long as it likes. So it is,
     /// too, where its requests may be let in and opaque bytes may not: what it says first decides.
-    pub(super) fn head_start(&self, patience: Duration) -> Option<Duration> {
+    pub(super) fn head_start(&self, delay: Duration) -> Option<Duration> {
         let speaks_first = self.policy.protocol == Protocol::Detect
-            && (self.still_allows() || !may_let_in_requests(&self.policy, self.peer.as_ref()));
-        speaks_first.then_some(patience)
+            && (self.still_allows() || !may_allow_requests(&self.policy, self.peer.as_ref()));
+        speaks_first.then_some(delay)
     }
 
     /// Somebody is refused, or would be.
-    fn noted(&self, decision: &'static str, policy: &str) {
+    fn record_decision(&self, decision: &'static str, policy: &str) {
         let peer = self.peer.as_ref().map_or("", |peer| &peer.id);
         tracing::debug!(
             peer,

@@ -1,16 +1,19 @@
 //! One request towards the application: judged, cleaned, sent, its answer cleaned.
 
 use super::port::PortView;
-use super::{Ends, Inbound};
-use crate::access_log::{self, Entry};
+use super::{ConnectionAddrs, Inbound};
+use crate::access_log::{self, AccessLogEntry};
 use crate::config::ForwardedFor;
 use crate::http::{
-    Asked, Body, ClientIp, FORWARDED_CLIENT, FORWARDED_FOR, Failure, Handler, Login, Waiting,
-    Watch, append_forwarded_for, clean_response, forget_caller, forget_hops, is_target, rewrite,
+    Body, ClientIp, ConnectionAuth, FORWARDED_CLIENT_CERT, FORWARDED_FOR, Failure, Handler,
+    PendingRequest, ResponseGuard, ResponseStyle, append_forwarded_for, is_valid_target, rewrite,
+    strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
 };
 use crate::http1::Verbatim;
 use crate::metrics::Direction;
-use crate::policy::{Path, PeerIdentity, RequestFacts, allows_paths, before_host};
+use crate::policy::{
+    PeerIdentity, RequestAttributes, RequestPath, has_path_allow_rules, leading_slashes,
+};
 use crate::snapshot::{PathMatch, PathRewrite, Protocol};
 use crate::transport;
 use h2::Reason;
@@ -22,14 +25,14 @@ use tokio::time::Instant;
 
 /// What one connection knows of whoever called: the same for all its requests.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(super) struct InboundCaller {
     pub(super) inbound: Arc<Inbound>,
-    pub(super) ends: Ends,
+    pub(super) addrs: ConnectionAddrs,
     pub(super) peer: Option<PeerIdentity>,
     /// When its certificate ends.
-    certified_until: Option<Instant>,
+    cert_expiry: Option<Instant>,
     /// What the application is told of a verified peer.
-    forwarded: Option<HeaderValue>,
+    xfcc: Option<HeaderValue>,
     /// Its IP address, for `X-Forwarded-For`.
     address: HeaderValue,
     /// Views of the ports that it has called. A peer's few, so they are searched in order.
@@ -37,40 +40,40 @@ pub(super) struct Caller {
 }
 
 /// Ports that one connection remembers; a peer that calls more pays for it.
-const VIEWS: usize = 16;
+const MAX_VIEWS: usize = 16;
 
-impl Caller {
+impl InboundCaller {
     /// A peer comes with the time for which its certificate is still good.
     pub(super) fn new(
         inbound: Arc<Inbound>,
-        ends: Ends,
+        addrs: ConnectionAddrs,
         peer: Option<(PeerIdentity, Duration)>,
     ) -> Arc<Self> {
-        let (peer, valid) = peer.unzip();
-        let own = inbound
+        let (peer, valid_for) = peer.unzip();
+        let local_id = inbound
             .shared
-            .mesh
+            .tls_context
             .borrow()
             .as_ref()
             .map(|mesh| mesh.identity().id.clone());
-        let forwarded = peer.as_ref().and_then(|peer| {
-            let by = own.map_or_else(String::new, |own| format!("By={own};"));
+        let xfcc = peer.as_ref().and_then(|peer| {
+            let by = local_id.map_or_else(String::new, |local_id| format!("By={local_id};"));
             HeaderValue::try_from(format!("{by}URI={}", peer.id)).ok()
         });
         Arc::new(Self {
             inbound,
-            ends,
+            addrs,
             peer,
-            certified_until: valid.map(|valid| Instant::now() + valid),
-            forwarded,
-            address: header_value(ends.client.ip()),
+            cert_expiry: valid_for.map(|valid_for| Instant::now() + valid_for),
+            xfcc,
+            address: header_value(addrs.client.ip()),
             views: Mutex::default(),
         })
     }
 
     /// Waits for the end of its certificate: it takes no request after that.
-    pub(super) async fn lapses(&self) {
-        match self.certified_until {
+    pub(super) async fn cert_expired(&self) {
+        match self.cert_expiry {
             Some(until) => tokio::time::sleep_until(until).await,
             None => std::future::pending().await,
         }
@@ -79,15 +82,15 @@ impl Caller {
     /// What holds for a port now.
     pub(super) fn view(&self, port: u16) -> Option<Arc<PortView>> {
         let mut views = self.views.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = views.iter().position(|view| view.port == port);
-        if let Some(place) = place {
-            if self.inbound.current(&views[place]) {
-                return Some(views[place].clone());
+        let index = views.iter().position(|view| view.port == port);
+        if let Some(index) = index {
+            if self.inbound.is_current(&views[index]) {
+                return Some(views[index].clone());
             }
-            views.swap_remove(place);
+            views.swap_remove(index);
         }
-        let view = self.inbound.view(port, self.ends, self.peer.as_ref())?;
-        if views.len() >= VIEWS {
+        let view = self.inbound.view(port, self.addrs, self.peer.as_ref())?;
+        if views.len() >= MAX_VIEWS {
             views.clear();
         }
         views.push(view.clone());
@@ -95,18 +98,18 @@ impl Caller {
     }
 
     /// Answers one request to a port.
-    pub(super) async fn answer(&self, port: u16, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn respond(&self, port: u16, request: Request<Body>) -> Response<Body> {
         self.serve(port, request).await.0
     }
 
     /// The same for a peer: where the application broke off, its sidecar is told by a reset, as it is the one that retries.
-    pub(super) async fn answer_peer(
+    pub(super) async fn respond_to_peer(
         &self,
         port: u16,
         request: Request<Body>,
     ) -> Result<Response<Body>, Reason> {
         let (response, failure) = self.serve(port, request).await;
-        match failure.and_then(Failure::reason) {
+        match failure.and_then(Failure::reset_reason) {
             None => Ok(response),
             // Dropped, the response is counted like any other.
             Some(reason) => Err(reason),
@@ -120,43 +123,47 @@ impl Caller {
         mut request: Request<Body>,
     ) -> (Response<Body>, Option<Failure>) {
         let started = Instant::now();
-        let asked = Asked::of(&request);
+        let style = ResponseStyle::from_request(&request);
         let Some(view) = self.view(port) else {
             // Nobody has looked at it: a peer's sidecar asks another endpoint.
-            return (Failure::Refused.response(asked), Some(Failure::Refused));
+            return (Failure::Refused.response(style), Some(Failure::Refused));
         };
         let mut entry = self.request_entry(&view, &mut request);
-        let waiting = Waiting::new(&view.requests, asked.grpc, started);
-        let forwarded = self.forward(&view, request, &mut entry).await;
-        waiting.answered();
-        let (response, failure) = match forwarded {
+        let pending = PendingRequest::new(&view.requests, style.is_grpc, started);
+        let result = self.forward(&view, request, &mut entry).await;
+        pending.disarm();
+        let (response, failure) = match result {
             Ok(response) => (response, None),
             Err(failure) => {
                 let metrics = &self.inbound.shared.metrics;
                 metrics.error(Direction::Inbound, &view.service, failure.name());
-                (failure.response(asked), Some(failure))
+                (failure.response(style), Some(failure))
             }
         };
         if let Some(entry) = &mut entry {
-            entry.answered(&response, failure.map(Failure::name));
+            entry.set_response(&response, failure.map(Failure::name));
         }
-        let watch = Watch::new(view.requests.clone(), &response, asked.grpc, started);
-        let watch = watch.logging(entry);
-        (response.map(|body| body.watched(watch)), failure)
+        let guard = ResponseGuard::new(view.requests.clone(), &response, style.is_grpc, started);
+        let guard = guard.with_log_entry(entry);
+        (response.map(|body| body.with_guard(guard)), failure)
     }
 
     /// What becomes the request's line in the access log, where there is one.
-    fn request_entry(&self, view: &PortView, request: &mut Request<Body>) -> Option<Box<Entry>> {
+    fn request_entry(
+        &self,
+        view: &PortView,
+        request: &mut Request<Body>,
+    ) -> Option<Box<AccessLogEntry>> {
         let log = &self.inbound.shared.access_log;
-        let entry = log.request(view.access_log()?, self.logged(view), request);
-        request.body_mut().count_in(&entry.received);
+        let entry = log.request(view.access_log()?, self.log_info(view), request);
+        request.body_mut().set_counter(&entry.received);
         Some(entry)
     }
 
     /// As the access log knows it.
-    pub(super) fn logged(&self, view: &PortView) -> access_log::Caller {
-        access_log::Caller {
-            address: self.ends.client,
+    pub(super) fn log_info(&self, view: &PortView) -> access_log::ConnectionInfo {
+        access_log::ConnectionInfo {
+            address: self.addrs.client,
             peer: self.peer.as_ref().map(|peer| peer.id.clone()),
             service: view.service.clone(),
         }
@@ -166,35 +173,35 @@ impl Caller {
         &self,
         view: &PortView,
         mut request: Request<Body>,
-        entry: &mut Option<Box<Entry>>,
+        entry: &mut Option<Box<AccessLogEntry>>,
     ) -> Result<Response<Body>, Failure> {
         let (method, path) = (request.method(), request.uri().path());
         // Lenient servers take `GET admin` for `/admin`, which no rule has seen, and the 200 of one that answers any method would begin a tunnel behind
         // the rules. `*` is for OPTIONS (RFC 9112 §3.2.4): what an application does with every path it may do with this one, too, and no rule for `/*`
         // has it.
-        let is_misplaced = path == "*" && method != Method::OPTIONS;
-        if !is_target(request.uri(), method) || is_misplaced {
+        let is_invalid_asterisk = path == "*" && method != Method::OPTIONS;
+        if !is_valid_target(request.uri(), method) || is_invalid_asterisk {
             return Err(Failure::BadRequest);
         }
-        let facts = RequestFacts {
+        let facts = RequestAttributes {
             method: method.as_str(),
-            path: Path::of(path),
+            path: RequestPath::parse(path),
         };
-        let verdict = view.judged(Some(facts));
+        let verdict = view.authorize(Some(facts));
         if let Some(entry) = entry {
-            entry.judged(verdict.policy());
-            entry.audited(verdict.audit());
+            entry.set_policy(verdict.policy());
+            entry.set_audit_policy(verdict.audit());
         }
-        if !verdict.lets_in() {
+        if !verdict.is_allowed() {
             return Err(Failure::Denied);
         }
         // Of `//public/admin` some servers read `/admin` (Node's `new URL`), and `/public/admin` is allowed.
-        if allows_paths(&view.policy)
-            && let Some(slashes) = before_host(request.uri().path())
+        if has_path_allow_rules(&view.policy)
+            && let Some(slashes) = leading_slashes(request.uri().path())
         {
-            let all = PathMatch::Prefix(slashes.into());
-            let one = rewrite(request.uri(), &all, &PathRewrite::Prefix("/".into()));
-            *request.uri_mut() = one.ok_or(Failure::BadRequest)?;
+            let prefix = PathMatch::Prefix(slashes.into());
+            let normalized = rewrite(request.uri(), &prefix, &PathRewrite::Prefix("/".into()));
+            *request.uri_mut() = normalized.ok_or(Failure::BadRequest)?;
         }
         if !view.policy.rules.is_empty() {
             let uri = request.uri().clone();
@@ -203,12 +210,12 @@ impl Caller {
             }
         }
         let headers = request.headers_mut();
-        forget_hops(headers);
-        forget_caller(headers);
-        if let Some(forwarded) = &self.forwarded {
-            headers.insert(FORWARDED_CLIENT, forwarded.clone());
+        strip_hop_by_hop(headers);
+        strip_xfcc(headers);
+        if let Some(xfcc) = &self.xfcc {
+            headers.insert(FORWARDED_CLIENT_CERT, xfcc.clone());
         }
-        self.forward_address(&mut request);
+        self.set_forwarded_for(&mut request);
         match view.policy.protocol {
             Protocol::Http1 if request.version() == Version::HTTP_2 => {
                 *request.version_mut() = Version::HTTP_11
@@ -222,13 +229,13 @@ impl Caller {
         };
         let application = application.as_ref().ok_or(Failure::Connect)?;
         // How much waits for an application is bounded where it comes from.
-        let answered = application.exchange(request, || Ok(())).await;
-        let mut response = answered.map_err(|unserved| unserved.failure())?;
-        clean_response(&mut response);
+        let result = application.exchange(request, || Ok(())).await;
+        let mut response = result.map_err(|error| error.failure())?;
+        strip_response_hop_by_hop(&mut response);
         Ok(response)
     }
 
-    fn forward_address(&self, request: &mut Request<Body>) {
+    fn set_forwarded_for(&self, request: &mut Request<Body>) {
         let address = match self.inbound.settings.client_address.forwarded_for {
             ForwardedFor::Off => return,
             // Applications trust the last entry, so it is never an address that the peer claims.
@@ -236,7 +243,9 @@ impl Caller {
             ForwardedFor::Add if request.headers().contains_key(FORWARDED_FOR) => return,
             ForwardedFor::Add => match request.extensions().get() {
                 // Another host's loopback address means nothing here.
-                Some(&ClientIp(ip)) if !ip.is_loopback() || self.ends.client.ip().is_loopback() => {
+                Some(&ClientIp(ip))
+                    if !ip.is_loopback() || self.addrs.client.ip().is_loopback() =>
+                {
                     header_value(ip)
                 }
                 _ => self.address.clone(),
@@ -260,30 +269,30 @@ fn header_value(address: IpAddr) -> HeaderValue {
 
 /// A connection whose requests all go to one port.
 #[derive(Debug, Clone)]
-pub(super) struct ToPort {
-    pub(super) caller: Arc<Caller>,
+pub(super) struct PortHandler {
+    pub(super) caller: Arc<InboundCaller>,
     pub(super) port: u16,
     /// Whether requests of several clients come on it.
     pub(super) pooled: bool,
 }
 
-impl Handler for ToPort {
+impl Handler for PortHandler {
     /// Who has no sidecar gets an answer in any case.
     async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
         if self.pooled {
             // One of them may have logged in, and the others have not.
-            request.extensions_mut().remove::<Login>();
+            request.extensions_mut().remove::<ConnectionAuth>();
         }
         match self.caller.peer {
             Some(_) => {
-                let answered = self.caller.answer_peer(self.port, request).await;
+                let result = self.caller.respond_to_peer(self.port, request).await;
                 // Whoever speaks plain HTTP knows only this reason for the same.
-                answered.map_err(|reason| match u32::from(reason) {
-                    transport::UNSEEN => Reason::REFUSED_STREAM,
+                result.map_err(|reason| match u32::from(reason) {
+                    transport::UNPROCESSED => Reason::REFUSED_STREAM,
                     _ => reason,
                 })
             }
-            None => Ok(self.caller.answer(self.port, request).await),
+            None => Ok(self.caller.respond(self.port, request).await),
         }
     }
 

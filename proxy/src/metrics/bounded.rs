@@ -1,6 +1,6 @@
 //! A family of series that cannot grow past its limit.
 
-use super::labels::{Folded, Owned};
+use super::labels::{Folded, WorkloadLabels};
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::{MetricType, TypedMetric};
@@ -10,12 +10,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 /// What nobody has used for so long makes room for others. If it ever comes back it begins at zero, as after a restart.
-const REST: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Label sets past the limit share one series, `other`, and are counted. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct Bounded<L, M> {
-    series: Arc<RwLock<HashMap<Owned<L>, Series<M>>>>,
+pub(super) struct BoundedFamily<L, M> {
+    series: Arc<RwLock<HashMap<WorkloadLabels<L>, Series<M>>>>,
     limit: usize,
     folded: Counter,
 }
@@ -24,9 +24,9 @@ pub(super) struct Bounded<L, M> {
 struct Series<M> {
     metric: Arc<M>,
     /// Whether somebody has asked for it since it was last looked at.
-    asked: AtomicBool,
+    accessed: AtomicBool,
     /// When it was last seen in use.
-    used: Instant,
+    last_used: Instant,
 }
 
 impl<M> Series<M>
@@ -36,26 +36,26 @@ where
     fn new() -> Self {
         Self {
             metric: Arc::default(),
-            asked: AtomicBool::new(false),
-            used: Instant::now(),
+            accessed: AtomicBool::new(false),
+            last_used: Instant::now(),
         }
     }
 
     fn get(&self) -> Arc<M> {
-        self.asked.store(true, Ordering::Relaxed);
+        self.accessed.store(true, Ordering::Relaxed);
         self.metric.clone()
     }
 
-    fn rests(&mut self, now: Instant) -> bool {
-        let asked = std::mem::take(self.asked.get_mut());
-        if asked || Arc::strong_count(&self.metric) > 1 {
-            self.used = now;
+    fn is_idle(&mut self, now: Instant) -> bool {
+        let accessed = std::mem::take(self.accessed.get_mut());
+        if accessed || Arc::strong_count(&self.metric) > 1 {
+            self.last_used = now;
         }
-        now.duration_since(self.used) >= REST
+        now.duration_since(self.last_used) >= IDLE_TIMEOUT
     }
 }
 
-impl<L, M> Bounded<L, M>
+impl<L, M> BoundedFamily<L, M>
 where
     L: Folded,
     M: Default,
@@ -70,43 +70,43 @@ where
 
     /// The metric of `labels`, or the shared one. Takes a lock: keep what it gives. Its series stays as long.
     pub(super) fn get(&self, labels: &L, workload: Option<&Arc<str>>) -> Arc<M> {
-        let mut owned = Owned {
+        let mut key = WorkloadLabels {
             labels: labels.clone(),
             workload: workload.cloned(),
         };
-        let known = self.series.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = known.get(&owned) {
-            return known.get();
+        let existing = self.series.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(existing) = existing.get(&key) {
+            return existing.get();
         }
-        drop(known);
+        drop(existing);
         let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
-        if series.len() >= self.limit && !series.contains_key(&owned) {
+        if series.len() >= self.limit && !series.contains_key(&key) {
             self.folded.inc();
-            owned.labels = labels.folded();
+            key.labels = labels.folded();
         }
-        series.entry(owned).or_insert_with(Series::new).get()
+        series.entry(key).or_insert_with(Series::new).get()
     }
 
     /// Forgets what rests, in a family that is half full. To be called when all has been told: nothing of it is lost then.
-    fn make_room(&self, now: Instant) {
+    fn evict_idle(&self, now: Instant) {
         let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
-        let scarce = series.len() > self.limit / 2;
-        series.retain(|_, one| !one.rests(now) || !scarce);
+        let is_crowded = series.len() > self.limit / 2;
+        series.retain(|_, entry| !entry.is_idle(now) || !is_crowded);
     }
 }
 
-impl<L, M> EncodeMetric for Bounded<L, M>
+impl<L, M> EncodeMetric for BoundedFamily<L, M>
 where
     L: Folded,
     M: EncodeMetric + TypedMetric + Default,
 {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), std::fmt::Error> {
         let series = self.series.read().unwrap_or_else(PoisonError::into_inner);
-        for (labels, one) in &*series {
-            one.metric.encode(encoder.encode_family(labels)?)?;
+        for (labels, entry) in &*series {
+            entry.metric.encode(encoder.encode_family(labels)?)?;
         }
         drop(series);
-        self.make_room(Instant::now());
+        self.evict_idle(Instant::now());
         Ok(())
     }
 
@@ -126,8 +126,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_gone_makes_room_and_what_is_held_or_counts_on_stays() {
-        let family = Bounded::<ClusterLabels, Counter>::new(100, Counter::default());
+    fn idle_series_are_evicted_and_held_or_active_ones_stay() {
+        let family = BoundedFamily::<ClusterLabels, Counter>::new(100, Counter::default());
         let get = |cluster: &str| {
             let cluster = cluster.to_owned();
             family.get(&ClusterLabels { cluster }, None)
@@ -140,7 +140,7 @@ mod tests {
                 get("now and then").inc();
             }
             now += Duration::from_secs(60);
-            family.make_room(now);
+            family.evict_idle(now);
         }
         held.inc();
         assert_eq!(family.folded.get(), 0, "the last has a series of its own");

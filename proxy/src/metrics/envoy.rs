@@ -12,7 +12,7 @@ use super::{
     AuthorizationLabels, ConnectionLabels, Direction, ErrorLabels, HandshakeLabels, Metrics,
 };
 use prometheus_client::metrics::counter::Counter;
-use stat_name::About;
+use stat_name::StatScope;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const SERVER: &str = "server";
 
 /// What a statistic is here.
 #[derive(Debug, Clone, Copy)]
-enum Meaning {
+enum StatKind {
     /// Requests that were answered with a status of this class.
     Requests(&'static str),
     /// How long requests took: the only histogram.
@@ -33,11 +33,11 @@ enum Meaning {
     Allowed,
     Denied,
     /// What was refused, and nobody knows at which port.
-    DeniedSomewhere,
+    DeniedUnknownPort,
     /// Requests that a rehearsal would refuse.
     Audited,
     /// Connections that it would refuse, at an unknown port.
-    AuditedSomewhere,
+    AuditedUnknownPort,
     /// What Envoy itself has ended, and why.
     Errors(&'static str),
     Connections,
@@ -51,18 +51,18 @@ enum Meaning {
     Resumed(&'static str),
     Failed(&'static str),
     /// Callers of opaque ports, whom the handshake asks for their names.
-    KeptOut,
+    SanRejected,
 }
 
-use Meaning::{
-    Allowed, Audited, AuditedSomewhere, Connections, ConnectionsOpen, Denied, DeniedSomewhere,
-    Ejections, Errors, Failed, Handshakes, KeptOut, Latency, Read, Requests, Resumed, Retries,
+use StatKind::{
+    Allowed, Audited, AuditedUnknownPort, Connections, ConnectionsOpen, Denied, DeniedUnknownPort,
+    Ejections, Errors, Failed, Handshakes, Latency, Read, Requests, Resumed, Retries, SanRejected,
     Written,
 };
 
 /// How a statistic's name begins, how it ends, and what it is here. Between the two stands what it is about.
 #[rustfmt::skip]
-const TABLE: [(&str, &str, Meaning); 34] = [
+const STATS: [(&str, &str, StatKind); 34] = [
     ("http.", ".downstream_rq_1xx", Requests("1xx")),
     ("http.", ".downstream_rq_2xx", Requests("2xx")),
     ("http.", ".downstream_rq_3xx", Requests("3xx")),
@@ -77,8 +77,8 @@ const TABLE: [(&str, &str, Meaning); 34] = [
     ("tcp.", ".downstream_cx_total", Connections),
     ("tcp.", ".downstream_cx_rx_bytes_total", Read),
     ("tcp.", ".downstream_cx_tx_bytes_total", Written),
-    ("authz", ".rbac.denied", DeniedSomewhere),
-    ("authz", ".rbac.shadow_denied", AuditedSomewhere),
+    ("authz", ".rbac.denied", DeniedUnknownPort),
+    ("authz", ".rbac.shadow_denied", AuditedUnknownPort),
     ("cluster.", ".upstream_cx_active", ConnectionsOpen),
     ("cluster.", ".upstream_cx_none_healthy", Errors("no_endpoint")),
     ("cluster.", ".upstream_rq_timeout", Errors("timeout")),
@@ -96,142 +96,144 @@ const TABLE: [(&str, &str, Meaning); 34] = [
     ("listener.", ".ssl.connection_error", Failed(SERVER)),
     ("listener.", ".ssl.fail_verify_error", Failed(SERVER)),
     ("listener.", ".ssl.fail_verify_no_cert", Failed(SERVER)),
-    ("listener.", ".ssl.fail_verify_san", KeptOut),
+    ("listener.", ".ssl.fail_verify_san", SanRejected),
 ];
 
 /// The question to an Envoy's administration: only for what is translated, and of that for what was ever counted.
-pub fn envoy_query() -> String {
-    let ends = TABLE.map(|(_, end, _)| end).join("%7C");
-    format!("/stats?usedonly&histogram_buckets=detailed&filter=({ends})$")
+pub fn envoy_stats_path() -> String {
+    let suffixes = STATS.map(|(_, suffix, _)| suffix).join("%7C");
+    format!("/stats?usedonly&histogram_buckets=detailed&filter=({suffixes})$")
 }
 
 /// What the answer to [`envoy_query`] says.
-pub fn counted_by_envoy(text: &str) -> Metrics {
-    let mut translation = Translation::default();
+pub fn parse_envoy_stats(text: &str) -> Metrics {
+    let mut translator = StatsTranslator::default();
     let mut histogram = None;
     for line in text.lines() {
         if let Some(bins) = line.strip_prefix("  totals=") {
-            if let Some(about) = histogram.take() {
-                translation.latency(&about, bins);
+            if let Some(scope) = histogram.take() {
+                translator.latency(&scope, bins);
             }
         } else if let Some((name, value)) = line.rsplit_once(": ") {
-            if let (Some((meaning, of)), Ok(value)) = (meaning(name), value.parse()) {
-                translation.take(meaning, of, value);
+            if let (Some((kind, scope_name)), Ok(value)) = (classify(name), value.parse()) {
+                translator.record(kind, scope_name, value);
             }
-        } else if let Some((Latency, of)) = line.strip_suffix(':').and_then(meaning) {
-            histogram = About::parse(of);
+        } else if let Some((Latency, scope_name)) = line.strip_suffix(':').and_then(classify) {
+            histogram = StatScope::parse(scope_name);
         }
     }
-    translation.end()
+    translator.finish()
 }
 
-fn meaning(name: &str) -> Option<(Meaning, &str)> {
-    TABLE.iter().find_map(|(begin, end, meaning)| {
-        let of = name.strip_prefix(begin)?.strip_suffix(end)?;
-        Some((*meaning, of))
+fn classify(name: &str) -> Option<(StatKind, &str)> {
+    STATS.iter().find_map(|(prefix, suffix, kind)| {
+        let scope_name = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+        Some((*kind, scope_name))
     })
 }
 
 /// What has been taken over so far.
 #[derive(Default)]
-struct Translation {
+struct StatsTranslator {
     metrics: Metrics,
     /// By role: how many handshakes were completed, and how many of these were resumed.
     handshakes: BTreeMap<&'static str, [u64; 2]>,
 }
 
-impl Translation {
-    fn take(&mut self, meaning: Meaning, of: &str, value: u64) {
-        match meaning {
+impl StatsTranslator {
+    fn record(&mut self, kind: StatKind, scope_name: &str, value: u64) {
+        match kind {
             Handshakes(role) => self.handshakes.entry(role).or_default()[0] += value,
             Resumed(role) => self.handshakes.entry(role).or_default()[1] += value,
-            Failed(role) => self.shaken(role, "failed", value),
-            KeptOut => {
-                self.shaken(SERVER, "failed", value);
-                self.judged("deny", 0).inc_by(value);
+            Failed(role) => self.add_handshakes(role, "failed", value),
+            SanRejected => {
+                self.add_handshakes(SERVER, "failed", value);
+                self.authorizations("deny", 0).inc_by(value);
             }
-            DeniedSomewhere => {
-                self.judged("deny", 0).inc_by(value);
+            DeniedUnknownPort => {
+                self.authorizations("deny", 0).inc_by(value);
             }
-            AuditedSomewhere => {
-                self.judged("audit", 0).inc_by(value);
+            AuditedUnknownPort => {
+                self.authorizations("audit", 0).inc_by(value);
             }
             // Where a connection carries requests, it is nobody's in particular.
-            ConnectionsOpen if !stat_name::is_opaque(of) => {}
+            ConnectionsOpen if !stat_name::is_opaque(scope_name) => {}
             _ => {
-                if let Some(about) = About::parse(of) {
-                    self.take_of(meaning, &about, value);
+                if let Some(scope) = StatScope::parse(scope_name) {
+                    self.record_scoped(kind, &scope, value);
                 }
             }
         }
     }
 
-    fn take_of(&self, meaning: Meaning, about: &About, value: u64) {
-        if let (ConnectionsOpen, Some(labels)) = (meaning, opaque(about)) {
+    fn record_scoped(&self, kind: StatKind, scope: &StatScope, value: u64) {
+        if let (ConnectionsOpen, Some(labels)) = (kind, connection_labels(scope)) {
             let open = self.metrics.families.open.get(&labels, None);
             open.inc_by(value.cast_signed());
-        } else if let Some(counter) = self.counter(meaning, about) {
+        } else if let Some(counter) = self.counter(kind, scope) {
             counter.inc_by(value);
         }
-        if let (Denied, About::Own { .. }) = (meaning, about) {
-            self.ended(about, "denied").inc_by(value);
+        if let (Denied, StatScope::Inbound { .. }) = (kind, scope) {
+            self.errors(scope, "denied").inc_by(value);
         }
     }
 
     /// Where a statistic is counted here; `None`: it says nothing that the others do not say.
-    fn counter(&self, meaning: Meaning, about: &About) -> Option<Arc<Counter>> {
+    fn counter(&self, kind: StatKind, scope: &StatScope) -> Option<Arc<Counter>> {
         let families = &self.metrics.families;
-        Some(match (meaning, about) {
-            (Allowed, About::Own { port, .. }) => self.judged("allow", *port),
-            (Denied, About::Own { port, .. }) => self.judged("deny", *port),
-            (Audited, About::Own { port, .. }) => self.judged("audit", *port),
-            (Connections, About::Nowhere) => self.ended(about, "no_destination"),
-            (Connections, About::Nameless) => self.judged("deny", 0),
-            (Connections, _) => families.connections.get(&opaque(about)?, None),
-            (Read, _) => families.read.get(&opaque(about)?, None),
-            (Written, _) => families.written.get(&opaque(about)?, None),
-            (_, About::Outside | About::Nowhere | About::Nameless) => return None,
-            (Requests(status), _) => families.requests.get(&answered(about, status), None),
-            (Errors(reason), _) => self.ended(about, reason),
-            (Retries(outcome), _) => self.metrics.retries(about.service(), outcome),
-            (Ejections, _) => self.metrics.ejections(about.service()),
+        Some(match (kind, scope) {
+            (Allowed, StatScope::Inbound { port, .. }) => self.authorizations("allow", *port),
+            (Denied, StatScope::Inbound { port, .. }) => self.authorizations("deny", *port),
+            (Audited, StatScope::Inbound { port, .. }) => self.authorizations("audit", *port),
+            (Connections, StatScope::Blackhole) => self.errors(scope, "no_destination"),
+            (Connections, StatScope::PlaintextDenied) => self.authorizations("deny", 0),
+            (Connections, _) => families.connections.get(&connection_labels(scope)?, None),
+            (Read, _) => families.read.get(&connection_labels(scope)?, None),
+            (Written, _) => families.written.get(&connection_labels(scope)?, None),
+            (_, StatScope::Passthrough | StatScope::Blackhole | StatScope::PlaintextDenied) => {
+                return None;
+            }
+            (Requests(status), _) => families.requests.get(&status_labels(scope, status), None),
+            (Errors(reason), _) => self.errors(scope, reason),
+            (Retries(outcome), _) => self.metrics.retries(scope.service(), outcome),
+            (Ejections, _) => self.metrics.ejections(scope.service()),
             _ => return None,
         })
     }
 
     /// `bins`: `<lower bound>,<width>:<count>, …` in milliseconds. Envoy drops what is less than one.
-    fn latency(&self, about: &About, bins: &str) {
-        let (route, backend) = untold(about);
+    fn latency(&self, scope: &StatScope, bins: &str) {
+        let (route, backend) = route_labels(scope);
         let labels = LatencyLabels {
-            direction: about.direction(),
-            service: about.service().to_owned(),
+            direction: scope.direction(),
+            service: scope.service().to_owned(),
             route,
             backend,
         };
         let latency = self.metrics.families.latency.get(&labels, None);
-        for (lower, width, count) in bins.split(", ").filter_map(bin) {
+        for (lower, width, count) in bins.split(", ").filter_map(parse_bin) {
             let middle = lower + width.max(1.0) / 2.0;
             let middle = Duration::try_from_secs_f64(middle / 1e3).unwrap_or(Duration::MAX);
-            latency.took(middle, count);
+            latency.observe(middle, count);
         }
     }
 
-    fn end(self) -> Metrics {
+    fn finish(self) -> Metrics {
         for (role, [completed, resumed]) in &self.handshakes {
-            self.shaken(role, "full", completed.saturating_sub(*resumed));
-            self.shaken(role, "resumed", *resumed);
+            self.add_handshakes(role, "full", completed.saturating_sub(*resumed));
+            self.add_handshakes(role, "resumed", *resumed);
         }
         self.metrics
     }
 
-    fn shaken(&self, role: &'static str, outcome: &'static str, value: u64) {
+    fn add_handshakes(&self, role: &'static str, outcome: &'static str, value: u64) {
         let labels = HandshakeLabels { role, outcome };
         let handshakes = &self.metrics.families.handshakes;
         handshakes.get(&labels, None).inc_by(value);
     }
 
     /// Port 0: Envoy does not say which.
-    fn judged(&self, decision: &'static str, port: u16) -> Arc<Counter> {
+    fn authorizations(&self, decision: &'static str, port: u16) -> Arc<Counter> {
         self.metrics.authorization(&AuthorizationLabels {
             decision,
             port,
@@ -240,17 +242,17 @@ impl Translation {
         })
     }
 
-    fn ended(&self, about: &About, reason: &'static str) -> Arc<Counter> {
+    fn errors(&self, scope: &StatScope, reason: &'static str) -> Arc<Counter> {
         let labels = ErrorLabels {
-            direction: about.direction(),
-            service: about.service().to_owned(),
+            direction: scope.direction(),
+            service: scope.service().to_owned(),
             reason,
         };
         self.metrics.families.errors.get(&labels, None)
     }
 }
 
-fn bin(text: &str) -> Option<(f64, f64, u64)> {
+fn parse_bin(text: &str) -> Option<(f64, f64, u64)> {
     let (bounds, count) = text.split_once(':')?;
     let (lower, width) = bounds.split_once(',')?;
     Some((
@@ -261,23 +263,23 @@ fn bin(text: &str) -> Option<(f64, f64, u64)> {
 }
 
 /// The labels `route` and `backend`: what comes in has none, and of what goes out Envoy does not tell them apart.
-fn untold(about: &About) -> (String, String) {
-    let text = match about.direction() {
+fn route_labels(scope: &StatScope) -> (String, String) {
+    let text = match scope.direction() {
         Direction::Inbound => "",
         Direction::Outbound => OTHER,
     };
     (text.to_owned(), text.to_owned())
 }
 
-fn answered(about: &About, status: &'static str) -> StatusLabels {
-    let (route, backend) = untold(about);
-    let peer = match about.direction() {
+fn status_labels(scope: &StatScope, status: &'static str) -> StatusLabels {
+    let (route, backend) = route_labels(scope);
+    let peer = match scope.direction() {
         Direction::Inbound => OTHER,
         Direction::Outbound => "",
     };
     StatusLabels {
-        direction: about.direction(),
-        service: about.service().to_owned(),
+        direction: scope.direction(),
+        service: scope.service().to_owned(),
         route,
         backend,
         peer: peer.to_owned(),
@@ -286,15 +288,15 @@ fn answered(about: &About, status: &'static str) -> StatusLabels {
 }
 
 /// The labels of opaque connections, where there are any of that kind.
-fn opaque(about: &About) -> Option<ConnectionLabels> {
-    let (tls, peer) = match about {
-        About::Own { .. } | About::Service(_) => (OTHER, OTHER),
-        About::Outside => ("none", ""),
-        About::Nowhere | About::Nameless => return None,
+fn connection_labels(scope: &StatScope) -> Option<ConnectionLabels> {
+    let (tls, peer) = match scope {
+        StatScope::Inbound { .. } | StatScope::Service(_) => (OTHER, OTHER),
+        StatScope::Passthrough => ("none", ""),
+        StatScope::Blackhole | StatScope::PlaintextDenied => return None,
     };
     Some(ConnectionLabels {
-        direction: about.direction(),
-        service: about.service().to_owned(),
+        direction: scope.direction(),
+        service: scope.service().to_owned(),
         protocol: "tcp",
         tls,
         peer: peer.to_owned(),

@@ -24,12 +24,12 @@ pub(super) trait Folded:
 
 /// A label set, and whose it is where the host has several workloads: the label `workload`, `<namespace>/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Owned<L> {
+pub(super) struct WorkloadLabels<L> {
     pub(super) labels: L,
     pub(super) workload: Option<Arc<str>>,
 }
 
-impl<L: EncodeLabelSet> EncodeLabelSet for Owned<L> {
+impl<L: EncodeLabelSet> EncodeLabelSet for WorkloadLabels<L> {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> Result<(), std::fmt::Error> {
         self.labels.encode(encoder)?;
         match &self.workload {

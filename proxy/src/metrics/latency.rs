@@ -8,38 +8,38 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Milliseconds; from a cache hit on the same machine to the longest request that people wait for.
-const BOUNDS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000, 30_000];
+const BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000, 30_000];
 
 /// A histogram with the proxy's buckets. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Latency(Arc<Counts>);
+pub(super) struct LatencyHistogram(Arc<HistogramData>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct HistogramData {
     /// The last is for what took longer than every bound.
-    buckets: [AtomicU64; BOUNDS.len() + 1],
+    buckets: [AtomicU64; BOUNDS_MS.len() + 1],
     microseconds: AtomicU64,
 }
 
-impl Latency {
+impl LatencyHistogram {
     /// So many exchanges took so long.
-    pub(super) fn took(&self, time: Duration, exchanges: u64) {
-        let within = |bound: &u64| time <= Duration::from_millis(*bound);
-        let bucket = BOUNDS.iter().position(within).unwrap_or(BOUNDS.len());
-        self.0.buckets[bucket].fetch_add(exchanges, Relaxed);
-        let microseconds = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let all = microseconds.saturating_mul(exchanges);
-        self.0.microseconds.fetch_add(all, Relaxed);
+    pub(super) fn observe(&self, duration: Duration, count: u64) {
+        let within = |bound: &u64| duration <= Duration::from_millis(*bound);
+        let bucket = BOUNDS_MS.iter().position(within).unwrap_or(BOUNDS_MS.len());
+        self.0.buckets[bucket].fetch_add(count, Relaxed);
+        let microseconds = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let total = microseconds.saturating_mul(count);
+        self.0.microseconds.fetch_add(total, Relaxed);
     }
 }
 
-impl TypedMetric for Latency {
+impl TypedMetric for LatencyHistogram {
     const TYPE: MetricType = MetricType::Histogram;
 }
 
-impl EncodeMetric for Latency {
+impl EncodeMetric for LatencyHistogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let seconds = BOUNDS.map(|bound| Duration::from_millis(bound).as_secs_f64());
+        let seconds = BOUNDS_MS.map(|bound| Duration::from_millis(bound).as_secs_f64());
         let bounds = seconds.into_iter().chain([f64::INFINITY]);
         let counts = self.0.buckets.iter().map(|count| count.load(Relaxed));
         let buckets: Vec<(f64, u64)> = bounds.zip(counts).collect();

@@ -9,38 +9,38 @@ use tokio::time::Instant;
 
 /// Clusters that are counted: twice what the control plane lets a proxy hold, as those that have gone are forgotten only when their counts were taken.
 /// Of what is beyond nothing is reported.
-const CLUSTERS: usize = 4_096;
+const MAX_CLUSTERS: usize = 4_096;
 /// Localities of a cluster; a mesh has a handful.
-const LOCALITIES: usize = 64;
+const MAX_LOCALITIES: usize = 64;
 
 /// Every cluster's counters. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Loads(Arc<Mutex<HashMap<Arc<str>, Arc<ClusterLoad>>>>);
+pub struct LoadStats(Arc<Mutex<HashMap<Arc<str>, Arc<ClusterLoad>>>>);
 
 /// Calls to one cluster.
 #[derive(Debug, Default)]
 pub struct ClusterLoad {
     dropped: AtomicU64,
-    localities: Mutex<HashMap<Locality, Arc<Load>>>,
+    localities: Mutex<HashMap<Locality, Arc<LocalityLoad>>>,
 }
 
 /// Calls to the endpoints of one locality.
 #[derive(Debug, Default)]
-pub struct Load {
+pub struct LocalityLoad {
     issued: AtomicU64,
     succeeded: AtomicU64,
     failed: AtomicU64,
     in_progress: AtomicU64,
-    timed: AtomicU64,
+    responses: AtomicU64,
     nanos: AtomicU64,
     opened: AtomicU64,
-    unopened: AtomicU64,
+    connect_failures: AtomicU64,
     open: AtomicU64,
 }
 
 /// What was counted of a locality since it was last taken; what is in progress or open is so now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct LocalityCounts {
     /// Requests, each try for itself.
     pub issued: u64,
     /// Answered, and not with a failure of the server's.
@@ -50,13 +50,13 @@ pub struct Counts {
     /// Under way.
     pub in_progress: u64,
     /// Requests whose answer has begun.
-    pub timed: u64,
+    pub responses: u64,
     /// How long those took to, together.
-    pub time: Duration,
+    pub response_time: Duration,
     /// Opaque connections that were opened.
     pub opened: u64,
     /// Those that could not be.
-    pub unopened: u64,
+    pub connect_failures: u64,
     /// Those that are open.
     pub open: u64,
 }
@@ -69,18 +69,18 @@ pub struct ClusterCounts {
     /// Requests that were not even sent, since the cluster's limits were reached or it has no endpoint.
     pub dropped: u64,
     /// Where there was any.
-    pub localities: Vec<(Locality, Counts)>,
+    pub localities: Vec<(Locality, LocalityCounts)>,
 }
 
-impl Loads {
+impl LoadStats {
     /// The counters of a cluster.
     pub fn cluster(&self, name: &Arc<str>) -> Arc<ClusterLoad> {
         let mut clusters = self.clusters();
-        if let Some(known) = clusters.get(name) {
-            return known.clone();
+        if let Some(existing) = clusters.get(name) {
+            return existing.clone();
         }
         let new = Arc::<ClusterLoad>::default();
-        if clusters.len() < CLUSTERS {
+        if clusters.len() < MAX_CLUSTERS {
             clusters.insert(name.clone(), new.clone());
         }
         new
@@ -92,13 +92,13 @@ impl Loads {
         self.clusters().retain(|name, cluster| {
             // Whoever calls it holds it, or one of its localities.
             let held = Arc::strong_count(cluster) > 1;
-            let (counts, called) = cluster.take(name);
+            let (counts, in_use) = cluster.take(name);
             if counts.dropped > 0 || !counts.localities.is_empty() {
                 taken.push(counts);
             }
-            held || called
+            held || in_use
         });
-        taken.sort_by(|one, other| one.name.cmp(&other.name));
+        taken.sort_by(|a, b| a.name.cmp(&b.name));
         taken
     }
 
@@ -109,18 +109,18 @@ impl Loads {
 
 impl ClusterLoad {
     /// A request was not even sent.
-    pub fn dropped(&self) {
+    pub fn record_drop(&self) {
         self.dropped.fetch_add(1, Relaxed);
     }
 
     /// The counters of the endpoints of a locality.
-    pub fn locality(&self, locality: &Locality) -> Arc<Load> {
+    pub fn locality(&self, locality: &Locality) -> Arc<LocalityLoad> {
         let mut localities = self.localities();
-        if let Some(known) = localities.get(locality) {
-            return known.clone();
+        if let Some(existing) = localities.get(locality) {
+            return existing.clone();
         }
-        let new = Arc::<Load>::default();
-        if localities.len() < LOCALITIES {
+        let new = Arc::<LocalityLoad>::default();
+        if localities.len() < MAX_LOCALITIES {
             localities.insert(locality.clone(), new.clone());
         }
         new
@@ -137,7 +137,7 @@ impl ClusterLoad {
         localities.retain(|locality, load| {
             let held = Arc::strong_count(load) > 1;
             let taken = load.take();
-            if taken != Counts::default() {
+            if taken != LocalityCounts::default() {
                 counts.localities.push((locality.clone(), taken));
             }
             held
@@ -145,37 +145,37 @@ impl ClusterLoad {
         (counts, !localities.is_empty())
     }
 
-    fn localities(&self) -> MutexGuard<'_, HashMap<Locality, Arc<Load>>> {
+    fn localities(&self) -> MutexGuard<'_, HashMap<Locality, Arc<LocalityLoad>>> {
         self.localities
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Load {
+impl LocalityLoad {
     /// An opaque connection is open, until the value is dropped.
-    pub fn opened(self: &Arc<Self>) -> Opened {
+    pub fn track_connection(self: &Arc<Self>) -> ConnectionGuard {
         self.opened.fetch_add(1, Relaxed);
         self.open.fetch_add(1, Relaxed);
-        Opened(self.clone())
+        ConnectionGuard(self.clone())
     }
 
     /// An opaque connection could not be opened.
-    pub fn unopened(&self) {
-        self.unopened.fetch_add(1, Relaxed);
+    pub fn connect_failed(&self) {
+        self.connect_failures.fetch_add(1, Relaxed);
     }
 
-    fn take(&self) -> Counts {
+    fn take(&self) -> LocalityCounts {
         let taken = |count: &AtomicU64| count.swap(0, Relaxed);
-        Counts {
+        LocalityCounts {
             issued: taken(&self.issued),
             succeeded: taken(&self.succeeded),
             failed: taken(&self.failed),
             in_progress: self.in_progress.load(Relaxed),
-            timed: taken(&self.timed),
-            time: Duration::from_nanos(taken(&self.nanos)),
+            responses: taken(&self.responses),
+            response_time: Duration::from_nanos(taken(&self.nanos)),
             opened: taken(&self.opened),
-            unopened: taken(&self.unopened),
+            connect_failures: taken(&self.connect_failures),
             open: self.open.load(Relaxed),
         }
     }
@@ -183,9 +183,9 @@ impl Load {
 
 /// An opaque connection, counted as open until this is dropped.
 #[derive(Debug)]
-pub struct Opened(Arc<Load>);
+pub struct ConnectionGuard(Arc<LocalityLoad>);
 
-impl Drop for Opened {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Relaxed);
     }
@@ -193,40 +193,40 @@ impl Drop for Opened {
 
 /// One try of a request, in progress until this is dropped. What nothing was said of has failed: nobody got an answer.
 #[derive(Debug)]
-pub struct Flight {
-    load: Arc<Load>,
-    began: Instant,
+pub struct InFlightGuard {
+    load: Arc<LocalityLoad>,
+    started: Instant,
     succeeded: bool,
 }
 
-impl Flight {
+impl InFlightGuard {
     /// It begins.
-    pub fn begin(load: &Arc<Load>, now: Instant) -> Self {
+    pub fn begin(load: &Arc<LocalityLoad>, now: Instant) -> Self {
         load.issued.fetch_add(1, Relaxed);
         load.in_progress.fetch_add(1, Relaxed);
         Self {
             load: load.clone(),
-            began: now,
+            started: now,
             succeeded: false,
         }
     }
 
     /// The head of the answer is there, and says whether it succeeds.
-    pub fn answered(&mut self, now: Instant, succeeds: bool) {
-        let took = now.saturating_duration_since(self.began).as_nanos();
-        let took = u64::try_from(took).unwrap_or(u64::MAX);
-        self.load.timed.fetch_add(1, Relaxed);
-        self.load.nanos.fetch_add(took, Relaxed);
-        self.succeeded = succeeds;
+    pub fn on_response(&mut self, now: Instant, is_success: bool) {
+        let elapsed = now.saturating_duration_since(self.started).as_nanos();
+        let elapsed = u64::try_from(elapsed).unwrap_or(u64::MAX);
+        self.load.responses.fetch_add(1, Relaxed);
+        self.load.nanos.fetch_add(elapsed, Relaxed);
+        self.succeeded = is_success;
     }
 
     /// The rest of the answer says that it has failed all the same.
-    pub fn failed(&mut self) {
+    pub fn mark_failed(&mut self) {
         self.succeeded = false;
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.load.in_progress.fetch_sub(1, Relaxed);
         let count = match self.succeeded {
@@ -238,7 +238,7 @@ impl Drop for Flight {
 }
 
 /// Whether a gRPC status is the server's failure: those that Envoy counts, as their HTTP statuses are 5xx.
-pub fn is_failure(grpc_status: u32) -> bool {
+pub fn is_grpc_server_error(grpc_status: u32) -> bool {
     // UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS; and what gRPC has no name for is UNKNOWN.
     matches!(grpc_status, 2 | 4 | 12..=15 | 17..)
 }
@@ -248,31 +248,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_are_taken_once_and_what_is_under_way_stays() {
-        let loads = Loads::default();
+    fn take_resets_counters_but_not_gauges() {
+        let loads = LoadStats::default();
         let name: Arc<str> = "demo/web:80".into();
         let cluster = loads.cluster(&name);
         let load = cluster.locality(&Locality::default());
         let now = Instant::now();
-        let mut good = Flight::begin(&load, now);
-        good.answered(now + Duration::from_millis(3), true);
-        let mut late = Flight::begin(&load, now);
-        late.answered(now + Duration::from_millis(4), true);
-        late.failed();
-        let (unanswered, waiting) = (Flight::begin(&load, now), Flight::begin(&load, now));
+        let mut good = InFlightGuard::begin(&load, now);
+        good.on_response(now + Duration::from_millis(3), true);
+        let mut late = InFlightGuard::begin(&load, now);
+        late.on_response(now + Duration::from_millis(4), true);
+        late.mark_failed();
+        let (unanswered, waiting) = (
+            InFlightGuard::begin(&load, now),
+            InFlightGuard::begin(&load, now),
+        );
         drop((good, late, unanswered));
-        let opened = load.opened();
-        load.unopened();
-        cluster.dropped();
-        let counts = Counts {
+        let opened = load.track_connection();
+        load.connect_failed();
+        cluster.record_drop();
+        let counts = LocalityCounts {
             issued: 4,
             succeeded: 1,
             failed: 2,
             in_progress: 1,
-            timed: 2,
-            time: Duration::from_millis(7),
+            responses: 2,
+            response_time: Duration::from_millis(7),
             opened: 1,
-            unopened: 1,
+            connect_failures: 1,
             open: 1,
         };
         let expected = |dropped, counts| ClusterCounts {
@@ -281,47 +284,49 @@ mod tests {
             localities: vec![(Locality::default(), counts)],
         };
         assert_eq!(loads.take(), [expected(1, counts)]);
-        let rest = Counts {
+        let rest = LocalityCounts {
             in_progress: 1,
             open: 1,
-            ..Counts::default()
+            ..LocalityCounts::default()
         };
         assert_eq!(loads.take(), [expected(0, rest)]);
         drop((waiting, opened));
-        let last = Counts {
+        let last = LocalityCounts {
             failed: 1,
-            ..Counts::default()
+            ..LocalityCounts::default()
         };
         assert_eq!(loads.take(), [expected(0, last)]);
         assert_eq!(loads.take(), []);
     }
 
     #[test]
-    fn a_cluster_that_nobody_calls_any_more_is_forgotten_once_its_counts_were_taken() {
-        let loads = Loads::default();
+    fn unused_cluster_is_evicted_after_its_last_report() {
+        let loads = LoadStats::default();
         let load = loads
             .cluster(&"demo/web:80".into())
             .locality(&Locality::default());
         loads.take();
-        let flight = Flight::begin(&load, Instant::now());
-        drop((flight, load));
+        let attempt = InFlightGuard::begin(&load, Instant::now());
+        drop((attempt, load));
         assert_eq!(loads.take().len(), 1);
         assert_eq!(loads.clusters().len(), 0);
     }
 
     #[test]
-    fn there_are_no_more_than_so_many() {
-        let loads = Loads::default();
-        let all: Vec<_> = (0..CLUSTERS + 1)
+    fn number_of_clusters_is_limited() {
+        let loads = LoadStats::default();
+        let clusters: Vec<_> = (0..MAX_CLUSTERS + 1)
             .map(|number| loads.cluster(&number.to_string().into()))
             .collect();
-        all.iter().for_each(|cluster| cluster.dropped());
-        assert_eq!(loads.take().len(), CLUSTERS);
+        clusters.iter().for_each(|cluster| cluster.record_drop());
+        assert_eq!(loads.take().len(), MAX_CLUSTERS);
     }
 
     #[test]
-    fn a_status_of_the_clients_making_is_no_failure() {
-        let failures: Vec<u32> = (0..20).filter(|status| is_failure(*status)).collect();
+    fn grpc_client_errors_are_not_failures() {
+        let failures: Vec<u32> = (0..20)
+            .filter(|status| is_grpc_server_error(*status))
+            .collect();
         assert_eq!(failures, [2, 4, 12, 13, 14, 15, 17, 18, 19]);
     }
 }

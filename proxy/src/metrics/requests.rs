@@ -1,7 +1,7 @@
 //! The counters of one route or port: each status' counter is looked up once, then only incremented.
 
 use super::labels::{GrpcLabels, LatencyLabels, StatusLabels};
-use super::latency::Latency;
+use super::latency::LatencyHistogram;
 use super::{Metrics, RequestLabels};
 use http::StatusCode;
 use prometheus_client::metrics::counter::Counter;
@@ -20,7 +20,7 @@ pub struct RequestMetrics {
     labels: RequestLabels,
     classes: [OnceLock<Arc<Counter>>; CLASSES.len()],
     grpc: [OnceLock<Arc<Counter>>; GRPC_STATUSES],
-    latency: OnceLock<Arc<Latency>>,
+    latency: OnceLock<Arc<LatencyHistogram>>,
 }
 
 impl RequestMetrics {
@@ -35,19 +35,23 @@ impl RequestMetrics {
     }
 
     /// An exchange has ended.
-    pub fn finished(&self, status: StatusCode, time: Duration) {
+    pub fn finished(&self, status: StatusCode, duration: Duration) {
         let class = usize::from(status.as_u16() / 100);
-        self.ended(if class < CLASSES.len() { class } else { 0 }, time);
+        self.record(if class < CLASSES.len() { class } else { 0 }, duration);
     }
 
     /// Its client did not wait for an answer.
-    pub fn unanswered(&self, time: Duration) {
-        self.ended(0, time);
+    pub fn cancelled(&self, duration: Duration) {
+        self.record(0, duration);
     }
 
-    fn ended(&self, class: usize, time: Duration) {
-        self.classes[class].get_or_init(|| self.class(class)).inc();
-        self.latency.get_or_init(|| self.histogram()).took(time, 1);
+    fn record(&self, class: usize, duration: Duration) {
+        self.classes[class]
+            .get_or_init(|| self.class_counter(class))
+            .inc();
+        self.latency
+            .get_or_init(|| self.histogram())
+            .observe(duration, 1);
     }
 
     /// The proxy has ended one.
@@ -69,7 +73,7 @@ impl RequestMetrics {
             .inc();
     }
 
-    fn class(&self, class: usize) -> Arc<Counter> {
+    fn class_counter(&self, class: usize) -> Arc<Counter> {
         let labels = self.labels.clone();
         let labels = StatusLabels {
             direction: labels.direction,
@@ -97,7 +101,7 @@ impl RequestMetrics {
         families.grpc.get(&labels, self.metrics.workload())
     }
 
-    fn histogram(&self) -> Arc<Latency> {
+    fn histogram(&self) -> Arc<LatencyHistogram> {
         let labels = &self.labels;
         let labels = LatencyLabels {
             direction: labels.direction,

@@ -41,17 +41,17 @@ impl Dialer {
     }
 
     /// Connects to the first address that does not refuse. `limit` applies to each.
-    pub async fn connect(&self, limit: Duration) -> Result<TcpStream, ConnectError> {
-        let mut last = ConnectError::Nowhere;
+    pub async fn connect(&self, timeout: Duration) -> Result<TcpStream, ConnectError> {
+        let mut last_error = ConnectError::NoAddress;
         for &address in &self.addresses {
-            match connect_with(self.open(address), address, limit).await {
+            match connect_with(self.open(address), address, timeout).await {
                 Ok(stream) => return Ok(stream),
                 // An overloaded server is overloaded at its other addresses too.
                 Err(error @ ConnectError::TimedOut { .. }) => return Err(error),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn open(&self, address: SocketAddr) -> std::io::Result<TcpStream> {

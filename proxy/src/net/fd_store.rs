@@ -16,92 +16,105 @@ use std::time::Duration;
 use tokio::net::{TcpListener, UdpSocket};
 
 /// As what systemd knows each of them. Which is which they say themselves.
-const NAME: &str = "listener";
+const FD_NAME: &str = "listener";
 /// The first descriptor that systemd passes on, by `sd_listen_fds(3)`.
-const FIRST: RawFd = 3;
+const LISTEN_FDS_START: RawFd = 3;
 /// For systemd to take a message, and to do what it says. That is a matter of milliseconds, but not while it reloads its units.
-const LIMIT: Duration = Duration::from_secs(1);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the process before has left, and where this one leaves its own. By default that is nothing and nowhere.
 #[derive(Debug, Default)]
-pub struct Kept {
+pub struct FdStore {
     /// What nobody has asked for yet. It is closed with this.
-    left: Mutex<Vec<Socket>>,
+    inherited: Mutex<Vec<Socket>>,
     /// systemd's socket. None: there is no systemd that keeps anything, or it has failed once.
-    manager: Mutex<Option<PathBuf>>,
+    notify_socket: Mutex<Option<PathBuf>>,
 }
 
-impl Kept {
+impl FdStore {
     /// Takes what was left. systemd has it no more then: where this process ends before it listens, nobody waits for it.
-    pub fn take() -> Self {
-        let variable = |name: &str| env::var(name).ok();
-        let own = std::process::id();
-        let (left, manager) = (owned(&passed(own, variable)), manager(own, variable));
+    pub fn from_env() -> Self {
+        let get_env = |name: &str| env::var(name).ok();
+        let pid = std::process::id();
+        let (inherited, manager) = (
+            adopt_fds(&passed_fds(pid, get_env)),
+            find_notify_socket(pid, get_env),
+        );
         if let Some(manager) = &manager
-            && !left.is_empty()
+            && !inherited.is_empty()
         {
             // Where this fails, so does what `keep` says, and that is in the log.
-            forget(manager).ok();
+            clear_store(manager).ok();
         }
         Self {
-            left: Mutex::new(left),
-            manager: Mutex::new(manager),
+            inherited: Mutex::new(inherited),
+            notify_socket: Mutex::new(manager),
         }
     }
 
     /// Listens as [`super::listen`] does, for the next process, too.
-    pub fn listen(&self, address: SocketAddr, shared: bool) -> io::Result<TcpListener> {
-        let listener = match self.find(address, Type::STREAM) {
+    pub fn listen(&self, address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+        let listener = match self.take_inherited(address, Type::STREAM) {
             Some(socket) => {
-                if shared {
+                if reuse_port {
                     // There may have been one worker, and there are several now.
                     socket.set_reuse_port(true)?;
                 }
                 TcpListener::from_std(socket.into())?
             }
-            None => super::listen(address, shared)?,
+            None => super::listen(address, reuse_port)?,
         };
-        self.keep(listener.as_fd());
+        self.store_fd(listener.as_fd());
         Ok(listener)
     }
 
     /// A UDP socket, for the next process, too.
     pub async fn bind_udp(&self, address: SocketAddr) -> io::Result<UdpSocket> {
-        let socket = match self.find(address, Type::DGRAM) {
+        let socket = match self.take_inherited(address, Type::DGRAM) {
             Some(socket) => UdpSocket::from_std(socket.into())?,
             None => UdpSocket::bind(address).await?,
         };
-        self.keep(socket.as_fd());
+        self.store_fd(socket.as_fd());
         Ok(socket)
     }
 
     /// Whether the next process gets what was opened so far.
-    pub fn is_passed_on(&self) -> bool {
-        let manager = self.manager.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn is_active(&self) -> bool {
+        let manager = self
+            .notify_socket
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         manager.is_some()
     }
 
     /// What was left at exactly this address.
-    fn find(&self, address: SocketAddr, kind: Type) -> Option<Socket> {
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_it = |socket: &Socket| {
-            bound(socket) == Some(address) && socket.r#type().is_ok_and(|its| its == kind)
+    fn take_inherited(&self, address: SocketAddr, kind: Type) -> Option<Socket> {
+        let mut inherited = self
+            .inherited
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_match = |socket: &Socket| {
+            local_address(socket) == Some(address) && socket.r#type().is_ok_and(|it| it == kind)
         };
-        let place = left.iter().position(is_it);
-        if place.is_none() {
+        let index = inherited.iter().position(is_match);
+        if index.is_none() {
             // Those at other addresses of the port would be in the way: 127.0.0.1 where it is to be 0.0.0.0.
-            left.retain(|socket| bound(socket).map(|its| its.port()) != Some(address.port()));
+            inherited
+                .retain(|socket| local_address(socket).map(|it| it.port()) != Some(address.port()));
         }
-        place.map(|place| left.swap_remove(place))
+        index.map(|index| inherited.swap_remove(index))
     }
 
     /// Gives systemd a duplicate.
-    fn keep(&self, socket: BorrowedFd<'_>) {
-        let mut manager = self.manager.lock().unwrap_or_else(PoisonError::into_inner);
+    fn store_fd(&self, socket: BorrowedFd<'_>) {
+        let mut manager = self
+            .notify_socket
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let Some(path) = &*manager else {
             return;
         };
-        if let Err(error) = tell(path, &format!("FDSTORE=1\nFDNAME={NAME}"), Some(socket)) {
+        if let Err(error) = sd_notify(path, &format!("FDSTORE=1\nFDNAME={FD_NAME}"), Some(socket)) {
             tracing::warn!(%error, "cannot store the listening sockets with systemd; connections will be refused while this proxy restarts");
             // The start would wait for it at each further socket.
             *manager = None;
@@ -110,38 +123,38 @@ impl Kept {
 }
 
 /// Tells the systemd that has started this process that names are answered: it starts nobody who needs them before.
-pub fn tell_started() {
-    let variable = |name: &str| env::var(name).ok();
-    let Some(manager) = manager(std::process::id(), variable) else {
+pub fn notify_ready() {
+    let get_env = |name: &str| env::var(name).ok();
+    let Some(manager) = find_notify_socket(std::process::id(), get_env) else {
         return;
     };
-    if let Err(error) = tell(&manager, "READY=1", None) {
+    if let Err(error) = sd_notify(&manager, "READY=1", None) {
         tracing::warn!(%error, "cannot notify systemd of startup; systemd may stop this process");
     }
 }
 
-fn bound(socket: &Socket) -> Option<SocketAddr> {
+fn local_address(socket: &Socket) -> Option<SocketAddr> {
     socket.local_addr().ok()?.as_socket()
 }
 
 /// The socket of the systemd that has started the process `own`. Whoever was started by another program has inherited the variable,
 /// or it leads to that program.
-fn manager(own: u32, variable: impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let is_meant = variable("SYSTEMD_EXEC_PID") == Some(own.to_string());
-    let socket = variable("NOTIFY_SOCKET").filter(|_| is_meant);
+fn find_notify_socket(pid: u32, get_env: impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
+    let is_for_us = get_env("SYSTEMD_EXEC_PID") == Some(pid.to_string());
+    let socket = get_env("NOTIFY_SOCKET").filter(|_| is_for_us);
     socket.map(PathBuf::from)
 }
 
 /// Which descriptors systemd has passed to the process `own` out of its store.
-fn passed(own: u32, variable: impl Fn(&str) -> Option<String>) -> Vec<RawFd> {
+fn passed_fds(pid: u32, get_env: impl Fn(&str) -> Option<String>) -> Vec<RawFd> {
     // A child of the process that was meant has inherited the variables alone.
-    if variable("LISTEN_PID") != Some(own.to_string()) {
+    if get_env("LISTEN_PID") != Some(pid.to_string()) {
         return Vec::new();
     }
-    let names = variable("LISTEN_FDNAMES").unwrap_or_default();
-    let named = (FIRST..).zip(names.split(':'));
+    let names = get_env("LISTEN_FDNAMES").unwrap_or_default();
+    let named = (LISTEN_FDS_START..).zip(names.split(':'));
     named
-        .filter_map(|(descriptor, name)| (name == NAME).then_some(descriptor))
+        .filter_map(|(descriptor, name)| (name == FD_NAME).then_some(descriptor))
         .collect()
 }
 
@@ -150,12 +163,12 @@ fn passed(own: u32, variable: impl Fn(&str) -> Option<String>) -> Vec<RawFd> {
     unsafe_code,
     reason = "systemd says by numbers what it passes, and nothing safe makes a socket of a number"
 )]
-fn owned(passed: &[RawFd]) -> Vec<Socket> {
+fn adopt_fds(passed: &[RawFd]) -> Vec<Socket> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     if TAKEN.swap(true, Ordering::Relaxed) {
         return Vec::new();
     }
-    let own = |descriptor: &RawFd| {
+    let adopt = |descriptor: &RawFd| {
         // SAFETY: systemd has opened it before the process began, for this process alone, and nobody else makes anything of it.
         let socket = Socket::from(unsafe { OwnedFd::from_raw_fd(*descriptor) });
         // What a health check runs must not have it. One that is no good is closed, and bound anew.
@@ -163,30 +176,30 @@ fn owned(passed: &[RawFd]) -> Vec<Socket> {
         socket.set_nonblocking(true).ok()?;
         Some(socket)
     };
-    passed.iter().filter_map(own).collect()
+    passed.iter().filter_map(adopt).collect()
 }
 
 /// Empties the store, and returns when that is done: until then its addresses are in use.
-fn forget(manager: &Path) -> io::Result<()> {
-    tell(manager, &format!("FDSTOREREMOVE=1\nFDNAME={NAME}"), None)?;
-    let (mut done, held) = UnixStream::pair()?;
-    tell(manager, "BARRIER=1", Some(held.as_fd()))?;
-    drop(held);
-    done.set_read_timeout(Some(LIMIT))?;
+fn clear_store(manager: &Path) -> io::Result<()> {
+    sd_notify(manager, &format!("FDSTOREREMOVE=1\nFDNAME={FD_NAME}"), None)?;
+    let (mut done, barrier) = UnixStream::pair()?;
+    sd_notify(manager, "BARRIER=1", Some(barrier.as_fd()))?;
+    drop(barrier);
+    done.set_read_timeout(Some(NOTIFY_TIMEOUT))?;
     // systemd closes its end once it has come to this message.
     io::copy(&mut done, &mut io::sink())?;
     Ok(())
 }
 
 /// Says it as `sd_notify(3)` does, and passes a descriptor on.
-fn tell(manager: &Path, message: &str, passed: Option<BorrowedFd<'_>>) -> io::Result<()> {
+fn sd_notify(manager: &Path, message: &str, fd: Option<BorrowedFd<'_>>) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     socket.connect(manager)?;
-    socket.set_write_timeout(Some(LIMIT))?;
+    socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
-    if passed.is_some() {
-        control.push(SendAncillaryMessage::ScmRights(passed.as_slice()));
+    if fd.is_some() {
+        control.push(SendAncillaryMessage::ScmRights(fd.as_slice()));
     }
     let message = [IoSlice::new(message.as_bytes())];
     sendmsg(&socket, &message, &mut control, SendFlags::NOSIGNAL)?;
@@ -205,17 +218,17 @@ mod tests {
     use tokio::net::TcpStream;
 
     /// What systemd hears.
-    struct Manager {
+    struct FakeSystemd {
         socket: UnixDatagram,
         directory: tempfile::TempDir,
     }
 
-    impl Manager {
+    impl FakeSystemd {
         fn new() -> Self {
             let directory = tempfile::tempdir().unwrap();
             let socket = UnixDatagram::bind(directory.path().join("notify")).unwrap();
-            let limit = Duration::from_secs(20);
-            socket.set_read_timeout(Some(limit)).unwrap();
+            let timeout = Duration::from_secs(20);
+            socket.set_read_timeout(Some(timeout)).unwrap();
             Self { socket, directory }
         }
 
@@ -224,15 +237,15 @@ mod tests {
         }
 
         /// A process to which it passes `left`.
-        fn start(&self, left: Option<OwnedFd>) -> Kept {
-            Kept {
-                left: Mutex::new(left.into_iter().map(Socket::from).collect()),
-                manager: Mutex::new(Some(self.path())),
+        fn start(&self, inherited: Option<OwnedFd>) -> FdStore {
+            FdStore {
+                inherited: Mutex::new(inherited.into_iter().map(Socket::from).collect()),
+                notify_socket: Mutex::new(Some(self.path())),
             }
         }
 
         /// The next message, and what came with it.
-        fn next(&self) -> (String, Option<OwnedFd>) {
+        fn recv(&self) -> (String, Option<OwnedFd>) {
             let mut text = [0; 256];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -248,91 +261,91 @@ mod tests {
         }
 
         /// The socket that it is given to keep.
-        fn stored(&self) -> Option<OwnedFd> {
-            let (message, socket) = self.next();
+        fn expect_stored(&self) -> Option<OwnedFd> {
+            let (message, socket) = self.recv();
             assert_eq!(message, "FDSTORE=1\nFDNAME=listener");
             assert!(socket.is_some());
             socket
         }
 
         /// Where a process has listened that is gone, and what it has left.
-        fn ended(&self) -> (SocketAddr, Option<OwnedFd>) {
-            let listener = self.start(None).listen(any(), false).unwrap();
-            (listener.local_addr().unwrap(), self.stored())
+        fn run_previous_process(&self) -> (SocketAddr, Option<OwnedFd>) {
+            let listener = self.start(None).listen(any_port(), false).unwrap();
+            (listener.local_addr().unwrap(), self.expect_stored())
         }
     }
 
-    fn any() -> SocketAddr {
+    fn any_port() -> SocketAddr {
         "127.0.0.1:0".parse().unwrap()
     }
 
     #[tokio::test]
-    async fn who_connects_between_two_processes_is_served_by_the_second() {
-        let manager = Manager::new();
-        let (address, left) = manager.ended();
+    async fn connection_made_during_a_restart_is_accepted() {
+        let manager = FakeSystemd::new();
+        let (address, inherited) = manager.run_previous_process();
         let client = TcpStream::connect(address).await.unwrap();
-        let listener = manager.start(left).listen(address, false).unwrap();
+        let listener = manager.start(inherited).listen(address, false).unwrap();
         let (_, peer) = listener.accept().await.unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
         // And for the third.
-        manager.stored();
+        manager.expect_stored();
     }
 
     #[tokio::test]
-    async fn what_is_asked_between_two_processes_is_read_by_the_second() {
-        let manager = Manager::new();
-        let socket = manager.start(None).bind_udp(any()).await.unwrap();
+    async fn datagram_sent_during_a_restart_is_received() {
+        let manager = FakeSystemd::new();
+        let socket = manager.start(None).bind_udp(any_port()).await.unwrap();
         let address = socket.local_addr().unwrap();
-        let left = manager.stored();
+        let inherited = manager.expect_stored();
         drop(socket);
 
-        let client = UdpSocket::bind(any()).await.unwrap();
+        let client = UdpSocket::bind(any_port()).await.unwrap();
         client.send_to(b"who?", address).await.unwrap();
-        let socket = manager.start(left).bind_udp(address).await.unwrap();
-        let mut question = [0; 4];
-        socket.recv_from(&mut question).await.unwrap();
-        assert_eq!(&question, b"who?");
+        let socket = manager.start(inherited).bind_udp(address).await.unwrap();
+        let mut query = [0; 4];
+        socket.recv_from(&mut query).await.unwrap();
+        assert_eq!(&query, b"who?");
     }
 
     #[tokio::test]
-    async fn a_socket_at_another_address_makes_room() {
-        let manager = Manager::new();
-        let (address, left) = manager.ended();
-        let everywhere = SocketAddr::from(([0, 0, 0, 0], address.port()));
-        let listener = manager.start(left).listen(everywhere, false).unwrap();
-        assert_eq!(listener.local_addr().unwrap(), everywhere);
+    async fn inherited_socket_on_another_address_is_closed() {
+        let manager = FakeSystemd::new();
+        let (address, inherited) = manager.run_previous_process();
+        let wildcard = SocketAddr::from(([0, 0, 0, 0], address.port()));
+        let listener = manager.start(inherited).listen(wildcard, false).unwrap();
+        assert_eq!(listener.local_addr().unwrap(), wildcard);
     }
 
     #[tokio::test]
-    async fn further_workers_listen_beside_the_one_of_before() {
-        let manager = Manager::new();
-        let (address, left) = manager.ended();
-        let kept = manager.start(left);
-        let _first = kept.listen(address, true).unwrap();
-        kept.listen(address, true).unwrap();
+    async fn additional_workers_share_an_inherited_address() {
+        let manager = FakeSystemd::new();
+        let (address, inherited) = manager.run_previous_process();
+        let store = manager.start(inherited);
+        let _first = store.listen(address, true).unwrap();
+        store.listen(address, true).unwrap();
     }
 
     #[test]
-    fn the_store_is_emptied_and_waited_for() {
-        let manager = Manager::new();
+    fn clearing_the_store_waits_for_the_barrier() {
+        let manager = FakeSystemd::new();
         let path = manager.path();
-        let forgetting = std::thread::spawn(move || forget(&path));
-        assert_eq!(manager.next().0, "FDSTOREREMOVE=1\nFDNAME=listener");
-        let (message, barrier) = manager.next();
+        let clearing = std::thread::spawn(move || clear_store(&path));
+        assert_eq!(manager.recv().0, "FDSTOREREMOVE=1\nFDNAME=listener");
+        let (message, barrier) = manager.recv();
         assert_eq!(message, "BARRIER=1");
         drop(barrier.unwrap());
-        forgetting.join().unwrap().unwrap();
+        clearing.join().unwrap().unwrap();
     }
 
     #[test]
-    fn only_what_this_program_has_left_is_taken_and_only_by_whom_it_is_for() {
+    fn only_listeners_passed_to_this_process_are_taken() {
         let check = |pid: &str, names: &str, expected: &[RawFd]| {
-            let variable = |name: &str| match name {
+            let get_env = |name: &str| match name {
                 "LISTEN_PID" => Some(pid.to_owned()),
                 "LISTEN_FDNAMES" => Some(names.to_owned()),
                 _ => None,
             };
-            assert_eq!(passed(7, variable), expected, "{pid} {names}");
+            assert_eq!(passed_fds(7, get_env), expected, "{pid} {names}");
         };
         check("7", "listener:web.socket:listener", &[3, 5]);
         check("7", "", &[]);
@@ -340,14 +353,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_systemd_that_has_started_this_process_is_told_of_sockets() {
+    fn only_the_systemd_that_started_this_process_is_notified() {
         let check = |pid: Option<&str>, expected: Option<&str>| {
-            let variable = |name: &str| match name {
+            let get_env = |name: &str| match name {
                 "SYSTEMD_EXEC_PID" => pid.map(str::to_owned),
                 "NOTIFY_SOCKET" => Some("/run/notify".to_owned()),
                 _ => None,
             };
-            let found = manager(7, variable);
+            let found = find_notify_socket(7, get_env);
             assert_eq!(found.as_deref(), expected.map(Path::new), "{pid:?}");
         };
         check(Some("7"), Some("/run/notify"));
@@ -356,27 +369,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_systemd_that_does_not_take_a_socket_is_not_asked_again() {
-        let manager = Manager::new();
-        let kept = manager.start(None);
+    async fn failed_notification_is_not_repeated() {
+        let manager = FakeSystemd::new();
+        let store = manager.start(None);
         let path = manager.path();
         std::fs::rename(&path, path.with_extension("away")).unwrap();
-        kept.listen(any(), false).unwrap();
+        store.listen(any_port(), false).unwrap();
         std::fs::rename(path.with_extension("away"), &path).unwrap();
-        kept.listen(any(), false).unwrap();
+        store.listen(any_port(), false).unwrap();
         manager.socket.set_nonblocking(true).unwrap();
-        let heard = manager.socket.recv(&mut [0; 1]).unwrap_err();
-        assert_eq!(heard.kind(), io::ErrorKind::WouldBlock);
+        let error = manager.socket.recv(&mut [0; 1]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]
-    fn what_is_passed_is_taken_once_and_stays_in_the_process() {
+    fn passed_descriptors_are_adopted_once_and_close_on_exec() {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
         socket.set_cloexec(false).unwrap();
         let passed = [socket.into_raw_fd()];
-        let sockets = owned(&passed);
+        let sockets = adopt_fds(&passed);
         let flags = fcntl_getfd(&sockets[0]).unwrap();
         assert!(flags.contains(FdFlags::CLOEXEC));
-        assert!(owned(&passed).is_empty());
+        assert!(adopt_fds(&passed).is_empty());
     }
 }

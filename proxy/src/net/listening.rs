@@ -5,14 +5,14 @@ use std::io;
 /// What the kernel says of TCP, of either family. One that the host does not have has no table.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 /// `TCP_LISTEN`, as the tables have it.
-const LISTEN: &str = "0A";
+const TCP_LISTEN: &str = "0A";
 
 /// Whether a process of another user listens on TCP.
-pub fn others_listen() -> io::Result<bool> {
-    let own = rustix::process::getuid().as_raw();
+pub fn other_user_listens() -> io::Result<bool> {
+    let own_uid = rustix::process::getuid().as_raw();
     for table in TABLES {
         match std::fs::read_to_string(table) {
-            Ok(table) if listeners(&table).any(|user| user != own) => return Ok(true),
+            Ok(table) if listener_uids(&table).any(|uid| uid != own_uid) => return Ok(true),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -21,12 +21,12 @@ pub fn others_listen() -> io::Result<bool> {
 }
 
 /// The users of the sockets that listen: `sl local_address rem_address st tx:rx tr:when retrnsmt uid …`.
-fn listeners(table: &str) -> impl Iterator<Item = u32> {
+fn listener_uids(table: &str) -> impl Iterator<Item = u32> {
     let lines = table.lines().skip(1);
     lines.filter_map(|line| {
-        let mut words = line.split_ascii_whitespace().skip(3);
-        (words.next()? == LISTEN).then_some(())?;
-        words.nth(3)?.parse().ok()
+        let mut fields = line.split_ascii_whitespace().skip(3);
+        (fields.next()? == TCP_LISTEN).then_some(())?;
+        fields.nth(3)?.parse().ok()
     })
 }
 
@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_sockets_that_listen_count_and_each_has_a_user() {
+    fn only_uids_of_listening_sockets_are_returned() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 0100007F:1296 00000000:0000 0A 00000000:00000000 00:00000000 00000000  2740        0 21 1 0 100 0 0 10 0
    1: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 22 1 0 100 0 0 10 0
    2: 0100007F:1F90 0100007F:9C40 01 00000000:00000000 00:00000000 00000000  1001        0 23 1 0 20 4 30 10 -1
 ";
-        let users: Vec<u32> = listeners(table).collect();
-        assert_eq!(users, [2740, 1000]);
+        let uids: Vec<u32> = listener_uids(table).collect();
+        assert_eq!(uids, [2740, 1000]);
     }
 }

@@ -9,17 +9,18 @@ const PORT: u16 = 1;
 
 /// Whether virtual addresses lead to the loopback interface, in each family that the host has an address of. Whoever sets the rules (`maille-init`)
 /// sets these routes with them, and everywhere else such addresses lead out, or nowhere. A family without virtual ranges is not to be redirected.
-pub fn is_redirected(own: &[IpAddr], virtual_ranges: &[IpNet]) -> bool {
-    let leads_here = |range: &IpNet| source(range.addr()).is_ok_and(|source| source.is_loopback());
-    own.iter().all(|own| {
-        let is_like_own = |range: &&IpNet| range.addr().is_ipv4() == own.is_ipv4();
-        let mut ranges = virtual_ranges.iter().filter(is_like_own).peekable();
-        ranges.peek().is_none() || ranges.any(leads_here)
+pub fn is_redirected(local: &[IpAddr], virtual_ranges: &[IpNet]) -> bool {
+    let routes_to_loopback =
+        |range: &IpNet| source_address(range.addr()).is_ok_and(|source| source.is_loopback());
+    local.iter().all(|local| {
+        let same_family = |range: &&IpNet| range.addr().is_ipv4() == local.is_ipv4();
+        let mut ranges = virtual_ranges.iter().filter(same_family).peekable();
+        ranges.peek().is_none() || ranges.any(routes_to_loopback)
     })
 }
 
 /// The address from which the kernel would send to `address`.
-pub fn source(address: IpAddr) -> io::Result<IpAddr> {
+pub fn source_address(address: IpAddr) -> io::Result<IpAddr> {
     let any: IpAddr = match address {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -35,12 +36,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn virtual_addresses_must_lead_to_the_loopback_in_each_family_that_is_used() {
-        let check = |own: &[&str], ranges: &[&str], expected: bool| {
-            let addresses: Vec<IpAddr> = own.iter().map(|one| one.parse().unwrap()).collect();
-            let networks: Vec<IpNet> = ranges.iter().map(|one| one.parse().unwrap()).collect();
-            let found = is_redirected(&addresses, &networks);
-            assert_eq!(found, expected, "{own:?} {ranges:?}");
+    fn virtual_ranges_must_route_to_loopback_in_each_used_family() {
+        let check = |local: &[&str], ranges: &[&str], expected: bool| {
+            let addresses: Vec<IpAddr> = local.iter().map(|text| text.parse().unwrap()).collect();
+            let networks: Vec<IpNet> = ranges.iter().map(|text| text.parse().unwrap()).collect();
+            let actual = is_redirected(&addresses, &networks);
+            assert_eq!(actual, expected, "{local:?} {ranges:?}");
         };
         // Addresses for documentation lead nowhere, or out; 127.0.0.0/8 leads to the loopback on every host.
         check(&["10.0.0.7"], &["127.0.0.0/8"], true);

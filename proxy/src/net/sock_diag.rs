@@ -13,53 +13,53 @@ use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
 
 /// `SOCK_DIAG_BY_FAMILY`.
-const BY_FAMILY: u16 = 20;
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `NLMSG_ERROR`.
-const ERROR: u16 = 2;
+const NLMSG_ERROR: u16 = 2;
 /// `NLMSG_DONE`.
-const DONE: u16 = 3;
+const NLMSG_DONE: u16 = 3;
 /// `NLM_F_REQUEST`.
-const REQUEST: u16 = 0x1;
+const NLM_F_REQUEST: u16 = 0x1;
 /// `NLM_F_DUMP`.
-const DUMP: u16 = 0x300;
+const NLM_F_DUMP: u16 = 0x300;
 /// `IPPROTO_TCP`.
-const TCP: u8 = 6;
+const IPPROTO_TCP: u8 = 6;
 /// States in which a client's socket may be whose connection was just accepted: established, SYN sent, and both halves of
 /// having said all.
-const YOUNG: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 5;
+const CLIENT_STATES: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 5;
 /// `struct nlmsghdr`.
-const HEADER: usize = 16;
+const HEADER_LEN: usize = 16;
 /// `struct inet_diag_msg`.
-const MESSAGE: usize = 72;
+const DIAG_MSG_LEN: usize = 72;
 /// What the kernel gives at once.
-const ANSWER: usize = 32 * 1024;
+const RECV_BUFFER: usize = 32 * 1024;
 
 /// Who has opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum SocketOwner {
     /// This user, by a socket with this local address.
     User(u32, SocketAddr),
     /// Nobody any more: the socket was closed, and the kernel has forgotten whose it was.
-    Gone,
+    Closed,
     /// The kernel knows of no such socket here, or of several users' that it may be.
     Unknown,
 }
 
 /// Asks the kernel. One for the whole process.
 #[derive(Debug)]
-pub struct Owners {
-    asking: Mutex<Asking>,
+pub struct SockDiag {
+    netlink: Mutex<NetlinkSocket>,
 }
 
 #[derive(Debug)]
-struct Asking {
+struct NetlinkSocket {
     socket: OwnedFd,
     sequence: u32,
 }
 
 /// A socket as the kernel shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Shown {
+struct SocketInfo {
     local: SocketAddr,
     remote: SocketAddr,
     uid: u32,
@@ -67,28 +67,28 @@ struct Shown {
     inode: u32,
 }
 
-impl Owners {
+impl SockDiag {
     /// Opens the way to the kernel and tries it. An error: this kernel cannot say.
     pub fn new() -> io::Result<Self> {
-        let owners = Self {
-            asking: Mutex::new(Asking {
+        let diag = Self {
+            netlink: Mutex::new(NetlinkSocket {
                 socket: open()?,
                 sequence: 0,
             }),
         };
-        let nobody = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 1);
-        owners.exact(nobody, nobody)?;
-        Ok(owners)
+        let unused = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 1);
+        diag.owner(unused, unused)?;
+        Ok(diag)
     }
 
     /// Who has the socket with just these addresses.
-    pub fn exact(&self, local: SocketAddr, remote: SocketAddr) -> io::Result<Owner> {
-        let mut asking = self.asking.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = asking.one(canonical(local), canonical(remote))?;
+    pub fn owner(&self, local: SocketAddr, remote: SocketAddr) -> io::Result<SocketOwner> {
+        let mut netlink = self.netlink.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = netlink.query(canonical(local), canonical(remote))?;
         Ok(match found {
-            Some(shown) if shown.inode == 0 => Owner::Gone,
-            Some(shown) => Owner::User(shown.uid, shown.local),
-            None => Owner::Unknown,
+            Some(info) if info.inode == 0 => SocketOwner::Closed,
+            Some(info) => SocketOwner::User(info.uid, info.local),
+            None => SocketOwner::Unknown,
         })
     }
 
@@ -97,15 +97,15 @@ impl Owners {
     /// Two sockets with one port that were going to different places come to the same listener by the same addresses, so the
     /// kernel gives the later another source port on its way (an implicit source translation). Then all sockets that were
     /// going to `remote` are looked at. `taken` are those whose connections have been accepted already.
-    pub fn redirected(
+    pub fn redirected_owner(
         &self,
         local: SocketAddr,
         remote: SocketAddr,
-        taken: impl Fn(SocketAddr) -> bool,
-    ) -> io::Result<Owner> {
+        is_accepted: impl Fn(SocketAddr) -> bool,
+    ) -> io::Result<SocketOwner> {
         let (local, remote) = (canonical(local), canonical(remote));
-        match self.exact(local, remote)? {
-            Owner::Unknown => {}
+        match self.owner(local, remote)? {
+            SocketOwner::Unknown => {}
             known => return Ok(known),
         }
         // A v6 socket may speak v4.
@@ -115,32 +115,32 @@ impl Owners {
         };
         let mut candidates = Vec::new();
         for family in families {
-            candidates.extend(all(*family, remote)?);
+            candidates.extend(dump(*family, remote)?);
         }
-        candidates.retain(|shown| {
-            shown.inode != 0 && shown.local.ip() == local.ip() && !taken(shown.local)
+        candidates.retain(|info| {
+            info.inode != 0 && info.local.ip() == local.ip() && !is_accepted(info.local)
         });
-        let users: BTreeSet<u32> = candidates.iter().map(|shown| shown.uid).collect();
+        let users: BTreeSet<u32> = candidates.iter().map(|info| info.uid).collect();
         match (candidates.first(), users.len()) {
-            (Some(shown), 1) => Ok(Owner::User(shown.uid, shown.local)),
-            _ => Ok(Owner::Unknown),
+            (Some(info), 1) => Ok(SocketOwner::User(info.uid, info.local)),
+            _ => Ok(SocketOwner::Unknown),
         }
     }
 }
 
 /// Whether a user may do what the process's own may. Root may read its memory anyway, and with it the key.
-pub fn is_welcome(uid: u32, own: u32) -> bool {
-    uid == own || uid == 0
+pub fn is_trusted_uid(uid: u32, own_uid: u32) -> bool {
+    uid == own_uid || uid == 0
 }
 
-impl Asking {
+impl NetlinkSocket {
     /// The kernel answers within the call that asks, so nothing is waited for.
-    fn one(&mut self, local: SocketAddr, remote: SocketAddr) -> io::Result<Option<Shown>> {
+    fn query(&mut self, local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketInfo>> {
         self.sequence = self.sequence.wrapping_add(1);
         let family = family(remote);
         send(
             &self.socket,
-            &request(family, REQUEST, self.sequence, local, remote),
+            &encode_request(family, NLM_F_REQUEST, self.sequence, local, remote),
         )?;
         let mut buffer = [0; 512];
         loop {
@@ -151,11 +151,11 @@ impl Asking {
                     continue;
                 }
                 match kind {
-                    BY_FAMILY => {
+                    SOCK_DIAG_BY_FAMILY => {
                         // Where there is no such socket the kernel looks for one that listens at `local`.
-                        return Ok(shown(body).filter(|shown| shown.remote == remote));
+                        return Ok(parse_socket(body).filter(|info| info.remote == remote));
                     }
-                    ERROR => return failed(body).map(|()| None),
+                    NLMSG_ERROR => return parse_error(body).map(|()| None),
                     _ => {}
                 }
             }
@@ -164,24 +164,26 @@ impl Asking {
 }
 
 /// All young sockets of a family that are going to `remote`. A walk through the kernel's table: for few connections.
-fn all(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<Shown>> {
+fn dump(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<SocketInfo>> {
     // A socket of its own: an answer that is not read to its end is no other question's.
     let socket = open()?;
-    let anything = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-    let wanted = SocketAddr::new(anything.ip(), remote.port());
+    let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
+    let target = SocketAddr::new(wildcard.ip(), remote.port());
     send(
         &socket,
-        &request(family, REQUEST | DUMP, 1, anything, wanted),
+        &encode_request(family, NLM_F_REQUEST | NLM_F_DUMP, 1, wildcard, target),
     )?;
     let mut found = Vec::new();
-    let mut buffer = vec![0; ANSWER];
+    let mut buffer = vec![0; RECV_BUFFER];
     loop {
         let (_, length) = recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
         for (kind, _, body) in messages(&buffer[..length]) {
             match kind {
-                BY_FAMILY => found.extend(shown(body).filter(|shown| shown.remote == remote)),
-                DONE => return Ok(found),
-                ERROR => return failed(body).map(|()| found),
+                SOCK_DIAG_BY_FAMILY => {
+                    found.extend(parse_socket(body).filter(|info| info.remote == remote))
+                }
+                NLMSG_DONE => return Ok(found),
+                NLMSG_ERROR => return parse_error(body).map(|()| found),
                 _ => {}
             }
         }
@@ -221,28 +223,28 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 }
 
 /// `struct nlmsghdr`, then `struct inet_diag_req_v2`.
-fn request(
+fn encode_request(
     family: AddressFamily,
     flags: u16,
     sequence: u32,
     local: SocketAddr,
     remote: SocketAddr,
 ) -> Vec<u8> {
-    let mut body = Vec::with_capacity(HEADER + 56);
+    let mut body = Vec::with_capacity(HEADER_LEN + 56);
     // The address families' numbers are below 256.
-    body.extend([family.as_raw().to_le_bytes()[0], TCP, 0, 0]);
-    body.extend(YOUNG.to_ne_bytes());
+    body.extend([family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0]);
+    body.extend(CLIENT_STATES.to_ne_bytes());
     body.extend(local.port().to_be_bytes());
     body.extend(remote.port().to_be_bytes());
-    body.extend(words(local.ip()));
-    body.extend(words(remote.ip()));
+    body.extend(address_bytes(local.ip()));
+    body.extend(address_bytes(remote.ip()));
     // Any interface, and no cookie.
     body.extend(0_u32.to_ne_bytes());
     body.extend([0xff; 8]);
-    let length = u32::try_from(HEADER + body.len()).unwrap_or_default();
-    let mut message = Vec::with_capacity(HEADER + body.len());
+    let length = u32::try_from(HEADER_LEN + body.len()).unwrap_or_default();
+    let mut message = Vec::with_capacity(HEADER_LEN + body.len());
     message.extend(length.to_ne_bytes());
-    message.extend(BY_FAMILY.to_ne_bytes());
+    message.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     message.extend(flags.to_ne_bytes());
     message.extend(sequence.to_ne_bytes());
     message.extend(0_u32.to_ne_bytes());
@@ -250,12 +252,12 @@ fn request(
     message
 }
 
-fn words(address: IpAddr) -> [u8; 16] {
+fn address_bytes(address: IpAddr) -> [u8; 16] {
     match address {
         IpAddr::V4(v4) => {
-            let mut words = [0; 16];
-            words[..4].copy_from_slice(&v4.octets());
-            words
+            let mut bytes = [0; 16];
+            bytes[..4].copy_from_slice(&v4.octets());
+            bytes
         }
         IpAddr::V6(v6) => v6.octets(),
     }
@@ -267,24 +269,24 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, u32, &[u8])> {
         let length = usize::try_from(u32_at(bytes, 0)?).ok()?;
         let kind = u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?);
         let sequence = u32_at(bytes, 8)?;
-        let body = bytes.get(HEADER..length)?;
+        let body = bytes.get(HEADER_LEN..length)?;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some((kind, sequence, body))
     })
 }
 
 /// An error's number is negative. There being no such socket is none.
-fn failed(body: &[u8]) -> io::Result<()> {
-    let number = u32_at(body, 0).map_or(0, u32::cast_signed);
-    match Errno::from_raw_os_error(number.saturating_neg()) {
+fn parse_error(body: &[u8]) -> io::Result<()> {
+    let errno = u32_at(body, 0).map_or(0, u32::cast_signed);
+    match Errno::from_raw_os_error(errno.saturating_neg()) {
         Errno::NOENT => Ok(()),
         error => Err(error.into()),
     }
 }
 
 /// `struct inet_diag_msg`.
-fn shown(body: &[u8]) -> Option<Shown> {
-    let body = body.get(..MESSAGE)?;
+fn parse_socket(body: &[u8]) -> Option<SocketInfo> {
+    let body = body.get(..DIAG_MSG_LEN)?;
     let port = |at: usize| Some(u16::from_be_bytes(body.get(at..at + 2)?.try_into().ok()?));
     let address = |at: usize| {
         let bytes: [u8; 16] = body.get(at..at + 16)?.try_into().ok()?;
@@ -295,7 +297,7 @@ fn shown(body: &[u8]) -> Option<Shown> {
             Ipv6Addr::from(bytes).to_canonical()
         })
     };
-    Some(Shown {
+    Some(SocketInfo {
         local: SocketAddr::new(address(8)?, port(4)?),
         remote: SocketAddr::new(address(24)?, port(6)?),
         uid: u32_at(body, 64)?,
@@ -313,81 +315,81 @@ mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
 
-    fn own() -> u32 {
+    fn current_uid() -> u32 {
         rustix::process::geteuid().as_raw()
     }
 
     /// A connection and its accepted end.
-    fn pair(listen: &str, call: &str) -> (TcpStream, TcpStream) {
+    fn pair(listen: &str, host: &str) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind(listen).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let client = TcpStream::connect((call, port)).unwrap();
+        let client = TcpStream::connect((host, port)).unwrap();
         (client, listener.accept().unwrap().0)
     }
 
-    fn ends(client: &TcpStream) -> (SocketAddr, SocketAddr) {
+    fn addresses(client: &TcpStream) -> (SocketAddr, SocketAddr) {
         (client.local_addr().unwrap(), client.peer_addr().unwrap())
     }
 
     #[test]
-    fn the_own_user_and_root_are_welcome_and_nobody_else() {
-        let found = [0, 1000, 1001].map(|uid| is_welcome(uid, 1000));
+    fn only_the_own_user_and_root_are_trusted() {
+        let found = [0, 1000, 1001].map(|uid| is_trusted_uid(uid, 1000));
         assert_eq!(found, [true, true, false]);
     }
 
     #[test]
-    fn a_connection_is_its_users() {
-        let owners = Owners::new().unwrap();
-        for (listen, call) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1")] {
-            let (client, _server) = pair(listen, call);
-            let (local, remote) = ends(&client);
-            let expected = Owner::User(own(), local);
-            assert_eq!(owners.exact(local, remote).unwrap(), expected, "{call}");
+    fn connection_is_owned_by_its_user() {
+        let diag = SockDiag::new().unwrap();
+        for (listen, host) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1")] {
+            let (client, _server) = pair(listen, host);
+            let (local, remote) = addresses(&client);
+            let expected = SocketOwner::User(current_uid(), local);
+            assert_eq!(diag.owner(local, remote).unwrap(), expected, "{host}");
         }
     }
 
     #[test]
-    fn a_v4_connection_of_a_v6_socket_is_its_users() {
-        let owners = Owners::new().unwrap();
+    fn ipv4_connection_of_an_ipv6_socket_is_found() {
+        let diag = SockDiag::new().unwrap();
         let (client, server) = pair("127.0.0.1:0", "::ffff:127.0.0.1");
         let (local, remote) = (server.peer_addr().unwrap(), server.local_addr().unwrap());
-        let expected = Owner::User(own(), local);
-        assert_eq!(owners.exact(local, remote).unwrap(), expected);
+        let expected = SocketOwner::User(current_uid(), local);
+        assert_eq!(diag.owner(local, remote).unwrap(), expected);
         let wrong = SocketAddr::new(local.ip(), 1);
-        let found = owners.redirected(wrong, remote, |_| false).unwrap();
+        let found = diag.redirected_owner(wrong, remote, |_| false).unwrap();
         assert_eq!(found, expected);
         drop(client);
     }
 
     #[test]
-    fn a_socket_that_was_closed_is_nobodys() {
-        let owners = Owners::new().unwrap();
+    fn closed_socket_has_no_owner() {
+        let diag = SockDiag::new().unwrap();
         let (client, server) = pair("127.0.0.1:0", "127.0.0.1");
-        let (local, remote) = ends(&client);
+        let (local, remote) = addresses(&client);
         drop(client);
-        assert_eq!(owners.exact(local, remote).unwrap(), Owner::Gone);
+        assert_eq!(diag.owner(local, remote).unwrap(), SocketOwner::Closed);
         drop(server);
     }
 
     #[test]
-    fn a_socket_that_listens_is_not_taken_for_one_that_calls() {
-        let owners = Owners::new().unwrap();
+    fn listening_socket_is_not_mistaken_for_a_client() {
+        let diag = SockDiag::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let nowhere = SocketAddr::new(address.ip(), 1);
-        assert_eq!(owners.exact(address, nowhere).unwrap(), Owner::Unknown);
+        let unused = SocketAddr::new(address.ip(), 1);
+        assert_eq!(diag.owner(address, unused).unwrap(), SocketOwner::Unknown);
     }
 
     #[test]
-    fn a_source_port_that_was_changed_on_the_way_is_found_by_the_destination() {
-        let owners = Owners::new().unwrap();
+    fn translated_source_port_is_found_by_destination() {
+        let diag = SockDiag::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let remote = listener.local_addr().unwrap();
         let first = TcpStream::connect(remote).unwrap();
         let second = TcpStream::connect(remote).unwrap();
-        let [known, wanted] = [&first, &second].map(|stream| stream.local_addr().unwrap());
+        let [known, target] = [&first, &second].map(|stream| stream.local_addr().unwrap());
         let came_from = SocketAddr::new(known.ip(), 1);
-        let found = owners.redirected(came_from, remote, |one| one == known);
-        assert_eq!(found.unwrap(), Owner::User(own(), wanted));
+        let found = diag.redirected_owner(came_from, remote, |address| address == known);
+        assert_eq!(found.unwrap(), SocketOwner::User(current_uid(), target));
     }
 }

@@ -1,26 +1,30 @@
 //! The outbound listener of a host with several workloads: a connection belongs to the workload whose user has opened it.
 
-use super::{Gate, Outbound};
+use super::{Outbound, SourceResolver};
 use crate::net;
-use crate::shared::{Process, accept_all};
+use crate::shared::{ProcessContext, accept_all};
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
 /// The outbound side of one worker, for several workloads.
 #[derive(Debug)]
-pub struct Departures {
-    process: Process,
-    gate: Arc<Gate>,
+pub struct OutboundDemux {
+    process: ProcessContext,
+    resolver: Arc<SourceResolver>,
     /// By their places.
     workloads: Vec<Arc<Outbound>>,
 }
 
-impl Departures {
+impl OutboundDemux {
     /// Serves nothing yet.
-    pub fn new(process: Process, gate: Arc<Gate>, workloads: Vec<Arc<Outbound>>) -> Arc<Self> {
+    pub fn new(
+        process: ProcessContext,
+        resolver: Arc<SourceResolver>,
+        workloads: Vec<Arc<Outbound>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             process,
-            gate,
+            resolver,
             workloads,
         })
     }
@@ -28,9 +32,9 @@ impl Departures {
     /// Serves redirected connections that `listener` accepts. While the process drains, too: the workloads live on.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
-        let departures = self.clone();
+        let demux = self.clone();
         accept_all(tasks, drain, listener, move |stream, _| {
-            departures.clone().serve(stream)
+            demux.clone().serve(stream)
         })
         .await;
     }
@@ -43,10 +47,10 @@ impl Departures {
             }
         };
         // Held as long as the connection is under way.
-        let Some((place, _taken)) = self.gate.caller(&stream, destination) else {
+        let Some((index, _guard)) = self.resolver.resolve(&stream, destination) else {
             return net::reset(stream);
         };
-        match self.workloads.get(place) {
+        match self.workloads.get(index) {
             Some(outbound) => outbound.clone().serve_to(stream, destination).await,
             None => net::reset(stream),
         }

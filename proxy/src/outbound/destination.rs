@@ -1,12 +1,12 @@
 //! A destination as the snapshot has it, bound to balancers and counters, so that a request looks nothing up.
 
-use super::mirror::{Mirror, UNDER_WAY};
-use super::target::Target;
+use super::mirror::{BoundMirror, MAX_MIRRORED};
+use super::target::EndpointClient;
 use crate::balance::{Balancer, EndpointState};
-use crate::detect::sni::{Asked, asked};
-use crate::http::Login;
+use crate::detect::sni::{SniResult, parse_sni};
+use crate::http::ConnectionAuth;
 use crate::metrics::{ClusterLoad, Direction, RequestLabels, RequestMetrics};
-use crate::shared::Shared;
+use crate::shared::WorkerContext;
 use crate::snapshot::{
     self, Backends, Endpoint, Listener, Locality, Route, RouteAction, Routes, Snapshot,
 };
@@ -16,37 +16,37 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::Semaphore;
 
 /// Destinations and clusters that are kept without a look whether they are still there.
-const KEPT: usize = 128;
+const MIN_SWEEP_SIZE: usize = 128;
 
 /// A cluster's balancer, with the way to each endpoint.
-pub(super) type Cluster = Balancer<Target>;
+pub(super) type ClusterBalancer = Balancer<EndpointClient>;
 /// Endpoints of it that one request or connection was taken to.
-pub(super) type Tried = Vec<Arc<EndpointState<Target>>>;
+pub(super) type TriedEndpoints = Vec<Arc<EndpointState<EndpointClient>>>;
 
 /// One destination, bound under one snapshot.
 #[derive(Debug)]
-pub(super) struct Binding {
+pub(super) struct DestinationBinding {
     /// Not held: a connection that says nothing for days would keep what the mesh was when it last spoke.
     snapshot: Weak<Snapshot>,
-    pub(super) bound: Arc<Bound>,
+    pub(super) destination: Arc<Destination>,
 }
 
-impl Binding {
-    fn is_of(&self, snapshot: &Arc<Snapshot>) -> bool {
+impl DestinationBinding {
+    fn is_for(&self, snapshot: &Arc<Snapshot>) -> bool {
         std::ptr::eq(self.snapshot.as_ptr(), Arc::as_ptr(snapshot))
     }
 }
 
 /// What of it stays the same while listener and routes do.
 #[derive(Debug)]
-pub(super) struct Bound {
+pub(super) struct Destination {
     pub(super) listener: Arc<Listener>,
     pub(super) service: Arc<str>,
     pub(super) routes: Option<BoundRoutes>,
     /// Where what is not HTTP goes. Empty: nowhere.
     opaque: Vec<BoundBackend>,
     /// The same for each of the listener's `named`.
-    named: Vec<Vec<BoundBackend>>,
+    by_sni: Vec<Vec<BoundBackend>>,
     /// Requests that no route takes.
     pub(super) unrouted: Arc<RequestMetrics>,
     /// Whether the server spoke first the last time, so that the next client is not waited for.
@@ -57,31 +57,32 @@ pub(super) struct Bound {
 #[derive(Debug)]
 pub(super) struct BoundRoutes {
     pub(super) routes: Arc<Routes>,
-    bound: Vec<BoundRoute>,
+    by_route: Vec<BoundRoute>,
 }
 
 /// Where the requests of one route go, and copies of them.
 #[derive(Debug, Default)]
 struct BoundRoute {
     backends: Vec<BoundBackend>,
-    mirrors: Vec<Mirror>,
+    mirrors: Vec<BoundMirror>,
 }
 
 /// One backend of a route.
 #[derive(Debug)]
 pub(super) struct BoundBackend {
     /// The sum of the weights up to and with this one.
-    until: u64,
-    pub(super) cluster: Option<Arc<Cluster>>,
+    cumulative_weight: u64,
+    pub(super) cluster: Option<Arc<ClusterBalancer>>,
     pub(super) name: Arc<str>,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) load: Arc<ClusterLoad>,
 }
 
 impl BoundBackend {
-    fn holds(&self, login: &Login) -> bool {
+    fn has_pinned_connection(&self, auth: &ConnectionAuth) -> bool {
         let cluster = self.cluster.as_ref();
-        let endpoint = cluster.and_then(|cluster| cluster.find(|target| target.holds(login)));
+        let endpoint =
+            cluster.and_then(|cluster| cluster.find(|target| target.has_pinned_connection(auth)));
         endpoint.is_some()
     }
 }
@@ -91,33 +92,33 @@ impl BoundRoutes {
     pub(super) fn backend(
         &self,
         route: usize,
-        login: Option<&Login>,
+        auth: Option<&ConnectionAuth>,
     ) -> Option<(usize, &BoundBackend)> {
-        let backends = &self.bound[route].backends;
-        let known = login.and_then(|login| {
-            let mut places = backends.iter().enumerate();
-            places.find(|(_, backend)| backend.holds(login))
+        let backends = &self.by_route[route].backends;
+        let pinned = auth.and_then(|auth| {
+            let mut indexed = backends.iter().enumerate();
+            indexed.find(|(_, backend)| backend.has_pinned_connection(auth))
         });
-        known.or_else(|| choose(backends))
+        pinned.or_else(|| choose_weighted(backends))
     }
 
     /// Who gets copies of the requests that a route takes.
-    pub(super) fn mirrors(&self, route: usize) -> &[Mirror] {
-        &self.bound[route].mirrors
+    pub(super) fn mirrors(&self, route: usize) -> &[BoundMirror] {
+        &self.by_route[route].mirrors
     }
 
-    fn all(&self) -> impl Iterator<Item = &BoundBackend> {
-        self.bound.iter().flat_map(|one| {
-            one.backends
+    fn all_backends(&self) -> impl Iterator<Item = &BoundBackend> {
+        self.by_route.iter().flat_map(|it| {
+            it.backends
                 .iter()
-                .chain(one.mirrors.iter().map(Mirror::backend))
+                .chain(it.mirrors.iter().map(BoundMirror::backend))
         })
     }
 }
 
 /// Draws by weight.
-pub(super) fn choose(backends: &[BoundBackend]) -> Option<(usize, &BoundBackend)> {
-    let total = backends.last()?.until;
+pub(super) fn choose_weighted(backends: &[BoundBackend]) -> Option<(usize, &BoundBackend)> {
+    let total = backends.last()?.cumulative_weight;
     if total == 0 {
         return None;
     }
@@ -128,33 +129,33 @@ pub(super) fn choose(backends: &[BoundBackend]) -> Option<(usize, &BoundBackend)
     backends
         .iter()
         .enumerate()
-        .find(|(_, backend)| draw < backend.until)
+        .find(|(_, backend)| draw < backend.cumulative_weight)
 }
 
 /// All destinations in use, and the balancers that outlive each of them.
 #[derive(Debug)]
-pub(super) struct Bindings {
-    shared: Shared,
-    here: Locality,
-    known: Mutex<Known>,
+pub(super) struct Destinations {
+    shared: WorkerContext,
+    locality: Locality,
+    cache: Mutex<BindingCache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    bindings: HashMap<Arc<str>, Arc<Binding>>,
-    clusters: HashMap<Arc<str>, Arc<Cluster>>,
+struct BindingCache {
+    bindings: HashMap<Arc<str>, Arc<DestinationBinding>>,
+    clusters: HashMap<Arc<str>, Arc<ClusterBalancer>>,
     /// For copies to clusters that are mirrors.
-    copies: HashMap<Arc<str>, Arc<Semaphore>>,
+    mirror_permits: HashMap<Arc<str>, Arc<Semaphore>>,
     /// How many bindings and clusters there may be before it is looked which are gone.
-    room: usize,
+    sweep_at: usize,
 }
 
-impl Bindings {
-    pub(super) fn new(shared: Shared, here: Locality) -> Self {
+impl Destinations {
+    pub(super) fn new(shared: WorkerContext, locality: Locality) -> Self {
         Self {
             shared,
-            here,
-            known: Mutex::default(),
+            locality,
+            cache: Mutex::default(),
         }
     }
 
@@ -162,65 +163,74 @@ impl Bindings {
     pub(super) fn current(
         &self,
         name: &Arc<str>,
-        last: Option<&Arc<Binding>>,
-    ) -> Option<Arc<Binding>> {
-        let same = |last: &&Arc<Binding>| self.shared.snapshot(|snapshot| last.is_of(snapshot));
-        if let Some(last) = last.filter(same) {
+        last: Option<&Arc<DestinationBinding>>,
+    ) -> Option<Arc<DestinationBinding>> {
+        let is_current = |last: &&Arc<DestinationBinding>| {
+            self.shared.snapshot(|snapshot| last.is_for(snapshot))
+        };
+        if let Some(last) = last.filter(is_current) {
             return Some(last.clone());
         }
         self.bind(name)
     }
 
-    fn bind(&self, name: &Arc<str>) -> Option<Arc<Binding>> {
+    fn bind(&self, name: &Arc<str>) -> Option<Arc<DestinationBinding>> {
         let snapshot = self.shared.snapshot(Arc::clone);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(binding) = known
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(binding) = cache
             .bindings
             .get(name)
-            .filter(|binding| binding.is_of(&snapshot))
+            .filter(|binding| binding.is_for(&snapshot))
         {
             return Some(binding.clone());
         }
         let Some(listener) = snapshot.listeners.get(name) else {
-            known.bindings.remove(name);
+            cache.bindings.remove(name);
             return None;
         };
         let routes = listener
             .routes
             .as_ref()
             .and_then(|name| snapshot.routes.get(name));
-        let reuse = known
+        let reuse = cache
             .bindings
             .get(name)
-            .map(|binding| binding.bound.clone());
-        let reuse =
-            reuse.filter(|bound| bound.same(listener, routes) && self.refresh(bound, &snapshot));
-        let bound = match reuse {
-            Some(bound) => bound,
-            None => Arc::new(self.make(&mut known, listener, routes, &snapshot)),
+            .map(|binding| binding.destination.clone());
+        let reuse = reuse.filter(|destination| {
+            destination.is_built_from(listener, routes) && self.refresh(destination, &snapshot)
+        });
+        let destination = match reuse {
+            Some(destination) => destination,
+            None => Arc::new(self.build(&mut cache, listener, routes, &snapshot)),
         };
-        known.make_room(&snapshot);
+        cache.sweep(&snapshot);
         let snapshot = Arc::downgrade(&snapshot);
-        let binding = Arc::new(Binding { snapshot, bound });
-        known.bindings.insert(name.clone(), binding.clone());
+        let binding = Arc::new(DestinationBinding {
+            snapshot,
+            destination,
+        });
+        cache.bindings.insert(name.clone(), binding.clone());
         Some(binding)
     }
 
     /// Brings the balancers up to date. False: a cluster came or went, so the backends have to be bound anew.
-    fn refresh(&self, bound: &Bound, snapshot: &Snapshot) -> bool {
-        let routed = bound.routes.iter().flat_map(BoundRoutes::all);
-        let named = bound.named.iter().flatten();
-        let opaque = bound.opaque.iter().chain(named);
+    fn refresh(&self, destination: &Destination, snapshot: &Snapshot) -> bool {
+        let routed = destination
+            .routes
+            .iter()
+            .flat_map(BoundRoutes::all_backends);
+        let by_sni = destination.by_sni.iter().flatten();
+        let opaque = destination.opaque.iter().chain(by_sni);
         opaque.chain(routed).all(|backend| {
-            let now = snapshot
+            let current = snapshot
                 .clusters
                 .get(&backend.name)
                 .zip(snapshot.endpoints.get(&backend.name));
-            match (&backend.cluster, now) {
+            match (&backend.cluster, current) {
                 (Some(balancer), Some((cluster, endpoints))) => {
                     balancer.refresh(cluster, endpoints, |endpoint| {
                         let load = backend.load.locality(&endpoint.locality);
-                        Target::new(endpoint, cluster.connect_timeout, &self.shared, load)
+                        EndpointClient::new(endpoint, cluster.connect_timeout, &self.shared, load)
                     });
                     true
                 }
@@ -230,39 +240,41 @@ impl Bindings {
         })
     }
 
-    fn make(
+    fn build(
         &self,
-        known: &mut Known,
+        cache: &mut BindingCache,
         listener: &Arc<Listener>,
         routes: Option<&Arc<Routes>>,
         snapshot: &Snapshot,
-    ) -> Bound {
+    ) -> Destination {
         let service: Arc<str> = format!(
             "{}/{}:{}",
             listener.namespace, listener.service, listener.port
         )
         .into();
-        let Known {
-            clusters, copies, ..
-        } = known;
-        let mut bind = |route: &str, name: &Arc<str>, until: u64| BoundBackend {
-            until,
+        let BindingCache {
+            clusters,
+            mirror_permits,
+            ..
+        } = cache;
+        let mut bind = |route: &str, name: &Arc<str>, cumulative_weight: u64| BoundBackend {
+            cumulative_weight,
             cluster: self.cluster(clusters, name, snapshot),
             name: name.clone(),
             requests: self.requests(&service, route, name),
             load: self.shared.metrics.loads().cluster(name),
         };
-        let mut forwards = |route: &str, backends: &Backends, mirrors: &[snapshot::Mirror]| {
-            let mut until = 0;
+        let mut bind_backends = |route: &str, backends: &Backends, mirrors: &[snapshot::Mirror]| {
+            let mut cumulative_weight = 0;
             let backends = backends.backends.iter().map(|backend| {
-                until += u64::from(backend.weight);
-                bind(route, &backend.cluster, until)
+                cumulative_weight += u64::from(backend.weight);
+                bind(route, &backend.cluster, cumulative_weight)
             });
             let backends = backends.collect();
-            let mirrors = mirrors.iter().map(|one| {
-                let room = copies.entry(one.cluster.clone());
-                let room = room.or_insert_with(|| Arc::new(Semaphore::new(UNDER_WAY)));
-                Mirror::new(bind(route, &one.cluster, 0), one.per_million, room.clone())
+            let mirrors = mirrors.iter().map(|it| {
+                let permits = mirror_permits.entry(it.cluster.clone());
+                let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(MAX_MIRRORED)));
+                BoundMirror::new(bind(route, &it.cluster, 0), it.per_million, permits.clone())
             });
             BoundRoute {
                 backends,
@@ -272,29 +284,29 @@ impl Bindings {
         let opaque = listener
             .opaque
             .as_ref()
-            .map(|opaque| forwards("", opaque, &[]).backends)
+            .map(|opaque| bind_backends("", opaque, &[]).backends)
             .unwrap_or_default();
-        let named = listener.named.iter();
-        let named = named.map(|one| forwards("", &one.backends, &[]).backends);
-        let named = named.collect();
-        let of_route = |route: &Route| match &route.action {
+        let by_sni = listener.sni_routes.iter();
+        let by_sni = by_sni.map(|it| bind_backends("", &it.backends, &[]).backends);
+        let by_sni = by_sni.collect();
+        let bind_route = |route: &Route| match &route.action {
             RouteAction::Forward(forward) => {
-                forwards(&route.name, &forward.backends, &forward.mirrors)
+                bind_backends(&route.name, &forward.backends, &forward.mirrors)
             }
             // The proxy answers by itself; its answers are counted under no backend.
             RouteAction::Redirect(_) | RouteAction::Respond(_) => BoundRoute::default(),
         };
         let routes = routes.map(|routes| BoundRoutes {
             routes: routes.clone(),
-            bound: routes.routes.iter().map(of_route).collect(),
+            by_route: routes.routes.iter().map(bind_route).collect(),
         });
-        Bound {
+        Destination {
             listener: listener.clone(),
             unrouted: self.requests(&service, "", ""),
             service,
             routes,
             opaque,
-            named,
+            by_sni,
             server_first: AtomicBool::new(false),
         }
     }
@@ -312,28 +324,28 @@ impl Bindings {
     /// The balancer of a cluster, one for all who use it.
     fn cluster(
         &self,
-        clusters: &mut HashMap<Arc<str>, Arc<Cluster>>,
+        clusters: &mut HashMap<Arc<str>, Arc<ClusterBalancer>>,
         name: &Arc<str>,
         snapshot: &Snapshot,
-    ) -> Option<Arc<Cluster>> {
+    ) -> Option<Arc<ClusterBalancer>> {
         let cluster = snapshot.clusters.get(name)?;
         let endpoints = snapshot.endpoints.get(name)?;
         let load = self.shared.metrics.loads().cluster(name);
-        let make = |endpoint: &Endpoint| {
+        let new_target = |endpoint: &Endpoint| {
             let load = load.locality(&endpoint.locality);
-            Target::new(endpoint, cluster.connect_timeout, &self.shared, load)
+            EndpointClient::new(endpoint, cluster.connect_timeout, &self.shared, load)
         };
         if let Some(balancer) = clusters.get(name) {
-            balancer.refresh(cluster, endpoints, make);
+            balancer.refresh(cluster, endpoints, new_target);
             return Some(balancer.clone());
         }
         let ejections = self.shared.metrics.ejections(name);
         let balancer = Balancer::new(
             cluster.clone(),
             endpoints.clone(),
-            self.here.clone(),
+            self.locality.clone(),
             ejections,
-            make,
+            new_target,
         );
         let balancer = Arc::new(balancer);
         clusters.insert(name.clone(), balancer.clone());
@@ -341,46 +353,46 @@ impl Bindings {
     }
 }
 
-impl Bound {
+impl Destination {
     /// Where a connection goes that is no HTTP, by what it has said. Empty: nowhere.
-    pub(super) fn backends(&self, first: &[u8]) -> &[BoundBackend] {
-        if self.named.is_empty() {
+    pub(super) fn backends(&self, prefix: &[u8]) -> &[BoundBackend] {
+        if self.by_sni.is_empty() {
             return &self.opaque;
         }
-        let Asked::For(name) = asked(first) else {
+        let SniResult::Found(name) = parse_sni(prefix) else {
             return &[];
         };
-        let named = self.listener.named.iter().zip(&self.named);
-        let fitting = named.filter_map(|(one, backends)| Some((one.fits(&name)?, backends)));
-        let best = fitting.max_by_key(|(exactness, _)| *exactness);
+        let by_sni = self.listener.sni_routes.iter().zip(&self.by_sni);
+        let matching = by_sni.filter_map(|(it, backends)| Some((it.specificity(&name)?, backends)));
+        let best = matching.max_by_key(|(exactness, _)| *exactness);
         best.map_or(&[], |(_, backends)| backends)
     }
 
-    fn same(&self, listener: &Arc<Listener>, routes: Option<&Arc<Routes>>) -> bool {
-        let own = self.routes.as_ref().map(|bound| &bound.routes);
+    fn is_built_from(&self, listener: &Arc<Listener>, routes: Option<&Arc<Routes>>) -> bool {
+        let current = self.routes.as_ref().map(|destination| &destination.routes);
         Arc::ptr_eq(&self.listener, listener)
-            && match (own, routes) {
-                (Some(own), Some(routes)) => Arc::ptr_eq(own, routes),
+            && match (current, routes) {
+                (Some(current), Some(routes)) => Arc::ptr_eq(current, routes),
                 (None, None) => true,
                 _ => false,
             }
     }
 }
 
-impl Known {
+impl BindingCache {
     /// Forgets what the snapshot no longer has, each time that there is twice as much as the last time. Metrics keep the series of
     /// what is known here.
-    fn make_room(&mut self, snapshot: &Snapshot) {
-        if self.bindings.len() + self.clusters.len() < self.room {
+    fn sweep(&mut self, snapshot: &Snapshot) {
+        if self.bindings.len() + self.clusters.len() < self.sweep_at {
             return;
         }
         self.bindings
             .retain(|name, _| snapshot.listeners.contains_key(name));
         self.clusters
             .retain(|name, _| snapshot.clusters.contains_key(name));
-        self.copies
+        self.mirror_permits
             .retain(|name, _| snapshot.clusters.contains_key(name));
-        self.room = KEPT.max(2 * (self.bindings.len() + self.clusters.len()));
+        self.sweep_at = MIN_SWEEP_SIZE.max(2 * (self.bindings.len() + self.clusters.len()));
     }
 }
 
@@ -388,15 +400,15 @@ impl Known {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::snapshot::{Named, Protocol};
+    use crate::snapshot::{Protocol, ResourceMap};
     use crate::testing::Authority;
-    use crate::testing::pair::{OUT, Proxy, called, free};
+    use crate::testing::pair::{OUT, TestProxy, client_snapshot, free_address};
 
     #[tokio::test]
-    async fn a_destination_that_nobody_looks_at_again_keeps_no_earlier_snapshot() {
-        let snapshot = called(free(), Protocol::Http1, Vec::new());
-        let proxy = Proxy::new(&Authority::new(), "web", snapshot);
-        let bindings = Bindings::new(proxy.shared.clone(), Locality::default());
+    async fn idle_binding_does_not_retain_an_old_snapshot() {
+        let snapshot = client_snapshot(free_address(), Protocol::Http1, Vec::new());
+        let proxy = TestProxy::new(&Authority::new(), "web", snapshot);
+        let bindings = Destinations::new(proxy.shared.clone(), Locality::default());
         let _binding = bindings.current(&OUT.into(), None).unwrap();
         let before = proxy.shared.snapshot(Arc::downgrade);
         proxy.change(|_| {});
@@ -404,18 +416,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn destinations_that_are_gone_are_forgotten() {
-        let snapshot = called(free(), Protocol::Http1, Vec::new());
+    async fn removed_destinations_are_evicted() {
+        let snapshot = client_snapshot(free_address(), Protocol::Http1, Vec::new());
         let listener = snapshot.listeners[OUT].clone();
-        let proxy = Proxy::new(&Authority::new(), "web", snapshot);
-        let bindings = Bindings::new(proxy.shared.clone(), Locality::default());
+        let proxy = TestProxy::new(&Authority::new(), "web", snapshot);
+        let bindings = Destinations::new(proxy.shared.clone(), Locality::default());
         for pod in 0..1_000 {
             let name: Arc<str> = format!("out/pod-{pod}").into();
             let only = [(name.clone(), listener.clone())];
-            proxy.change(|snapshot| snapshot.listeners = Named::from_iter(only));
+            proxy.change(|snapshot| snapshot.listeners = ResourceMap::from_iter(only));
             bindings.current(&name, None).unwrap();
         }
-        let known = bindings.known.lock().unwrap();
-        assert!(known.bindings.len() <= KEPT, "{}", known.bindings.len());
+        let cache = bindings.cache.lock().unwrap();
+        assert!(
+            cache.bindings.len() <= MIN_SWEEP_SIZE,
+            "{}",
+            cache.bindings.len()
+        );
     }
 }

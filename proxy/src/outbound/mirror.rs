@@ -1,9 +1,9 @@
 //! Copies of requests: sent beside them, never waited for, their answers thrown away.
 
-use super::connection::Connection;
-use super::destination::{BoundBackend, Cluster};
-use super::request::{AttemptLimits, attempt};
-use crate::http::{Body, BodyCopy, Interim, Login, Uncopied, Upgrade};
+use super::connection::OutboundConnection;
+use super::destination::{BoundBackend, ClusterBalancer};
+use super::request::{AttemptLimits, send_attempt};
+use crate::http::{Body, BodyCopy, ConnectionAuth, CopyError, Interim, Upgrade};
 use crate::metrics::Metrics;
 use http::Request;
 use http::request::Parts;
@@ -16,31 +16,31 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// Copies to one mirror at once from one worker, each with a body of up to 64 KiB. What is beyond is left out.
-pub(super) const UNDER_WAY: usize = 64;
+pub(super) const MAX_MIRRORED: usize = 64;
 /// From the request's head to the end of the copy's answer: a mirror that is slow holds up copies no longer.
-const LIMIT: Duration = Duration::from_secs(15);
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Who gets copies of the requests that a route takes.
 #[derive(Debug)]
-pub(super) struct Mirror {
-    to: BoundBackend,
+pub(super) struct BoundMirror {
+    backend: BoundBackend,
     per_million: u32,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// A copy on its way.
-struct Sending {
-    cluster: Arc<Cluster>,
+struct MirrorRequest {
+    cluster: Arc<ClusterBalancer>,
     parts: Parts,
     copy: BodyCopy,
     key: u64,
 }
 
 /// Has a request copied to every mirror that wants it. It goes on with the body that comes back.
-pub(super) fn copy(
-    connection: &Connection,
+pub(super) fn mirror_request(
+    connection: &OutboundConnection,
     service: &Arc<str>,
-    mirrors: &[Mirror],
+    mirrors: &[BoundMirror],
     parts: &Parts,
     body: Body,
 ) -> Body {
@@ -48,77 +48,86 @@ pub(super) fn copy(
     if mirrors.is_empty() || parts.extensions.get::<Upgrade>().is_some() {
         return body;
     }
-    let wanted = mirrors.iter().filter(|mirror| mirror.wants());
-    wanted.fold(body, |body, mirror| {
-        mirror.copy(connection, service, parts, body)
+    let sampled = mirrors.iter().filter(|mirror| mirror.sample());
+    sampled.fold(body, |body, mirror| {
+        mirror.send_copy(connection, service, parts, body)
     })
 }
 
-impl Mirror {
+impl BoundMirror {
     /// `room` is shared by all routes that copy to the same backend.
-    pub(super) fn new(to: BoundBackend, per_million: u32, room: Arc<Semaphore>) -> Self {
+    pub(super) fn new(backend: BoundBackend, per_million: u32, permits: Arc<Semaphore>) -> Self {
         Self {
-            to,
+            backend,
             per_million,
-            room,
+            permits,
         }
     }
 
     pub(super) fn backend(&self) -> &BoundBackend {
-        &self.to
+        &self.backend
     }
 
-    fn wants(&self) -> bool {
+    fn sample(&self) -> bool {
         rand::random_range(0..1_000_000) < self.per_million
     }
 
-    fn copy(&self, connection: &Connection, service: &Arc<str>, parts: &Parts, body: Body) -> Body {
-        let (metrics, backend) = (&connection.outbound.shared.metrics, self.to.name.clone());
-        let Some(cluster) = self.to.cluster.clone() else {
+    fn send_copy(
+        &self,
+        connection: &OutboundConnection,
+        service: &Arc<str>,
+        parts: &Parts,
+        body: Body,
+    ) -> Body {
+        let (metrics, backend) = (
+            &connection.outbound.shared.metrics,
+            self.backend.name.clone(),
+        );
+        let Some(cluster) = self.backend.cluster.clone() else {
             metrics.mirrored(service, &backend, "failed");
             return body;
         };
-        let Ok(room) = self.room.clone().try_acquire_owned() else {
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             metrics.mirrored(service, &backend, "overloaded");
             return body;
         };
         let mut parts = parts.clone();
-        Interim::forget(&mut parts);
+        Interim::detach(&mut parts);
         // The connection is for the client's own requests, one after the other.
-        parts.extensions.remove::<Login>();
-        let (body, copy) = BodyCopy::of(body);
-        let sending = Sending {
-            key: cluster.key(connection.client, &parts),
+        parts.extensions.remove::<ConnectionAuth>();
+        let (body, copy) = BodyCopy::tee(body);
+        let request = MirrorRequest {
+            key: cluster.hash_key(connection.client_hash, &parts),
             cluster,
             parts,
             copy,
         };
         let (metrics, service): (Metrics, _) = (metrics.clone(), service.clone());
         connection.outbound.shared.tasks.spawn(async move {
-            let sent = tokio::time::timeout(LIMIT, sending.run()).await;
+            let sent = tokio::time::timeout(MIRROR_TIMEOUT, request.run()).await;
             metrics.mirrored(&service, &backend, sent.unwrap_or("timed_out"));
-            drop(room);
+            drop(permit);
         });
         body
     }
 }
 
-impl Sending {
+impl MirrorRequest {
     /// Answers what became of it.
     async fn run(self) -> &'static str {
-        let body = match self.copy.whole().await {
+        let body = match self.copy.collect().await {
             Ok(body) => body,
-            Err(Uncopied::TooLarge) => return "body_too_large",
-            Err(Uncopied::BrokenOff) => return "broken_off",
+            Err(CopyError::TooLarge) => return "body_too_large",
+            Err(CopyError::Interrupted) => return "broken_off",
         };
-        let Ok(_permit) = self.cluster.request() else {
+        let Ok(_permit) = self.cluster.try_request() else {
             return "overloaded";
         };
         let request = Request::from_parts(self.parts, body);
         let Some(lease) = self.cluster.pick(Instant::now(), self.key, &[]) else {
             return "failed";
         };
-        let trying = attempt(
+        let sending = send_attempt(
             &self.cluster,
             lease,
             request,
@@ -126,11 +135,11 @@ impl Sending {
             AttemptLimits::default(),
             None,
         );
-        let (Ok(response), _served) = trying.await else {
+        let (Ok(response), _attempt) = sending.await else {
             return "failed";
         };
-        let mut answer = response.into_body();
-        while let Some(frame) = poll_fn(|context| Pin::new(&mut answer).poll_frame(context)).await {
+        let mut body = response.into_body();
+        while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
             if frame.is_err() {
                 return "failed";
             }

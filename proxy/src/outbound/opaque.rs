@@ -1,13 +1,13 @@
 //! Opaque bytes out: to an endpoint of the service, tried on others where one cannot be reached.
 
-use super::destination::{BoundBackend, Cluster, Tried, choose};
-use super::target::{OpaqueError, Target};
-use super::{Outbound, destination::Bound};
-use crate::balance::{Lease, Outcome, Permit};
+use super::destination::{BoundBackend, ClusterBalancer, TriedEndpoints, choose_weighted};
+use super::target::{EndpointClient, OpaqueError};
+use super::{Outbound, destination::Destination};
+use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
 use crate::detect::FirstLine;
 use crate::http::TunnelError;
-use crate::metrics::{ConnectionLabels, Direction, Opened};
-use crate::shared::Shared;
+use crate::metrics::{ConnectionGuard, ConnectionLabels, Direction};
+use crate::shared::WorkerContext;
 use crate::tcp::{Stream, Transport, relay};
 use crate::telemetry::describe;
 use std::sync::Arc;
@@ -15,66 +15,73 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 /// Endpoints that are tried for one connection.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// A connection to an endpoint, and the count of it.
 #[derive(Debug)]
-pub(super) struct Connected {
+pub(super) struct UpstreamConnection {
     pub(super) upstream: Stream,
-    pub(super) held: Held,
+    pub(super) guard: UpstreamGuard,
 }
 
 /// Counted as under way until it is dropped.
 #[derive(Debug)]
-pub(super) struct Held {
-    lease: Lease<Target>,
-    _permit: Permit,
-    _opened: Opened,
+pub(super) struct UpstreamGuard {
+    lease: EndpointLease<EndpointClient>,
+    _permit: CircuitPermit,
+    _opened: ConnectionGuard,
 }
 
 /// Connects to one of the endpoints behind `backends`.
 pub(super) async fn connect(
     outbound: &Outbound,
-    bound: &Bound,
+    destination: &Destination,
     backends: &[BoundBackend],
     key: u64,
-) -> Result<Connected, OpaqueError> {
-    let backend = choose(backends).map(|(_, backend)| backend);
+) -> Result<UpstreamConnection, OpaqueError> {
+    let backend = choose_weighted(backends).map(|(_, backend)| backend);
     let cluster = backend.and_then(|BoundBackend { cluster, .. }| cluster.as_ref());
     let cluster = cluster.ok_or(OpaqueError::Unavailable("the service does not exist"))?;
     let permit = cluster
-        .connection()
+        .try_connection()
         .map_err(|_| OpaqueError::Unavailable("the maxConnections limit is reached"))?;
-    let limit = cluster.connect_timeout();
-    let mut tried = Tried::new();
-    let mut settled = false;
+    let timeout = cluster.connect_timeout();
+    let mut tried = TriedEndpoints::new();
+    let mut refreshed = false;
     loop {
         let lease = cluster
             .pick(Instant::now(), key, &tried)
             .ok_or(OpaqueError::Unavailable("the service has no endpoints"))?;
         let connected = lease
             .state
-            .kept
-            .connect(limit, || lease.connected(Instant::now()))
+            .data
+            .connect(timeout, || lease.record_connected(Instant::now()))
             .await;
-        report(cluster, &lease, &connected);
+        report_outcome(cluster, &lease, &connected);
         match connected {
             Ok(upstream) => {
-                let held = Held {
-                    _opened: lease.state.kept.load.opened(),
+                let guard = UpstreamGuard {
+                    _opened: lease.state.data.load.track_connection(),
                     lease,
                     _permit: permit,
                 };
-                return Ok(Connected { upstream, held });
+                return Ok(UpstreamConnection { upstream, guard });
             }
             // A refusal by policy is the same everywhere.
-            Err(error @ OpaqueError::Tunnel(TunnelError::Refused(_))) => return Err(error),
+            Err(error @ OpaqueError::Tunnel(TunnelError::Denied(_))) => return Err(error),
             Err(error) => {
-                outbound.shared.directory.doubt(&bound.listener.name);
+                outbound
+                    .shared
+                    .resolver
+                    .revalidate(&destination.listener.name);
                 tried.push(lease.state.clone());
-                if tried.len() >= TRIES || !cluster.has_other(&tried) {
-                    let asked = std::mem::replace(&mut settled, true);
-                    if asked || !outbound.has_news(bound, cluster, &tried).await {
+                if tried.len() >= MAX_ATTEMPTS || !cluster.has_other(&tried) {
+                    let already_refreshed = std::mem::replace(&mut refreshed, true);
+                    if already_refreshed
+                        || !outbound
+                            .refresh_endpoints(destination, cluster, &tried)
+                            .await
+                    {
                         return Err(error);
                     }
                 }
@@ -84,44 +91,48 @@ pub(super) async fn connect(
     }
 }
 
-fn report(cluster: &Cluster, lease: &Lease<Target>, connected: &Result<Stream, OpaqueError>) {
+fn report_outcome(
+    cluster: &ClusterBalancer,
+    lease: &EndpointLease<EndpointClient>,
+    connected: &Result<Stream, OpaqueError>,
+) {
     let now = Instant::now();
     if connected.is_err() {
-        lease.state.kept.load.unopened();
+        lease.state.data.load.connect_failed();
     }
     let outcome = match connected {
         Ok(_) => {
-            lease.answered(now);
-            Outcome::Success
+            lease.record_response(now);
+            AttemptOutcome::Success
         }
         // Its rules are not its health.
-        Err(OpaqueError::Tunnel(TunnelError::Refused(_))) => return lease.excuse(),
+        Err(OpaqueError::Tunnel(TunnelError::Denied(_))) => return lease.skip_recording(),
         Err(_) => {
-            lease.failed(now);
-            Outcome::GatewayFailure
+            lease.record_failure(now);
+            AttemptOutcome::GatewayFailure
         }
     };
     cluster.report(&lease.state, outcome, now);
 }
 
 /// Carries a connection until both sides have ended.
-pub(super) async fn carry(
+pub(super) async fn proxy_opaque(
     outbound: &Outbound,
-    bound: &Arc<Bound>,
+    destination: &Arc<Destination>,
     client: Stream,
-    connected: Connected,
+    connected: UpstreamConnection,
 ) {
-    let Connected { upstream, held } = connected;
+    let UpstreamConnection { upstream, guard } = connected;
     let tls = match upstream.transport() {
         Transport::Tunnel(_) | Transport::Tls(_) => "mesh",
         Transport::Tcp(_) => "none",
     };
     let open = outbound.shared.metrics.connection(&ConnectionLabels {
         direction: Direction::Outbound,
-        service: bound.service.to_string(),
+        service: destination.service.to_string(),
         protocol: "tcp",
         tls,
-        peer: held
+        peer: guard
             .lease
             .state
             .endpoint
@@ -132,34 +143,39 @@ pub(super) async fn carry(
     if let Err(error) = relay(
         client,
         upstream,
-        FirstLine::OVER,
+        FirstLine::DONE,
         &open.metrics,
         std::future::pending(),
     )
     .await
     {
-        tracing::debug!(%error, service = &*bound.service, "outbound connection failed");
+        tracing::debug!(%error, service = &*destination.service, "outbound connection failed");
     }
 }
 
 /// No endpoint could be reached: the client sees what it would have seen without a proxy.
-pub(super) fn refuse(outbound: &Outbound, bound: &Bound, mut client: Stream, error: &OpaqueError) {
-    if outbound.is_news(&bound.service) {
+pub(super) fn reject(
+    outbound: &Outbound,
+    destination: &Destination,
+    mut client: Stream,
+    error: &OpaqueError,
+) {
+    if outbound.should_log(&destination.service) {
         let error = describe(error);
         tracing::info!(
-            service = &*bound.service,
+            service = &*destination.service,
             "cannot connect to the service: {error}"
         );
     }
     outbound
         .shared
         .metrics
-        .error(Direction::Outbound, &bound.service, "connect");
+        .error(Direction::Outbound, &destination.service, "connect");
     client.reset();
 }
 
 /// Carries a connection to a destination outside the mesh.
-pub(super) async fn pass(shared: &Shared, client: TcpStream, upstream: TcpStream) {
+pub(super) async fn passthrough(shared: &WorkerContext, client: TcpStream, upstream: TcpStream) {
     let open = shared.metrics.connection(&ConnectionLabels {
         direction: Direction::Outbound,
         service: String::new(),
@@ -170,7 +186,7 @@ pub(super) async fn pass(shared: &Shared, client: TcpStream, upstream: TcpStream
     let relayed = relay(
         Stream::new(client),
         Stream::new(upstream),
-        FirstLine::OVER,
+        FirstLine::DONE,
         &open.metrics,
         std::future::pending(),
     );

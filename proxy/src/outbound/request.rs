@@ -1,16 +1,17 @@
 //! One request out: cleaned, routed, balanced, sent, tried again where that may help, its answer cleaned.
 
-use super::connection::Connection;
-use super::destination::{Bound, BoundBackend, Cluster, Tried};
-use super::mirror::{self, Mirror};
-use super::target::Target;
-use crate::balance::{EndpointState, Lease, Outcome, Permit};
+use super::connection::OutboundConnection;
+use super::destination::{BoundBackend, ClusterBalancer, Destination, TriedEndpoints};
+use super::mirror::{self, BoundMirror};
+use super::target::EndpointClient;
+use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease, EndpointState};
 use crate::http::{
-    Asked, Body, ClientIp, CrossOrigin, Failure, Login, Replay, Unserved, Upgrade, Waiting, Watch,
-    backoff, change, clean_response, forget_caller, forget_hops, grpc_status, is_gateway_error,
-    is_grpc, preflight, redirect, retriable_status, rewrite, select, worth_retrying,
+    Body, ClientIp, ConnectionAuth, CorsRequest, ExchangeError, Failure, PendingRequest,
+    ResponseGuard, ResponseStyle, RetryBody, Upgrade, apply_header_changes, backoff, grpc_status,
+    is_gateway_error, is_grpc, is_retriable_grpc_status, preflight, redirect, rewrite,
+    select_route, should_retry, strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
 };
-use crate::metrics::{Direction, Flight, RequestMetrics, is_failure};
+use crate::metrics::{Direction, InFlightGuard, RequestMetrics, is_grpc_server_error};
 use crate::snapshot::{DirectResponse, Forward, RetryPolicy, Route, RouteAction};
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST};
 use http::request::Parts;
@@ -21,118 +22,137 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Endpoints that one try is taken to, as long as the request never left.
-const ENDPOINTS: usize = 3;
+const MAX_FAILOVER_ENDPOINTS: usize = 3;
 
 /// A response, and the try that it answers.
-type Served = (Response<Body>, Try);
+type AttemptResponse = (Response<Body>, Attempt);
 /// The same, and what is given back once it has ended.
-type Answer = (Response<Body>, Try, Permit);
+type BackendResponse = (Response<Body>, Attempt, CircuitPermit);
 
 /// A request at an endpoint.
 #[derive(Debug)]
-pub(super) struct Try {
-    lease: Lease<Target>,
-    flight: Flight,
+pub(super) struct Attempt {
+    lease: EndpointLease<EndpointClient>,
+    in_flight: InFlightGuard,
 }
 
 /// Answers one request.
-pub(super) async fn answer(connection: &Connection, mut request: Request<Body>) -> Response<Body> {
+pub(super) async fn handle_request(
+    connection: &OutboundConnection,
+    mut request: Request<Body>,
+) -> Response<Body> {
     let started = Instant::now();
-    let asked = Asked::of(&request);
+    let style = ResponseStyle::from_request(&request);
     let errors = &connection.outbound.shared.metrics;
-    let Some(binding) = connection.binding_or_ask().await else {
+    let Some(binding) = connection.binding_or_resolve().await else {
         errors.error(Direction::Outbound, "", Failure::NoDestination.name());
-        let mut response = Failure::NoDestination.response(asked);
+        let mut response = Failure::NoDestination.response(style);
         // A service that is made again has another address, and only who connects anew asks for it.
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
         return response;
     };
-    let bound = &*binding.bound;
-    forget_hops(request.headers_mut());
+    let destination = &*binding.destination;
+    strip_hop_by_hop(request.headers_mut());
     // Only a proxy that has verified a peer may say who it is.
-    forget_caller(request.headers_mut());
+    strip_xfcc(request.headers_mut());
     if let Some(address) = connection.distinct_address {
         request.extensions_mut().insert(ClientIp(address));
     }
-    let (metrics, failure) = match lead(connection, bound, request, asked, started).await {
-        Ok(response) => return response,
-        Err(failed) => failed,
-    };
-    errors.error(Direction::Outbound, &bound.service, failure.name());
-    let response = failure.response(asked);
-    let watch = Watch::new(metrics.clone(), &response, asked.grpc, started);
-    response.map(|body| body.watched(watch))
+    let (metrics, failure) =
+        match route_request(connection, destination, request, style, started).await {
+            Ok(response) => return response,
+            Err(failed) => failed,
+        };
+    errors.error(Direction::Outbound, &destination.service, failure.name());
+    let response = failure.response(style);
+    let guard = ResponseGuard::new(metrics.clone(), &response, style.is_grpc, started);
+    response.map(|body| body.with_guard(guard))
 }
 
 /// Follows the route that the request takes. A failure comes with the counters that it belongs to.
-async fn lead<'a>(
-    connection: &Connection,
-    bound: &'a Bound,
+async fn route_request<'a>(
+    connection: &OutboundConnection,
+    destination: &'a Destination,
     request: Request<Body>,
-    asked: Asked,
+    style: ResponseStyle,
     started: Instant,
 ) -> Result<Response<Body>, (&'a Arc<RequestMetrics>, Failure)> {
-    let unrouted = &bound.unrouted;
-    let routes = bound.routes.as_ref().ok_or((unrouted, Failure::NoRoute))?;
+    let unrouted = &destination.unrouted;
+    let routes = destination
+        .routes
+        .as_ref()
+        .ok_or((unrouted, Failure::NoRoute))?;
     let (parts, body) = request.into_parts();
-    let place = select(&routes.routes.routes, &parts).ok_or((unrouted, Failure::NoRoute))?;
-    let route = &routes.routes.routes[place];
-    let crossing = CrossOrigin::of(route.cors.as_deref(), &parts.headers);
-    let own = |response| asked.fit(local(unrouted, route, crossing.as_ref(), response, started));
+    let route_index =
+        select_route(&routes.routes.routes, &parts).ok_or((unrouted, Failure::NoRoute))?;
+    let route = &routes.routes.routes[route_index];
+    let cors = CorsRequest::from_headers(route.cors.as_deref(), &parts.headers);
+    let local_reply = |response| {
+        style.apply(finish_local_reply(
+            unrouted,
+            route,
+            cors.as_ref(),
+            response,
+            started,
+        ))
+    };
     if let Some(response) = preflight(route.cors.as_deref(), &parts) {
-        return Ok(own(response));
+        return Ok(local_reply(response));
     }
     let forward = match &route.action {
         RouteAction::Forward(forward) => forward,
         RouteAction::Redirect(to) => {
-            return Ok(own(redirect(&parts, &route.matches.path, to)));
+            return Ok(local_reply(redirect(&parts, &route.matches.path, to)));
         }
         // This is how the controller configures a rule that cannot be used.
         RouteAction::Respond(direct) if direct.status.is_server_error() => {
             return Err((unrouted, Failure::InvalidRoute(direct.status)));
         }
         RouteAction::Respond(direct) => {
-            return Ok(own(respond(direct)));
+            return Ok(local_reply(direct_response(direct)));
         }
     };
-    let (number, backend) = routes
-        .backend(place, parts.extensions.get::<Login>())
+    let (backend_index, backend) = routes
+        .backend(route_index, parts.extensions.get::<ConnectionAuth>())
         .ok_or((unrouted, Failure::NoBackend))?;
-    let call = Call {
+    let routed = RoutedRequest {
         connection,
-        bound,
+        destination,
         route,
         forward,
-        number,
+        backend_index,
         backend,
-        mirrors: routes.mirrors(place),
+        mirrors: routes.mirrors(route_index),
         deadline: forward.timeout.map(|timeout| started + timeout),
     };
     let upgrade = parts.extensions.get::<Upgrade>().cloned();
-    let waiting = Waiting::new(&backend.requests, asked.grpc, started);
-    let answered = call.run(parts, body).await;
-    waiting.answered();
-    let (mut response, Try { lease, flight }, permit) =
-        answered.map_err(|failure| (&backend.requests, failure))?;
+    let pending = PendingRequest::new(&backend.requests, style.is_grpc, started);
+    let result = routed.run(parts, body).await;
+    pending.disarm();
+    let (mut response, Attempt { lease, in_flight }, permit) =
+        result.map_err(|failure| (&backend.requests, failure))?;
     // A WebSocket has no end that could be in time, only a beginning.
-    let begun = upgrade.is_some_and(|upgrade| upgrade.begins(response.status()));
-    let deadline = call.deadline.filter(|_| !begun);
-    clean_response(&mut response);
+    let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
+    let deadline = routed.deadline.filter(|_| !is_upgraded);
+    strip_response_hop_by_hop(&mut response);
     let headers = response.headers_mut();
-    change(headers, &forward.backends.backends[number].response_headers);
-    change(headers, &route.response_headers);
-    if let Some(crossing) = &crossing {
-        crossing.tell(headers);
+    apply_header_changes(
+        headers,
+        &forward.backends.backends[backend_index].response_headers,
+    );
+    apply_header_changes(headers, &route.response_headers);
+    if let Some(cors) = &cors {
+        cors.add_headers(headers);
     }
-    let watch = Watch::new(backend.requests.clone(), &response, asked.grpc, started)
-        .until(deadline)
-        .counting(flight)
-        .holding((lease, permit));
-    Ok(response.map(|body| body.watched(watch)))
+    let guard = ResponseGuard::new(backend.requests.clone(), &response, style.is_grpc, started)
+        .with_deadline(deadline)
+        .with_in_flight(in_flight)
+        .with_resources((lease, permit));
+    Ok(response.map(|body| body.with_guard(guard)))
 }
 
-fn respond(direct: &DirectResponse) -> Response<Body> {
+fn direct_response(direct: &DirectResponse) -> Response<Body> {
     let length = HeaderValue::from(direct.body.len());
     let mut response = Response::new(Body::full(direct.body.clone()));
     if !direct.body.is_empty() {
@@ -143,68 +163,68 @@ fn respond(direct: &DirectResponse) -> Response<Body> {
 }
 
 /// An answer that the route itself is.
-fn local(
+fn finish_local_reply(
     metrics: &Arc<RequestMetrics>,
     route: &Route,
-    crossing: Option<&CrossOrigin<'_>>,
+    cors: Option<&CorsRequest<'_>>,
     mut response: Response<Body>,
     started: Instant,
 ) -> Response<Body> {
-    change(response.headers_mut(), &route.response_headers);
-    if let Some(crossing) = crossing {
-        crossing.tell(response.headers_mut());
+    apply_header_changes(response.headers_mut(), &route.response_headers);
+    if let Some(cors) = cors {
+        cors.add_headers(response.headers_mut());
     }
-    let watch = Watch::new(metrics.clone(), &response, false, started);
-    response.map(|body| body.watched(watch))
+    let guard = ResponseGuard::new(metrics.clone(), &response, false, started);
+    response.map(|body| body.with_guard(guard))
 }
 
 /// A request on its way to a backend.
-struct Call<'a> {
-    connection: &'a Connection,
-    bound: &'a Bound,
+struct RoutedRequest<'a> {
+    connection: &'a OutboundConnection,
+    destination: &'a Destination,
     route: &'a Route,
     forward: &'a Forward,
-    number: usize,
+    backend_index: usize,
     backend: &'a BoundBackend,
-    mirrors: &'a [Mirror],
+    mirrors: &'a [BoundMirror],
     deadline: Option<Instant>,
 }
 
-impl Call<'_> {
-    async fn run(&self, mut parts: Parts, body: Body) -> Result<Answer, Failure> {
+impl RoutedRequest<'_> {
+    async fn run(&self, mut parts: Parts, body: Body) -> Result<BackendResponse, Failure> {
         let cluster = self.backend.cluster.as_deref().ok_or(Failure::NoBackend)?;
-        let permit = cluster.request().map_err(|_| {
-            self.backend.load.dropped();
+        let permit = cluster.try_request().map_err(|_| {
+            self.backend.load.record_drop();
             Failure::Overloaded
         })?;
-        let key = cluster.key(self.connection.client, &parts);
-        self.alter(&mut parts)?;
-        let (service, copied) = (&self.bound.service, self.mirrors);
-        let body = mirror::copy(self.connection, service, copied, &parts, body);
-        let trying = async {
-            let origin = Origin::new(parts, body);
-            let served = self.tries(cluster, &origin, key).await;
-            if let Err(Failure::NoEndpoint) = served {
+        let key = cluster.hash_key(self.connection.client_hash, &parts);
+        self.apply_filters(&mut parts)?;
+        let (service, mirrors) = (&self.destination.service, self.mirrors);
+        let body = mirror::mirror_request(self.connection, service, mirrors, &parts, body);
+        let sending = async {
+            let original = ReplayableRequest::new(parts, body);
+            let attempted = self.send_with_retries(cluster, &original, key).await;
+            if let Err(Failure::NoEndpoint) = attempted {
                 // None that could count it.
-                self.backend.load.dropped();
+                self.backend.load.record_drop();
             }
-            origin.forget();
-            served
+            original.release();
+            attempted
         };
-        let (response, served) = match self.deadline {
-            None => trying.await?,
-            Some(deadline) => tokio::time::timeout_at(deadline, trying)
+        let (response, attempted) = match self.deadline {
+            None => sending.await?,
+            Some(deadline) => tokio::time::timeout_at(deadline, sending)
                 .await
                 .map_err(|_| Failure::Timeout)??,
         };
-        Ok((response, served, permit))
+        Ok((response, attempted, permit))
     }
 
     /// What the route changes of the request.
-    fn alter(&self, parts: &mut Parts) -> Result<(), Failure> {
-        if let Some(how) = &self.forward.rewrite {
-            parts.uri =
-                rewrite(&parts.uri, &self.route.matches.path, how).ok_or(Failure::BadRequest)?;
+    fn apply_filters(&self, parts: &mut Parts) -> Result<(), Failure> {
+        if let Some(path_rewrite) = &self.forward.rewrite {
+            parts.uri = rewrite(&parts.uri, &self.route.matches.path, path_rewrite)
+                .ok_or(Failure::BadRequest)?;
         }
         if let Some(host) = &self.forward.host {
             if parts.uri.authority().is_some() {
@@ -214,189 +234,205 @@ impl Call<'_> {
                 parts.headers.insert(HOST, host.clone());
             }
         }
-        change(&mut parts.headers, &self.route.request_headers);
-        change(
+        apply_header_changes(&mut parts.headers, &self.route.request_headers);
+        apply_header_changes(
             &mut parts.headers,
-            &self.forward.backends.backends[self.number].request_headers,
+            &self.forward.backends.backends[self.backend_index].request_headers,
         );
         Ok(())
     }
 
-    async fn tries(&self, cluster: &Cluster, origin: &Origin, key: u64) -> Result<Served, Failure> {
+    async fn send_with_retries(
+        &self,
+        cluster: &ClusterBalancer,
+        original: &ReplayableRequest,
+        key: u64,
+    ) -> Result<AttemptResponse, Failure> {
         let policy = &self.forward.retry;
         // What follows an upgrade is a conversation: whoever has looked at it is not asked again, and has its time.
-        let upgrade = origin.upgrades();
+        let upgrade = original.is_upgrade();
         // A client that has logged in is known to one endpoint alone, and no ticket of Kerberos' is taken twice.
-        let once = upgrade || origin.parts.extensions.get::<Login>().is_some();
-        let limit = match once || (policy.safe_only && !origin.parts.method.is_safe()) {
+        let no_retry = upgrade || original.parts.extensions.get::<ConnectionAuth>().is_some();
+        let max_retries = match no_retry || (policy.safe_only && !original.parts.method.is_safe()) {
             true => 0,
-            false => policy.limit,
+            false => policy.max_retries,
         };
-        let time = policy.per_try_timeout.filter(|_| !upgrade);
-        let mut tried = Tried::new();
-        let mut number = 0;
+        let per_try_timeout = policy.per_try_timeout.filter(|_| !upgrade);
+        let mut tried = TriedEndpoints::new();
+        let mut retries = 0;
         let mut permit = None;
-        let mut request = origin.request();
+        let mut request = original.request();
         loop {
             let limits = AttemptLimits {
-                timeout: time,
-                may_fail_over: number < limit && worth_retrying::<()>(policy, &Err(Failure::Reset)),
+                timeout: per_try_timeout,
+                may_fail_over: retries < max_retries
+                    && should_retry::<()>(policy, &Err(Failure::Reset)),
             };
-            let reaching = self.reach(cluster, request, origin, key, &mut tried, limits);
-            let (mut result, served) = reaching.await?;
-            let again =
-                worth_retrying(policy, &result) || (limit > 0 && fails_behind(policy, &mut result));
-            if number > 0 && !again && result.as_ref().is_ok_and(succeeds) {
-                self.count("succeeded");
+            let sending =
+                self.send_with_failover(cluster, request, original, key, &mut tried, limits);
+            let (mut result, attempted) = sending.await?;
+            let retriable = should_retry(policy, &result)
+                || (max_retries > 0 && has_retriable_trailers(policy, &mut result));
+            if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
+                self.count_retry("succeeded");
             }
             // Also without the budget's last permit: an earlier retry of this request has ended.
             drop(permit.take());
-            let is_late = self.deadline.is_some_and(|end| end <= Instant::now());
-            if number >= limit || is_late || !again {
-                return Ok((result?, served));
+            let timed_out = self
+                .deadline
+                .is_some_and(|deadline| deadline <= Instant::now());
+            if retries >= max_retries || timed_out || !retriable {
+                return Ok((result?, attempted));
             }
-            if !origin.is_whole() {
-                self.count("body_too_large");
-                return Ok((result?, served));
+            if !original.is_replayable() {
+                self.count_retry("body_too_large");
+                return Ok((result?, attempted));
             }
-            permit = cluster.retry();
+            permit = cluster.try_retry();
             if permit.is_none() {
-                self.count("refused_by_budget");
-                return Ok((result?, served));
+                self.count_retry("refused_by_budget");
+                return Ok((result?, attempted));
             }
-            self.count("sent");
-            number += 1;
-            tried.push(served.lease.state.clone());
-            drop((result, served));
+            self.count_retry("sent");
+            retries += 1;
+            tried.push(attempted.lease.state.clone());
+            drop((result, attempted));
             // Before the pause: this try's body would go on meanwhile, and outgrow what is kept.
-            request = origin.request();
-            tokio::time::sleep(backoff(policy, number, rand::random())).await;
+            request = original.request();
+            tokio::time::sleep(backoff(policy, retries, rand::random())).await;
         }
     }
 
     /// One try. A request that never left, or that was refused unseen, goes to another endpoint, whether it may be tried again or
     /// not. Where there is no other, one that was left unseen goes there once more: only its connection has come to its end. The outer
     /// error: there is no endpoint.
-    async fn reach(
+    async fn send_with_failover(
         &self,
-        cluster: &Cluster,
+        cluster: &ClusterBalancer,
         mut request: Request<Body>,
-        origin: &Origin,
+        original: &ReplayableRequest,
         key: u64,
-        tried: &mut Tried,
+        tried: &mut TriedEndpoints,
         limits: AttemptLimits,
-    ) -> Result<(Result<Response<Body>, Failure>, Try), Failure> {
+    ) -> Result<(Result<Response<Body>, Failure>, Attempt), Failure> {
         let outbound = &self.connection.outbound;
         // The endpoint that had the request when its time was over is told from the others.
-        let rest = |until: Instant| until.saturating_duration_since(Instant::now());
-        let login = origin.parts.extensions.get::<Login>();
-        let mut left = ENDPOINTS;
-        let (mut repeated, mut settled) = (false, false);
+        let time_until = |until: Instant| until.saturating_duration_since(Instant::now());
+        let auth = original.parts.extensions.get::<ConnectionAuth>();
+        let mut remaining = MAX_FAILOVER_ENDPOINTS;
+        let (mut resent, mut refreshed) = (false, false);
         loop {
             let limits = AttemptLimits {
                 timeout: limits
                     .timeout
                     .into_iter()
-                    .chain(self.deadline.map(rest))
+                    .chain(self.deadline.map(time_until))
                     .min(),
                 ..limits
             };
-            let lease = pick(cluster, login, key, tried).ok_or(Failure::NoEndpoint)?;
-            let trying = attempt(cluster, lease, request, login, limits, Some(origin));
-            let (result, served) = trying.await;
+            let lease = pick_endpoint(cluster, auth, key, tried).ok_or(Failure::NoEndpoint)?;
+            let sending = send_attempt(cluster, lease, request, auth, limits, Some(original));
+            let (result, attempted) = sending.await;
             let result = match result {
-                Err(Unserved::Failed(failure))
-                    if failure.may_be_sent_again() && origin.is_whole() =>
+                Err(ExchangeError::Failed(failure))
+                    if failure.is_safe_to_retry() && original.is_replayable() =>
                 {
-                    let again = Box::new(origin.request());
-                    Err(Unserved::Unsent(again, failure))
+                    let unsent = Box::new(original.request());
+                    Err(ExchangeError::Unsent(unsent, failure))
                 }
                 result => result,
             };
             match result {
-                Err(Unserved::Unsent(again, failure)) if failure.of_endpoint() => {
-                    outbound.shared.directory.doubt(&self.bound.listener.name);
-                    tried.push(served.lease.state.clone());
-                    left -= 1;
-                    if left == 0 || !cluster.has_other(tried) {
-                        let once_more = failure == Failure::Unseen && !repeated;
-                        repeated |= once_more;
-                        if !once_more {
-                            let asked = std::mem::replace(&mut settled, true);
-                            if asked || !outbound.has_news(self.bound, cluster, tried).await {
-                                return Ok((Err(failure), served));
+                Err(ExchangeError::Unsent(unsent, failure)) if failure.is_endpoint_failure() => {
+                    outbound
+                        .shared
+                        .resolver
+                        .revalidate(&self.destination.listener.name);
+                    tried.push(attempted.lease.state.clone());
+                    remaining -= 1;
+                    if remaining == 0 || !cluster.has_other(tried) {
+                        let resend = failure == Failure::Unprocessed && !resent;
+                        resent |= resend;
+                        if !resend {
+                            let already_refreshed = std::mem::replace(&mut refreshed, true);
+                            if already_refreshed
+                                || !outbound
+                                    .refresh_endpoints(self.destination, cluster, tried)
+                                    .await
+                            {
+                                return Ok((Err(failure), attempted));
                             }
                         }
-                        left = ENDPOINTS;
+                        remaining = MAX_FAILOVER_ENDPOINTS;
                     }
-                    request = *again;
+                    request = *unsent;
                 }
-                result => return Ok((result.map_err(|unserved| unserved.failure()), served)),
+                result => return Ok((result.map_err(|error| error.failure()), attempted)),
             }
         }
     }
 
-    fn count(&self, outcome: &'static str) {
+    fn count_retry(&self, outcome: &'static str) {
         self.connection
             .outbound
             .shared
             .metrics
-            .retries(&self.bound.service, outcome)
+            .retries(&self.destination.service, outcome)
             .inc();
     }
 }
 
 /// A request that can be sent as often as somebody has to be asked anew, while its body is small.
-pub(super) struct Origin {
+pub(super) struct ReplayableRequest {
     parts: Parts,
     /// None: it has no body.
-    body: Option<Replay>,
+    body: Option<RetryBody>,
 }
 
-impl Origin {
+impl ReplayableRequest {
     fn new(parts: Parts, body: Body) -> Self {
-        let body = (!body.is_end_stream()).then(|| Replay::new(body));
+        let body = (!body.is_end_stream()).then(|| RetryBody::new(body));
         Self { parts, body }
     }
 
     fn request(&self) -> Request<Body> {
-        let body = self.body.as_ref().map_or_else(Body::empty, Replay::body);
+        let body = self.body.as_ref().map_or_else(Body::empty, RetryBody::body);
         Request::from_parts(self.parts.clone(), body)
     }
 
     /// Whether it is to become something else.
-    fn upgrades(&self) -> bool {
+    fn is_upgrade(&self) -> bool {
         self.parts.extensions.get::<Upgrade>().is_some()
     }
 
     /// Whether its client has sent all of it. What follows an upgrade is no part of it.
-    fn has_arrived(&self) -> bool {
-        self.upgrades() || self.body.as_ref().is_none_or(Replay::arrived)
+    fn is_fully_received(&self) -> bool {
+        self.is_upgrade() || self.body.as_ref().is_none_or(RetryBody::is_fully_received)
     }
 
     /// Whether it can be sent from its beginning once more.
-    fn is_whole(&self) -> bool {
-        self.body.as_ref().is_none_or(Replay::repeatable)
+    fn is_replayable(&self) -> bool {
+        self.body.as_ref().is_none_or(RetryBody::is_replayable)
     }
 
     /// It has its answer: what still comes of a body that goes on, as gRPC's streams do, is not kept.
-    fn forget(&self) {
+    fn release(&self) {
         if let Some(body) = &self.body {
-            body.forget();
+            body.release();
         }
     }
 }
 
 /// The endpoint that gets a request: the one where its client has logged in, if there is one.
-fn pick(
-    cluster: &Cluster,
-    login: Option<&Login>,
+fn pick_endpoint(
+    cluster: &ClusterBalancer,
+    auth: Option<&ConnectionAuth>,
     key: u64,
-    tried: &[Arc<EndpointState<Target>>],
-) -> Option<Lease<Target>> {
-    let known = login.and_then(|login| cluster.find(|target| target.holds(login)));
-    match known {
-        Some(endpoint) => Some(Lease::new(endpoint, Instant::now())),
+    tried: &[Arc<EndpointState<EndpointClient>>],
+) -> Option<EndpointLease<EndpointClient>> {
+    let pinned = auth.and_then(|auth| cluster.find(|target| target.has_pinned_connection(auth)));
+    match pinned {
+        Some(endpoint) => Some(EndpointLease::new(endpoint, Instant::now())),
         None => cluster.pick(Instant::now(), key, tried),
     }
 }
@@ -412,99 +448,103 @@ pub(super) struct AttemptLimits {
 
 /// Sends a request to one endpoint. `login` is the one that it is marked with. `origin` is `None`
 /// for a mirrored request.
-pub(super) async fn attempt(
-    cluster: &Cluster,
-    lease: Lease<Target>,
+pub(super) async fn send_attempt(
+    cluster: &ClusterBalancer,
+    lease: EndpointLease<EndpointClient>,
     request: Request<Body>,
-    login: Option<&Login>,
+    auth: Option<&ConnectionAuth>,
     limits: AttemptLimits,
-    origin: Option<&Origin>,
-) -> (Result<Response<Body>, Unserved>, Try) {
-    let mut flight = Flight::begin(&lease.state.kept.load, Instant::now());
+    original: Option<&ReplayableRequest>,
+) -> (Result<Response<Body>, ExchangeError>, Attempt) {
+    let mut in_flight = InFlightGuard::begin(&lease.state.data.load, Instant::now());
     let queue = || {
-        let permit = cluster.pending().map_err(|_| Failure::Overloaded)?;
-        Ok(Connecting {
+        let permit = cluster.try_pending().map_err(|_| Failure::Overloaded)?;
+        Ok(ConnectingGuard {
             lease: &lease,
             _permit: permit,
         })
     };
     let may_fail_over = || {
         limits.may_fail_over
-            && origin.is_some_and(Origin::is_whole)
+            && original.is_some_and(ReplayableRequest::is_replayable)
             && cluster.has_other(std::slice::from_ref(&lease.state))
     };
-    let (target, connect_limit) = (&lease.state.kept, cluster.connect_timeout());
-    let sending = target.exchange(request, login, connect_limit, queue, may_fail_over);
+    let (target, connect_timeout) = (&lease.state.data, cluster.connect_timeout());
+    let sending = target.exchange(request, auth, connect_timeout, queue, may_fail_over);
     let result = match limits.timeout {
         None => sending.await,
-        Some(limit) => match tokio::time::timeout(limit, sending).await {
+        Some(timeout) => match tokio::time::timeout(timeout, sending).await {
             Ok(result) => result,
             Err(_) => Err(Failure::Timeout.into()),
         },
     };
-    let is_late = matches!(&result, Err(Unserved::Failed(Failure::Timeout)));
-    if is_late && !origin.is_none_or(Origin::has_arrived) {
+    let timed_out = matches!(&result, Err(ExchangeError::Failed(Failure::Timeout)));
+    if timed_out && !original.is_none_or(ReplayableRequest::is_fully_received) {
         // Its client was slow, and not who waited for the rest of it.
-        lease.excuse();
-    } else if let Some(outcome) = outcome(&result) {
+        lease.skip_recording();
+    } else if let Some(outcome) = classify_outcome(&result) {
         let now = Instant::now();
         match &result {
-            Ok(_) => lease.answered(now),
-            Err(_) => lease.failed(now),
+            Ok(_) => lease.record_response(now),
+            Err(_) => lease.record_failure(now),
         }
         cluster.report(&lease.state, outcome, now);
     }
     if let Ok(response) = &result {
-        flight.answered(Instant::now(), succeeds(response));
+        in_flight.on_response(Instant::now(), is_success(response));
     }
-    (result, Try { lease, flight })
+    (result, Attempt { lease, in_flight })
 }
 
 /// A request that waits for a connection.
-struct Connecting<'a> {
-    lease: &'a Lease<Target>,
-    _permit: Permit,
+struct ConnectingGuard<'a> {
+    lease: &'a EndpointLease<EndpointClient>,
+    _permit: CircuitPermit,
 }
 
-impl Drop for Connecting<'_> {
+impl Drop for ConnectingGuard<'_> {
     fn drop(&mut self) {
-        self.lease.connected(Instant::now());
+        self.lease.record_connected(Instant::now());
     }
 }
 
 /// Whether the head of an answer tells of no failure of the server's. A gRPC call that fails at once has its status there, behind a 200.
-fn succeeds(response: &Response<Body>) -> bool {
-    !response.status().is_server_error() && !grpc_status(response.headers()).is_some_and(is_failure)
+fn is_success(response: &Response<Body>) -> bool {
+    !response.status().is_server_error()
+        && !grpc_status(response.headers()).is_some_and(is_grpc_server_error)
 }
 
 /// Whether a gRPC call is worth another try that has ended without a message. Servers with headers of their own put its status behind them.
-fn fails_behind(policy: &RetryPolicy, result: &mut Result<Response<Body>, Failure>) -> bool {
+fn has_retriable_trailers(
+    policy: &RetryPolicy,
+    result: &mut Result<Response<Body>, Failure>,
+) -> bool {
     let trailers = match result {
-        Ok(answer) if is_grpc(answer.headers()) => answer.body_mut().trailers_at_once(),
+        Ok(response) if is_grpc(response.headers()) => response.body_mut().peek_trailers(),
         _ => None,
     };
     let status = trailers.and_then(grpc_status);
-    status.is_some_and(|status| retriable_status(&policy.on, status))
+    status.is_some_and(|status| is_retriable_grpc_status(&policy.on, status))
 }
 
 /// What a try says of its endpoint. None: nothing, as the proxy's own limits ended it. A gRPC status in the headers counts as the HTTP status that it
 /// stands for, as in Envoy.
-fn outcome(result: &Result<Response<Body>, Unserved>) -> Option<Outcome> {
+fn classify_outcome(result: &Result<Response<Body>, ExchangeError>) -> Option<AttemptOutcome> {
     let response = match result {
         Ok(response) => response,
-        Err(unserved) => {
-            let blamed = unserved.failure().of_endpoint();
-            return blamed.then_some(Outcome::GatewayFailure);
+        Err(error) => {
+            let blamed = error.failure().is_endpoint_failure();
+            return blamed.then_some(AttemptOutcome::GatewayFailure);
         }
     };
     // DEADLINE_EXCEEDED is 504, UNAVAILABLE 503.
     let gateway = matches!(grpc_status(response.headers()), Some(4 | 14));
     Some(if gateway || is_gateway_error(response.status()) {
-        Outcome::GatewayFailure
-    } else if succeeds(response) {
-        Outcome::Success
+        AttemptOutcome::GatewayFailure
+    } else if is_success(response) {
+        AttemptOutcome::Success
     } else {
-        Outcome::ServerError
+        AttemptOutcome::ServerError
     })
 }
 
@@ -520,18 +560,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_fails_speaks_against_its_endpoint_though_its_status_is_200() {
-        let check = |status: u16, grpc: &str, expected: Outcome| {
+    fn grpc_error_in_a_200_counts_against_the_endpoint() {
+        let check = |status: u16, grpc: &str, expected: AttemptOutcome| {
             let response = Response::builder().status(status);
             let response = response.header("grpc-status", grpc).body(Body::empty());
-            let found = outcome(&Ok(response.unwrap()));
-            assert_eq!(found, Some(expected), "{status}, {grpc}");
+            let actual = classify_outcome(&Ok(response.unwrap()));
+            assert_eq!(actual, Some(expected), "{status}, {grpc}");
         };
-        check(200, "0", Outcome::Success);
-        check(200, "5", Outcome::Success);
-        check(200, "13", Outcome::ServerError);
-        check(200, "14", Outcome::GatewayFailure);
-        check(500, "0", Outcome::ServerError);
-        check(502, "0", Outcome::GatewayFailure);
+        check(200, "0", AttemptOutcome::Success);
+        check(200, "5", AttemptOutcome::Success);
+        check(200, "13", AttemptOutcome::ServerError);
+        check(200, "14", AttemptOutcome::GatewayFailure);
+        check(500, "0", AttemptOutcome::ServerError);
+        check(502, "0", AttemptOutcome::GatewayFailure);
     }
 }

@@ -1,13 +1,15 @@
 //! What is kept with an endpoint: the way to it.
 
-use crate::http::{Application, Body, Failure, Login, TunnelError, Unserved, exchange, tunnel};
-use crate::metrics::Load;
+use crate::http::{
+    Body, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange, tunnel,
+};
+use crate::metrics::LocalityLoad;
 use crate::net::{ConnectError, Dialer};
-use crate::shared::Shared;
-use crate::snapshot::{Endpoint, MeshForm};
+use crate::shared::WorkerContext;
+use crate::snapshot::{Endpoint, MeshProtocol};
 use crate::tcp::Stream;
-use crate::tls::Form;
-use crate::transport::{DialError, Peer, Secured};
+use crate::tls::Alpn;
+use crate::transport::{DialError, Http2Pool, MtlsConnector};
 use http::{HeaderValue, Request, Response};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,32 +17,32 @@ use tokio_rustls::TlsStream;
 
 /// One endpoint: the way to it, and where calls to it are counted.
 #[derive(Debug)]
-pub(super) struct Target {
-    way: Way,
+pub(super) struct EndpointClient {
+    transport: EndpointTransport,
     /// Of the locality that the endpoint had when it came.
-    pub(super) load: Arc<Load>,
+    pub(super) load: Arc<LocalityLoad>,
 }
 
 /// The way to one endpoint.
 #[derive(Debug)]
-enum Way {
+enum EndpointTransport {
     /// By `maille/1`. Never in plain text.
     Mesh {
-        peer: Arc<Peer>,
+        peer: Arc<Http2Pool>,
         /// `maille-port`.
         port: HeaderValue,
         tasks: crate::supervise::Tasks,
         /// For clients that log in. Few endpoints have any.
-        logins: OnceLock<Arc<Application>>,
+        pinned_client: OnceLock<Arc<HttpClient>>,
     },
     /// Over mutual TLS in the application's own protocol: an Envoy, or a gRPC program. One TLS connection is one opaque
     /// connection.
-    Foreign {
-        application: Arc<Application>,
-        opaque: Box<Secured>,
+    Interop {
+        client: Arc<HttpClient>,
+        opaque: Box<MtlsConnector>,
     },
     /// In plain text, as it is not in the mesh.
-    Plain(Arc<Application>),
+    Plain(Arc<HttpClient>),
 }
 
 /// Why there is no opaque connection to an endpoint.
@@ -58,15 +60,15 @@ pub(super) enum OpaqueError {
     Unavailable(&'static str),
 }
 
-impl Target {
+impl EndpointClient {
     pub(super) fn new(
         endpoint: &Endpoint,
-        connect_limit: Duration,
-        shared: &Shared,
-        load: Arc<Load>,
+        connect_timeout: Duration,
+        shared: &WorkerContext,
+        load: Arc<LocalityLoad>,
     ) -> Self {
         Self {
-            way: Way::new(endpoint, connect_limit, shared),
+            transport: EndpointTransport::new(endpoint, connect_timeout, shared),
             load,
         }
     }
@@ -76,90 +78,93 @@ impl Target {
     pub(super) async fn exchange<Q>(
         &self,
         request: Request<Body>,
-        login: Option<&Login>,
-        limit: Duration,
+        auth: Option<&ConnectionAuth>,
+        timeout: Duration,
         queue: impl Fn() -> Result<Q, Failure>,
         may_fail_over: impl Fn() -> bool,
-    ) -> Result<Response<Body>, Unserved> {
-        match &self.way {
-            Way::Mesh {
+    ) -> Result<Response<Body>, ExchangeError> {
+        match &self.transport {
+            EndpointTransport::Mesh {
                 peer,
                 port,
                 tasks,
-                logins,
+                pinned_client,
             } => {
-                if login.is_none() {
+                if auth.is_none() {
                     let port = Some(port);
-                    return exchange(peer, limit, tasks, port, request, queue, may_fail_over).await;
+                    return exchange(peer, timeout, tasks, port, request, queue, may_fail_over)
+                        .await;
                 }
                 // The peer's proxy knows of no two streams that they are one client's. A tunnel is to it a client's connection.
-                let application = logins.get_or_init(|| {
+                let client = pinned_client.get_or_init(|| {
                     let (peer, port) = (peer.clone(), port.clone());
-                    Arc::new(Application::tunnelled(peer, port, limit, tasks.clone()))
+                    Arc::new(HttpClient::tunnelled(peer, port, timeout, tasks.clone()))
                 });
-                application.exchange(request, queue).await
+                client.exchange(request, queue).await
             }
-            Way::Foreign { application, .. } | Way::Plain(application) => {
-                application.exchange(request, queue).await
+            EndpointTransport::Interop { client, .. } | EndpointTransport::Plain(client) => {
+                client.exchange(request, queue).await
             }
         }
     }
 
     /// Whether it has the connection on which a client has logged in.
-    pub(super) fn holds(&self, login: &Login) -> bool {
-        let application = match &self.way {
-            Way::Mesh { logins, .. } => logins.get(),
-            Way::Foreign { application, .. } | Way::Plain(application) => Some(application),
+    pub(super) fn has_pinned_connection(&self, auth: &ConnectionAuth) -> bool {
+        let client = match &self.transport {
+            EndpointTransport::Mesh { pinned_client, .. } => pinned_client.get(),
+            EndpointTransport::Interop { client, .. } | EndpointTransport::Plain(client) => {
+                Some(client)
+            }
         };
-        application.is_some_and(|application| application.has_connection_of(login))
+        client.is_some_and(|client| client.has_pinned_connection(auth))
     }
 
     /// Opens an opaque connection. `connected` is called when there is one to the proxy of a meshed endpoint.
     pub(super) async fn connect(
         &self,
-        limit: Duration,
-        connected: impl FnOnce(),
+        timeout: Duration,
+        on_connected: impl FnOnce(),
     ) -> Result<Stream, OpaqueError> {
-        match &self.way {
-            Way::Plain(application) => Ok(Stream::new(application.connect().await?)),
-            Way::Foreign { opaque, .. } => {
-                let (tls, _) = opaque.dial(limit).await?;
-                connected();
+        match &self.transport {
+            EndpointTransport::Plain(client) => Ok(Stream::new(client.connect().await?)),
+            EndpointTransport::Interop { opaque, .. } => {
+                let (tls, _) = opaque.dial(timeout).await?;
+                on_connected();
                 Ok(Stream::new(TlsStream::Client(tls)))
             }
-            Way::Mesh { peer, port, .. } => {
-                let opened = tunnel(peer, port, limit, connected).await?;
+            EndpointTransport::Mesh { peer, port, .. } => {
+                let opened = tunnel(peer, port, timeout, on_connected).await?;
                 Ok(Stream::new(opened))
             }
         }
     }
 }
 
-impl Way {
-    fn new(endpoint: &Endpoint, connect_limit: Duration, shared: &Shared) -> Self {
+impl EndpointTransport {
+    fn new(endpoint: &Endpoint, connect_timeout: Duration, shared: &WorkerContext) -> Self {
         let (tasks, metrics) = (shared.tasks.clone(), shared.metrics.clone());
         let Some(address) = &endpoint.mesh else {
             let dialer = Dialer::new(vec![endpoint.address]);
-            let application = Application::new(dialer, connect_limit, shared.limits, tasks);
-            return Self::Plain(Arc::new(application));
+            let client = HttpClient::new(dialer, connect_timeout, shared.limits, tasks);
+            return Self::Plain(Arc::new(client));
         };
-        let way = |form| {
-            let (mesh, metrics) = (shared.mesh.clone(), metrics.clone());
-            Secured::new(endpoint.address, address, form, mesh, metrics)
+        let connector = |alpn| {
+            let (tls_context, metrics) = (shared.tls_context.clone(), metrics.clone());
+            MtlsConnector::new(endpoint.address, address, alpn, tls_context, metrics)
         };
-        match address.form {
-            MeshForm::Native => Self::Mesh {
-                peer: Peer::secured(way(Form::Native), shared.limits, tasks.clone()),
+        match address.protocol {
+            MeshProtocol::Native => Self::Mesh {
+                peer: Http2Pool::mtls(connector(Alpn::Native), shared.limits, tasks.clone()),
                 port: HeaderValue::from(endpoint.address.port()),
                 tasks,
-                logins: OnceLock::new(),
+                pinned_client: OnceLock::new(),
             },
-            MeshForm::Plain => {
-                let ways = (way(Form::Http1), way(Form::Http2));
-                let application = Application::secured(ways, connect_limit, shared.limits, tasks);
-                Self::Foreign {
-                    application: Arc::new(application),
-                    opaque: Box::new(way(Form::Opaque)),
+            MeshProtocol::Plain => {
+                let connectors = (connector(Alpn::Http1), connector(Alpn::Http2));
+                let client = HttpClient::mtls(connectors, connect_timeout, shared.limits, tasks);
+                Self::Interop {
+                    client: Arc::new(client),
+                    opaque: Box::new(connector(Alpn::Opaque)),
                 }
             }
         }

@@ -3,9 +3,9 @@
 
 use super::policy::redirected;
 use crate::config::{ClientAddress, ForwardedFor, HttpLimits};
-use crate::snapshot::{Mtls, Protocol};
-use crate::testing::apps::{self, LIMIT, mirror};
-use crate::testing::pair::Pair;
+use crate::snapshot::{MtlsMode, Protocol};
+use crate::testing::apps::{self, TEST_TIMEOUT, echo_server};
+use crate::testing::pair::ProxyPair;
 use crate::testing::skip_unless_root;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,9 +16,9 @@ async fn paths(
     application: SocketAddr,
     protocol: Protocol,
     settings: ClientAddress,
-) -> (SocketAddr, SocketAddr, Pair) {
-    let pair = Pair::configured(application, protocol, HttpLimits::default(), settings).await;
-    pair.policy(|port| port.mtls = Mtls::Permissive);
+) -> (SocketAddr, SocketAddr, ProxyPair) {
+    let pair = ProxyPair::configured(application, protocol, HttpLimits::default(), settings).await;
+    pair.policy(|port| port.mtls = MtlsMode::Permissive);
     (pair.listen, redirected(&pair, application).await, pair)
 }
 
@@ -30,7 +30,7 @@ async fn get_from(host: u8, address: SocketAddr, fields: &str) -> (SocketAddr, S
     let request = format!("GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{fields}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
-    let reading = tokio::time::timeout(LIMIT, stream.read_to_string(&mut response));
+    let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_string(&mut response));
     reading.await.unwrap().unwrap();
     (stream.local_addr().unwrap(), response)
 }
@@ -38,10 +38,15 @@ async fn get_from(host: u8, address: SocketAddr, fields: &str) -> (SocketAddr, S
 #[tokio::test]
 async fn x_forwarded_for_follows_the_setting() {
     let existing = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 192.0.2.2\r\n";
-    let (both, own) = (&["192.0.2.1", "192.0.2.2"][..], &["127.0.0.77"][..]);
+    let (both, client_ip) = (&["192.0.2.1", "192.0.2.2"][..], &["127.0.0.77"][..]);
     for (forwarded_for, fields, with_sidecar, without) in [
-        (ForwardedFor::Add, "", own, own),
-        (ForwardedFor::Add, "maille-client: 192.0.2.9\r\n", own, own),
+        (ForwardedFor::Add, "", client_ip, client_ip),
+        (
+            ForwardedFor::Add,
+            "maille-client: 192.0.2.9\r\n",
+            client_ip,
+            client_ip,
+        ),
         (ForwardedFor::Add, existing, both, both),
         (ForwardedFor::Off, "", &[], &[]),
         (
@@ -55,10 +60,10 @@ async fn x_forwarded_for_follows_the_setting() {
             forwarded_for,
             ..ClientAddress::default()
         };
-        let (meshed, plain, _pair) = paths(mirror(), Protocol::Http1, settings).await;
+        let (meshed, plain, _pair) = paths(echo_server(), Protocol::Http1, settings).await;
         for (address, expected) in [(meshed, with_sidecar), (plain, without)] {
-            let (_, seen) = get_from(77, address, fields).await;
-            let values = seen
+            let (_, body) = get_from(77, address, fields).await;
+            let values = body
                 .lines()
                 .filter_map(|it| it.strip_prefix("x-forwarded-for: "));
             assert_eq!(values.collect::<Vec<_>>(), expected, "{forwarded_for:?}");
@@ -67,7 +72,7 @@ async fn x_forwarded_for_follows_the_setting() {
 }
 
 /// Responds to each request with the first line of its connection, and the address of its peer.
-fn reporter() -> SocketAddr {
+fn address_reporter() -> SocketAddr {
     apps::raw(|mut stream| async move {
         let mut first = None;
         while let Some(head) = super::idle::next_head(&mut stream).await {
@@ -88,22 +93,22 @@ fn reporter() -> SocketAddr {
 #[tokio::test]
 async fn each_client_is_announced_by_the_proxy_protocol() {
     for protocol in [Protocol::Http1, Protocol::Tcp] {
-        let application = reporter();
+        let application = address_reporter();
         let settings = ClientAddress {
             proxy_protocol_ports: [application.port()].into(),
             ..ClientAddress::default()
         };
         let (meshed, plain, _pair) = paths(application, protocol, settings).await;
         for host in [77, 78] {
-            let (client, seen) = get_from(host, plain, "").await;
+            let (client, body) = get_from(host, plain, "").await;
             let ports = format!("{} {}", client.port(), application.port());
             let header = format!("\r\nPROXY TCP4 127.0.0.{host} 127.0.0.1 {ports} from ");
-            assert!(seen.contains(&header), "{seen}");
+            assert!(body.contains(&header), "{body}");
         }
-        let (_, seen) = get_from(77, meshed, "").await;
+        let (_, body) = get_from(77, meshed, "").await;
         assert!(
-            seen.contains("\r\nPROXY TCP4 127.0.0.1 127.0.0.1 "),
-            "{seen}"
+            body.contains("\r\nPROXY TCP4 127.0.0.1 127.0.0.1 "),
+            "{body}"
         );
     }
 }
@@ -114,15 +119,15 @@ async fn each_client_keeps_its_source_address() {
         return;
     }
     for protocol in [Protocol::Http1, Protocol::Tcp] {
-        let application = reporter();
+        let application = address_reporter();
         let settings = ClientAddress {
             preserve_ports: [application.port()].into(),
             ..ClientAddress::default()
         };
         let (_, plain, _pair) = paths(application, protocol, settings).await;
         for host in [77, 78] {
-            let (_, seen) = get_from(host, plain, "").await;
-            assert!(seen.ends_with(&format!(" from 127.0.0.{host}")), "{seen}");
+            let (_, body) = get_from(host, plain, "").await;
+            assert!(body.ends_with(&format!(" from 127.0.0.{host}")), "{body}");
         }
     }
 }

@@ -7,8 +7,8 @@ mod exchanges;
 mod reader;
 
 use super::policy::redirected;
-use crate::snapshot::{Mtls, Protocol};
-use crate::testing::pair::{Pair, endpoint};
+use crate::snapshot::{MtlsMode, Protocol};
+use crate::testing::pair::{ProxyPair, endpoint};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
@@ -41,17 +41,17 @@ fn bytes(rng: &mut StdRng, max: usize) -> Vec<u8> {
 /// The named ways to reach an application, and the sidecars that they need.
 struct Paths {
     addresses: Vec<(String, SocketAddr)>,
-    _pairs: Vec<Pair>,
+    _pairs: Vec<ProxyPair>,
 }
 
 impl Paths {
     /// Both sidecars and each one alone, for a declared and an undeclared port.
-    async fn to(application: SocketAddr, declared: Protocol) -> Self {
+    async fn new(application: SocketAddr, declared: Protocol) -> Self {
         let (mut addresses, mut pairs) = (Vec::new(), Vec::new());
         for protocol in [declared, Protocol::Detect] {
-            let both = Pair::new(application, protocol).await;
-            both.policy(|port| port.mtls = Mtls::Permissive);
-            let client = Pair::new(application, protocol).await;
+            let both = ProxyPair::new(application, protocol).await;
+            both.policy(|port| port.mtls = MtlsMode::Permissive);
+            let client = ProxyPair::new(application, protocol).await;
             client.endpoints(vec![endpoint(application, None)]);
             for (name, address) in [
                 ("both sidecars", both.listen),

@@ -1,10 +1,10 @@
 //! When the way to the service breaks: dead endpoints, wrong identities, limits, drains, interim answers.
 #![allow(clippy::unwrap_used)]
 
-use super::http1::{chat, echoes, switching};
-use crate::snapshot::{Balancing, Inbound, Listener, MeshAddress, MeshForm, Protocol};
-use crate::testing::apps::{self, LIMIT, ask, eventually, get, mirror};
-use crate::testing::pair::{OUT, Pair, endpoint, free};
+use super::http1::{assert_echoes, open_upgraded, upgrade_server};
+use crate::snapshot::{Balancing, InboundResource, Listener, MeshAddress, MeshProtocol, Protocol};
+use crate::testing::apps::{self, TEST_TIMEOUT, echo_server, eventually, get, send_raw};
+use crate::testing::pair::{OUT, ProxyPair, endpoint, free_address};
 use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
@@ -15,11 +15,11 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 #[tokio::test]
-async fn a_dead_endpoint_costs_no_request() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Http1).await;
-    let dead = endpoint(app, Some(free().port()));
-    let mut other = endpoint(free(), None);
+async fn dead_endpoint_fails_no_request() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    let dead = endpoint(app, Some(free_address().port()));
+    let mut other = endpoint(free_address(), None);
     other.workload = "api-2".into();
     pair.endpoints(vec![dead, other, endpoint(app, Some(pair.mesh.port()))]);
     for _ in 0..50 {
@@ -28,34 +28,34 @@ async fn a_dead_endpoint_costs_no_request() {
 }
 
 #[tokio::test]
-async fn a_websocket_goes_on_to_another_endpoint_where_an_application_is_not_there() {
-    let app = switching();
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn websocket_fails_over_if_the_application_is_down() {
+    let app = upgrade_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.cluster(|cluster| cluster.balancing = Balancing::RoundRobin);
     let port = Some(pair.mesh.port());
     // Nobody listens behind the first: its sidecar refuses the stream.
-    pair.endpoints(vec![endpoint(free(), port), endpoint(app, port)]);
+    pair.endpoints(vec![endpoint(free_address(), port), endpoint(app, port)]);
     for _ in 0..4 {
-        let begun = tokio::time::timeout(LIMIT, chat(&pair)).await;
-        echoes(&mut begun.expect("no conversation")).await;
+        let upgraded = tokio::time::timeout(TEST_TIMEOUT, open_upgraded(&pair)).await;
+        assert_echoes(&mut upgraded.expect("no conversation")).await;
     }
 }
 
 #[tokio::test]
-async fn an_endpoint_that_the_proxy_has_not_heard_of_yet_takes_what_the_dead_ones_cannot() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn endpoints_are_refreshed_when_all_known_ones_are_dead() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     let alive = endpoint(app, Some(pair.mesh.port()));
-    pair.endpoints(vec![endpoint(app, Some(free().port()))]);
-    pair.endpoints_unheard(vec![alive]);
+    pair.endpoints(vec![endpoint(app, Some(free_address().port()))]);
+    pair.withhold_endpoints(vec![alive]);
     assert_eq!(get(pair.listen, "/").await.0, 200);
-    pair.endpoints(vec![endpoint(app, Some(free().port()))]);
+    pair.endpoints(vec![endpoint(app, Some(free_address().port()))]);
     assert_eq!(get(pair.listen, "/").await.0, 503, "there is none");
 }
 
 #[tokio::test]
-async fn a_request_that_finds_no_endpoint_is_reported() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn request_without_an_endpoint_is_reported_as_dropped() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     pair.endpoints(vec![]);
     assert_eq!(get(pair.listen, "/").await.0, 503);
     let reported = pair.client.metrics.loads().take();
@@ -64,15 +64,15 @@ async fn a_request_that_finds_no_endpoint_is_reported() {
 }
 
 #[tokio::test]
-async fn an_explicit_listener_gets_another_target_and_refuses_nobody() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn retargeting_an_explicit_listener_refuses_no_connection() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let other = "out/other.demo:80";
     pair.client.change(|snapshot| {
         let mut listener = Listener::clone(&snapshot.listeners[OUT]);
         listener.name = other.into();
         listener.service = "other".into();
         snapshot.listeners.insert(other.into(), Arc::new(listener));
-        let mut inbound = Inbound::clone(snapshot.inbound.as_ref().unwrap());
+        let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
         inbound.upstreams[0].target = other.into();
         snapshot.inbound = Some(Arc::new(inbound));
     });
@@ -81,41 +81,41 @@ async fn an_explicit_listener_gets_another_target_and_refuses_nobody() {
             .count("maille_requests_total", &["demo/other:80"])
             > 0.0
     };
-    let calling = async {
+    let requesting = async {
         while !reached() {
             assert_eq!(get(pair.listen, "/").await.0, 200);
         }
     };
-    let calling = tokio::time::timeout(LIMIT, calling).await;
-    calling.expect("it leads where it did");
+    let requesting = tokio::time::timeout(TEST_TIMEOUT, requesting).await;
+    requesting.expect("it leads where it did");
 }
 
 #[tokio::test]
-async fn another_identity_at_the_endpoint_is_refused_and_never_spoken_to_in_plain_text() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn wrong_identity_is_rejected_without_plaintext_fallback() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     let mut wrong = endpoint(app, None);
     wrong.mesh = Some(MeshAddress {
         port: pair.mesh.port(),
-        form: MeshForm::Native,
+        protocol: MeshProtocol::Native,
         identity: "spiffe://mesh.test/ns/demo/sa/other".into(),
     });
     pair.endpoints(vec![wrong]);
-    let answer = ask(
+    let response = send_raw(
         pair.listen,
         "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n",
     )
     .await;
     assert!(
-        answer.starts_with("HTTP/1.1 503 ") && answer.contains("maille-error: tls\r\n"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 503 ") && response.contains("maille-error: tls\r\n"),
+        "{response}"
     );
     assert_eq!(
         pair.client
             .count("maille_tls_handshakes_total", &["client", "failed"]),
         1.0
     );
-    let (sender, mut called) = mpsc::unbounded_channel();
+    let (sender, mut accepted) = mpsc::unbounded_channel();
     let plain = apps::raw(move |_| {
         sender.send(()).unwrap();
         std::future::ready(())
@@ -124,19 +124,19 @@ async fn another_identity_at_the_endpoint_is_refused_and_never_spoken_to_in_plai
     pair.endpoints(vec![endpoint(app, Some(plain.port()))]);
     assert_eq!(get(pair.listen, "/").await.0, 503);
     assert!(
-        called.try_recv().is_ok(),
+        accepted.try_recv().is_ok(),
         "it was called, and got a ClientHello at most"
     );
 }
 
 #[tokio::test]
-async fn too_much_is_answered_at_once() {
+async fn circuit_breaker_rejects_excess_requests_at_once() {
     let (sender, mut started) = mpsc::unbounded_channel();
     let app = apps::http(move |_| {
         sender.send(()).unwrap();
         std::future::pending::<Response<Full<Bytes>>>()
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.cluster(|cluster| cluster.limits.max_requests = Some(1));
     let mut first = TcpStream::connect(pair.listen).await.unwrap();
     first
@@ -144,7 +144,7 @@ async fn too_much_is_answered_at_once() {
         .await
         .unwrap();
     started.recv().await.unwrap();
-    let second = ask(
+    let second = send_raw(
         pair.listen,
         "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n",
     )
@@ -157,8 +157,8 @@ async fn too_much_is_answered_at_once() {
 
 #[tokio::test]
 async fn endpoints_are_replaced_under_load_without_a_failure() {
-    let (first, second) = (mirror(), mirror());
-    let pair = Pair::new(first, Protocol::Http1).await;
+    let (first, second) = (echo_server(), echo_server());
+    let pair = ProxyPair::new(first, Protocol::Http1).await;
     for number in 0..40 {
         let address = if number % 2 == 0 { first } else { second };
         pair.endpoints(vec![endpoint(address, Some(pair.mesh.port()))]);
@@ -167,7 +167,7 @@ async fn endpoints_are_replaced_under_load_without_a_failure() {
 }
 
 #[tokio::test]
-async fn a_drain_finishes_what_is_under_way_and_takes_nothing_new() {
+async fn drain_finishes_in_flight_requests_and_accepts_no_new_ones() {
     let (sender, mut started) = mpsc::unbounded_channel();
     let app = apps::http(move |_| {
         let (release, released) = tokio::sync::oneshot::channel::<()>();
@@ -177,54 +177,55 @@ async fn a_drain_finishes_what_is_under_way_and_takes_nothing_new() {
             Response::new(Full::new(Bytes::from_static(b"done")))
         }
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
-    let asking = tokio::spawn(get(pair.listen, "/"));
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    let request_task = tokio::spawn(get(pair.listen, "/"));
     let release = started.recv().await.unwrap();
     let (client, server) = (pair.client.drain.clone(), pair.server.drain.clone());
-    let draining =
-        tokio::spawn(async move { tokio::join!(client.drain(LIMIT), server.drain(LIMIT)) });
+    let draining = tokio::spawn(async move {
+        tokio::join!(client.drain(TEST_TIMEOUT), server.drain(TEST_TIMEOUT))
+    });
     eventually("the service's listener is closed", || {
         std::net::TcpStream::connect_timeout(&pair.mesh, Duration::from_secs(1)).is_err()
     })
     .await;
     assert!(!draining.is_finished());
     release.send(()).unwrap();
-    assert_eq!(asking.await.unwrap(), (200, "done".to_owned()));
+    assert_eq!(request_task.await.unwrap(), (200, "done".to_owned()));
     assert_eq!(draining.await.unwrap(), (0, 0));
 }
 
 #[tokio::test]
-async fn while_its_sidecar_drains_a_workload_calls_others() {
-    let pair = Pair::new(switching(), Protocol::Http1).await;
-    let mut client = chat(&pair).await;
+async fn outbound_requests_work_during_a_drain() {
+    let pair = ProxyPair::new(upgrade_server(), Protocol::Http1).await;
+    let mut client = open_upgraded(&pair).await;
     let drain = pair.client.drain.clone();
-    let draining = tokio::spawn(async move { drain.drain(LIMIT).await });
-    pair.client.drain.begun().await;
+    let draining = tokio::spawn(async move { drain.drain(TEST_TIMEOUT).await });
+    pair.client.drain.started().await;
     for _ in 0..3 {
-        let answer = ask(pair.listen, "GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 426 "), "{answer}");
+        let response = send_raw(pair.listen, "GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 426 "), "{response}");
     }
     assert!(!draining.is_finished());
-    echoes(&mut client).await;
+    assert_echoes(&mut client).await;
     drop(client);
     assert_eq!(draining.await.unwrap(), 0);
 }
 
 #[tokio::test]
 async fn a_drain_waits_for_a_websocket() {
-    let pair = Pair::new(switching(), Protocol::Http1).await;
-    let mut client = chat(&pair).await;
+    let pair = ProxyPair::new(upgrade_server(), Protocol::Http1).await;
+    let mut client = open_upgraded(&pair).await;
     let drain = pair.client.drain.clone();
-    let mut draining = tokio::spawn(async move { drain.drain(LIMIT).await });
+    let mut draining = tokio::spawn(async move { drain.drain(TEST_TIMEOUT).await });
     let drained = tokio::time::timeout(Duration::from_millis(300), &mut draining).await;
     assert!(drained.is_err(), "it did not wait");
-    echoes(&mut client).await;
+    assert_echoes(&mut client).await;
     drop(client);
     assert_eq!(draining.await.unwrap(), 0);
 }
 
 #[tokio::test]
-async fn a_body_waits_until_the_application_wants_it() {
+async fn expect_continue_is_negotiated_end_to_end() {
     let app = apps::raw(|mut stream| async move {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
@@ -251,7 +252,7 @@ async fn a_body_waits_until_the_application_wants_it() {
             .unwrap();
         stream.write_all(&body).await.unwrap();
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     let request = |path: &str| {
         format!(
             "POST {path} HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n\r\n"
@@ -263,25 +264,25 @@ async fn a_body_waits_until_the_application_wants_it() {
     client.read_exact(&mut interim).await.unwrap();
     assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
     client.write_all(b"body").await.unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
     assert!(
-        answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("body"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("body"),
+        "{response}"
     );
-    let refused = ask(pair.listen, &request("/no")).await;
+    let refused = send_raw(pair.listen, &request("/no")).await;
     assert!(refused.starts_with("HTTP/1.1 417 "), "{refused}");
 }
 
 #[tokio::test]
-async fn an_upload_that_is_refused_early_hears_why() {
+async fn early_response_to_an_upload_reaches_the_client() {
     // It closes the connection with nearly all of the upload unread.
     let app = apps::raw(|mut stream| async move {
         stream.read_exact(&mut [0; 1024]).await.unwrap();
-        let answer = b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 2\r\n\r\nno";
-        stream.write_all(answer).await.unwrap();
+        let response = b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 2\r\n\r\nno";
+        stream.write_all(response).await.unwrap();
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     let upload = "x".repeat(4 * 1024 * 1024);
     let request = format!(
         "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{upload}",
@@ -291,15 +292,16 @@ async fn an_upload_that_is_refused_early_hears_why() {
     for mesh in [Some(pair.mesh.port()), None] {
         pair.endpoints(vec![endpoint(app, mesh)]);
         for number in 0..30 {
-            let answer = ask(pair.listen, &request).await;
-            let heard = answer.starts_with("HTTP/1.1 413 ") && answer.ends_with("\r\n\r\nno");
-            assert!(heard, "{mesh:?}, {number}: {answer}");
+            let response = send_raw(pair.listen, &request).await;
+            let is_delivered =
+                response.starts_with("HTTP/1.1 413 ") && response.ends_with("\r\n\r\nno");
+            assert!(is_delivered, "{mesh:?}, {number}: {response}");
         }
     }
 }
 
 #[tokio::test]
-async fn the_application_notices_a_client_that_leaves_during_a_duplex_exchange() {
+async fn client_disconnect_during_a_duplex_exchange_reaches_the_application() {
     for fills_buffers in [true, false] {
         let (sender, mut closed) = mpsc::unbounded_channel();
         let app = apps::raw(move |mut stream| {
@@ -312,21 +314,21 @@ async fn the_application_notices_a_client_that_leaves_during_a_duplex_exchange()
                 sender.send(()).unwrap();
             }
         });
-        let pair = Pair::new(app, Protocol::Http1).await;
+        let pair = ProxyPair::new(app, Protocol::Http1).await;
         for mesh in [Some(pair.mesh.port()), None] {
             pair.endpoints(vec![endpoint(app, mesh)]);
             let mut client = TcpStream::connect(pair.listen).await.unwrap();
             let head = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000000000\r\n\r\n";
             client.write_all(head).await.unwrap();
             client.read_u8().await.unwrap();
-            let (part, stuck) = (vec![0; 64 * 1024], Duration::from_millis(300));
+            let (part, stall_timeout) = (vec![0; 64 * 1024], Duration::from_millis(300));
             while fills_buffers
-                && tokio::time::timeout(stuck, client.write(&part))
+                && tokio::time::timeout(stall_timeout, client.write(&part))
                     .await
                     .is_ok()
             {}
             drop(client);
-            let noticed = tokio::time::timeout(LIMIT, closed.recv()).await;
+            let noticed = tokio::time::timeout(TEST_TIMEOUT, closed.recv()).await;
             assert!(noticed.is_ok(), "{fills_buffers}, {mesh:?}");
         }
     }

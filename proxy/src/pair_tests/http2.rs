@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use super::policy::redirected;
-use crate::snapshot::{Mtls, Protocol};
-use crate::testing::apps::{self, LIMIT, eventually};
+use crate::snapshot::{MtlsMode, Protocol};
+use crate::testing::apps::{self, TEST_TIMEOUT, eventually};
 use crate::testing::frames::{self, DATA, HEADERS, RST_STREAM, SETTINGS, frame};
-use crate::testing::pair::{CLIENT, OUT, Pair, SERVER};
+use crate::testing::pair::{CLIENT, OUT, ProxyPair, SERVER};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::ext::Protocol as Extended;
@@ -28,7 +28,7 @@ pub(super) async fn client(address: SocketAddr) -> SendRequest<Bytes> {
     client
 }
 
-pub(super) fn call(path: &str) -> Request<()> {
+pub(super) fn grpc_request(path: &str) -> Request<()> {
     Request::post(format!("http://api.demo.mesh{path}"))
         .version(Version::HTTP_2)
         .header("content-type", "application/grpc")
@@ -37,13 +37,13 @@ pub(super) fn call(path: &str) -> Request<()> {
         .unwrap()
 }
 
-pub(super) async fn next(body: &mut RecvStream) -> Option<Bytes> {
+pub(super) async fn next_data(body: &mut RecvStream) -> Option<Bytes> {
     let data = body.data().await?.unwrap();
     body.flow_control().release_capacity(data.len()).unwrap();
     Some(data)
 }
 
-fn status(trailers: &HeaderMap) -> &str {
+fn grpc_status(trailers: &HeaderMap) -> &str {
     trailers.get("grpc-status").unwrap().to_str().unwrap()
 }
 
@@ -67,22 +67,24 @@ async fn a_unary_call_keeps_its_authority_and_trailers() {
         let sent = body.collect().await.unwrap().to_bytes();
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("5"));
-        let answer = Full::new(Bytes::from(format!("{seen} {}", sent.len())));
-        Response::new(answer.with_trailers(std::future::ready(Some(Ok(trailers)))))
+        let reply = Full::new(Bytes::from(format!("{seen} {}", sent.len())));
+        Response::new(reply.with_trailers(std::future::ready(Some(Ok(trailers)))))
     });
     for protocol in [Protocol::Grpc, Protocol::Detect] {
-        let pair = Pair::new(app, protocol).await;
+        let pair = ProxyPair::new(app, protocol).await;
         let mut client = client(pair.listen).await;
-        let (response, mut send) = client.send_request(call("/demo.Api/Get"), false).unwrap();
+        let (response, mut send) = client
+            .send_request(grpc_request("/demo.Api/Get"), false)
+            .unwrap();
         send.send_data(Bytes::from_static(b"hello"), true).unwrap();
         let mut body = response.await.unwrap().into_body();
-        let seen = String::from_utf8(next(&mut body).await.unwrap().to_vec()).unwrap();
+        let seen = String::from_utf8(next_data(&mut body).await.unwrap().to_vec()).unwrap();
         let expected = format!(
             r#"HTTP/2.0 http://api.demo.mesh/demo.Api/Get Some("trailers") Some("By={SERVER};URI={CLIENT}") 5"#
         );
         assert_eq!(seen, expected);
-        assert!(next(&mut body).await.is_none());
-        assert_eq!(status(&body.trailers().await.unwrap().unwrap()), "5");
+        assert!(next_data(&mut body).await.is_none());
+        assert_eq!(grpc_status(&body.trailers().await.unwrap().unwrap()), "5");
         for proxy in [&pair.client, &pair.server] {
             eventually("the call is counted", || {
                 proxy.count("maille_grpc_responses_total", &[r#"grpc_status="5""#]) == 1.0
@@ -93,12 +95,12 @@ async fn a_unary_call_keeps_its_authority_and_trailers() {
 }
 
 #[tokio::test]
-async fn a_connection_ends_after_its_destination() {
-    let pair = Pair::new(apps::mirror(), Protocol::Http2).await;
+async fn connection_closes_when_its_destination_is_removed() {
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Http2).await;
     let stream = TcpStream::connect(pair.listen).await.unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     let connection = tokio::spawn(connection);
-    let (response, _) = client.send_request(call("/"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
     assert!(
         !response
             .await
@@ -108,50 +110,50 @@ async fn a_connection_ends_after_its_destination() {
     );
     pair.client
         .change(|snapshot| drop(snapshot.listeners.remove(OUT)));
-    let (response, _) = client.send_request(call("/"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
     let response = response.await.unwrap();
     assert_eq!(response.headers()["maille-error"], "no_destination");
-    let ended = tokio::time::timeout(LIMIT, connection).await;
+    let ended = tokio::time::timeout(TEST_TIMEOUT, connection).await;
     assert!(ended.is_ok(), "the client may go on with it");
 }
 
 #[tokio::test]
 async fn both_directions_stream_at_the_same_time() {
     let app = apps::http(|request| async move { Response::new(request.into_body()) });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let mut client = client(pair.listen).await;
-    let (response, mut send) = client.send_request(call("/echo"), false).unwrap();
+    let (response, mut send) = client.send_request(grpc_request("/echo"), false).unwrap();
     let mut body = response.await.unwrap().into_body();
     for number in 0..20_u8 {
         send.send_data(Bytes::from(vec![number; 100]), false)
             .unwrap();
         let mut echo = Vec::new();
         while echo.len() < 100 {
-            echo.extend(next(&mut body).await.unwrap());
+            echo.extend(next_data(&mut body).await.unwrap());
         }
         assert_eq!(echo, vec![number; 100]);
     }
     let mut trailers = HeaderMap::new();
     trailers.insert("x-end", HeaderValue::from_static("1"));
     send.send_trailers(trailers.clone()).unwrap();
-    assert!(next(&mut body).await.is_none());
+    assert!(next_data(&mut body).await.is_none());
     assert_eq!(body.trailers().await.unwrap().unwrap(), trailers);
 }
 
 #[tokio::test]
 async fn many_streams_share_one_connection_between_the_proxies() {
     let app = apps::http(|request| async move { Response::new(request.into_body()) });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let client = client(pair.listen).await;
     let calls = (0..100_u8).map(|number| {
         let mut client = client.clone();
         async move {
-            let (response, mut send) = client.send_request(call("/"), false).unwrap();
+            let (response, mut send) = client.send_request(grpc_request("/"), false).unwrap();
             send.send_data(Bytes::from(vec![number; 3_000]), true)
                 .unwrap();
             let mut body = response.await.unwrap().into_body();
             let mut echo = Vec::new();
-            while let Some(data) = next(&mut body).await {
+            while let Some(data) = next_data(&mut body).await {
                 echo.extend(data);
             }
             assert_eq!(echo, vec![number; 3_000]);
@@ -162,66 +164,71 @@ async fn many_streams_share_one_connection_between_the_proxies() {
 }
 
 #[tokio::test]
-async fn whoever_has_an_application_end_a_connection_ends_no_other_peers_calls() {
-    let (begun, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let told = (begun.clone(), go_on.clone());
+async fn one_peer_cannot_close_another_peers_upstream_connection() {
+    let (received, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let signals = (received.clone(), resume.clone());
     let app = apps::raw(move |stream| {
-        let (begun, go_on) = told.clone();
+        let (received, resume) = signals.clone();
         async move {
             let mut connection = h2::server::handshake(stream).await.unwrap();
             while let Some(Ok((request, mut respond))) = connection.accept().await {
                 if request.uri().path() == "/end" {
                     return;
                 }
-                begun.notify_one();
-                let go_on = go_on.clone();
+                received.notify_one();
+                let resume = resume.clone();
                 tokio::spawn(async move {
-                    go_on.notified().await;
+                    resume.notified().await;
                     respond.send_response(Response::new(()), true).ok();
                 });
             }
         }
     });
-    let pair = Pair::new(app, Protocol::Http2).await;
-    pair.policy(|port| port.mtls = Mtls::Permissive);
-    let stranger = redirected(&pair, app).await;
-    let ask = async |address: SocketAddr, path: &str| {
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
+    pair.policy(|port| port.mtls = MtlsMode::Permissive);
+    let unmeshed = redirected(&pair, app).await;
+    let send = async |address: SocketAddr, path: &str| {
         let request = Request::post(format!("http://api.demo.mesh{path}"));
         let request = request.version(Version::HTTP_2).body(()).unwrap();
         let mut client = client(address).await;
         let (response, _) = client.send_request(request, true).unwrap();
-        let answered = tokio::time::timeout(LIMIT, response).await;
-        answered.expect("no answer in time").unwrap().status()
+        let result = tokio::time::timeout(TEST_TIMEOUT, response).await;
+        result.expect("no answer in time").unwrap().status()
     };
     let end = async {
-        begun.notified().await;
-        let ended = ask(stranger, "/end").await;
-        go_on.notify_one();
+        received.notified().await;
+        let ended = send(unmeshed, "/end").await;
+        resume.notify_one();
         ended
     };
-    let (answered, ended) = tokio::join!(ask(pair.listen, "/"), end);
-    assert_eq!((answered.as_u16(), ended.as_u16()), (200, 503));
+    let (result, ended) = tokio::join!(send(pair.listen, "/"), end);
+    assert_eq!((result.as_u16(), ended.as_u16()), (200, 503));
 }
 
 #[tokio::test]
-async fn a_program_has_hundreds_of_calls_on_its_one_connection() {
-    let (started, mut begun) = tokio::sync::mpsc::unbounded_channel();
+async fn one_connection_carries_hundreds_of_concurrent_rpcs() {
+    let (started, mut received) = tokio::sync::mpsc::unbounded_channel();
     let app = apps::http(move |_| {
         started.send(()).unwrap();
         std::future::pending::<Response<Full<Bytes>>>()
     });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let client = client(pair.listen).await;
-    let open = |_| client.clone().send_request(call("/"), true).unwrap();
+    let open = |_| {
+        client
+            .clone()
+            .send_request(grpc_request("/"), true)
+            .unwrap()
+    };
     let _calls: Vec<_> = (0..300).map(open).collect();
     for number in 0..300 {
-        let next = tokio::time::timeout(LIMIT, begun.recv()).await;
+        let next = tokio::time::timeout(TEST_TIMEOUT, received.recv()).await;
         assert!(next.is_ok(), "only {number} have begun");
     }
 }
 
 #[tokio::test]
-async fn a_call_that_the_client_cancels_is_cancelled_at_the_application() {
+async fn client_cancellation_reaches_the_application() {
     struct Dropped(tokio::sync::mpsc::UnboundedSender<()>);
     impl Drop for Dropped {
         fn drop(&mut self) {
@@ -229,7 +236,7 @@ async fn a_call_that_the_client_cancels_is_cancelled_at_the_application() {
         }
     }
     let (sender, mut dropped) = tokio::sync::mpsc::unbounded_channel();
-    let (started, mut begun) = tokio::sync::mpsc::unbounded_channel();
+    let (started, mut received) = tokio::sync::mpsc::unbounded_channel();
     let app = apps::http(move |_| {
         let (dropped, started) = (Dropped(sender.clone()), started.clone());
         async move {
@@ -239,25 +246,25 @@ async fn a_call_that_the_client_cancels_is_cancelled_at_the_application() {
             Response::new(Full::new(Bytes::new()))
         }
     });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let mut client = client(pair.listen).await;
-    let (response, mut send) = client.send_request(call("/"), false).unwrap();
-    begun.recv().await.unwrap();
+    let (response, mut send) = client.send_request(grpc_request("/"), false).unwrap();
+    received.recv().await.unwrap();
     send.send_reset(Reason::CANCEL);
     dropped.recv().await.unwrap();
     assert_eq!(response.await.unwrap_err().reason(), Some(Reason::CANCEL));
 }
 
 /// Answers a call with one message. When it is told to it sends `last`, and ends its connection.
-async fn break_off(mut stream: TcpStream, told: Arc<Notify>, last: Vec<u8>) {
+async fn respond_then_close(mut stream: TcpStream, trigger: Arc<Notify>, last: Vec<u8>) {
     stream.read_exact(&mut [0; 24]).await.unwrap();
     stream.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
     while frames::next(&mut stream).await.unwrap().0 != HEADERS {}
     // 200 is in HPACK's static table, and so is the name `content-type`.
     let head = [&[0x88, 0x0f, 0x10, 16][..], b"application/grpc"].concat();
-    let answer = [frame(HEADERS, 0x4, 1, &head), frame(DATA, 0, 1, b"one")];
-    stream.write_all(&answer.concat()).await.unwrap();
-    told.notified().await;
+    let response = [frame(HEADERS, 0x4, 1, &head), frame(DATA, 0, 1, b"one")];
+    stream.write_all(&response.concat()).await.unwrap();
+    trigger.notified().await;
     stream.write_all(&last).await.unwrap();
     stream.shutdown().await.unwrap();
     // Whoever calls may be gone first.
@@ -265,31 +272,32 @@ async fn break_off(mut stream: TcpStream, told: Arc<Notify>, last: Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a_call_that_its_server_breaks_off_is_not_the_callers_doing() {
+async fn rpc_aborted_by_the_server_is_not_reported_as_cancelled() {
     let reason = Reason::ENHANCE_YOUR_CALM;
     let reset = frame(RST_STREAM, 0, 1, &u32::from(reason).to_be_bytes());
     for last in [Vec::new(), reset] {
-        let (go_on, is_reset) = (Arc::new(Notify::new()), !last.is_empty());
-        let told = go_on.clone();
-        let app = apps::raw(move |stream| break_off(stream, told.clone(), last.clone()));
-        let pair = Pair::new(app, Protocol::Http2).await;
+        let (resume, is_reset) = (Arc::new(Notify::new()), !last.is_empty());
+        let trigger = resume.clone();
+        let app =
+            apps::raw(move |stream| respond_then_close(stream, trigger.clone(), last.clone()));
+        let pair = ProxyPair::new(app, Protocol::Http2).await;
         let mut client = client(pair.listen).await;
-        let (response, _) = client.send_request(call("/watch"), true).unwrap();
+        let (response, _) = client.send_request(grpc_request("/watch"), true).unwrap();
         let mut body = response.await.unwrap().into_body();
-        assert_eq!(next(&mut body).await.unwrap(), "one");
-        go_on.notify_one();
+        assert_eq!(next_data(&mut body).await.unwrap(), "one");
+        resume.notify_one();
         if is_reset {
             let error = body.data().await.unwrap().unwrap_err();
             assert_eq!(error.reason(), Some(reason));
         } else {
-            assert!(next(&mut body).await.is_none());
-            assert_eq!(status(&body.trailers().await.unwrap().unwrap()), "14");
+            assert!(next_data(&mut body).await.is_none());
+            assert_eq!(grpc_status(&body.trailers().await.unwrap().unwrap()), "14");
         }
     }
 }
 
 /// Waits until both proxies have counted the call so.
-async fn is_cancelled(pair: &Pair) {
+async fn assert_cancelled(pair: &ProxyPair) {
     for proxy in [&pair.client, &pair.server] {
         eventually("the call is counted", || {
             proxy.count("maille_grpc_responses_total", &[r#"grpc_status="1""#]) == 1.0
@@ -299,52 +307,52 @@ async fn is_cancelled(pair: &Pair) {
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_ends_is_no_failure() {
-    let app = apps::raw(|stream| break_off(stream, Arc::default(), Vec::new()));
-    let pair = Pair::new(app, Protocol::Http2).await;
+async fn rpc_cancelled_by_the_client_is_not_a_failure() {
+    let app = apps::raw(|stream| respond_then_close(stream, Arc::default(), Vec::new()));
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let mut client = client(pair.listen).await;
-    let (response, mut send) = client.send_request(call("/watch"), false).unwrap();
+    let (response, mut send) = client.send_request(grpc_request("/watch"), false).unwrap();
     let mut body = response.await.unwrap().into_body();
-    assert_eq!(next(&mut body).await.unwrap(), "one");
+    assert_eq!(next_data(&mut body).await.unwrap(), "one");
     send.send_reset(Reason::CANCEL);
-    is_cancelled(&pair).await;
+    assert_cancelled(&pair).await;
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_ends_before_an_answer_is_no_failure() {
-    let (started, mut begun) = tokio::sync::mpsc::unbounded_channel();
+async fn rpc_cancelled_before_the_response_is_not_a_failure() {
+    let (started, mut received) = tokio::sync::mpsc::unbounded_channel();
     let app = apps::http(move |_| {
         started.send(()).unwrap();
         std::future::pending::<Response<Full<Bytes>>>()
     });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let mut client = client(pair.listen).await;
-    let (_response, mut send) = client.send_request(call("/watch"), false).unwrap();
-    begun.recv().await.unwrap();
+    let (_response, mut send) = client.send_request(grpc_request("/watch"), false).unwrap();
+    received.recv().await.unwrap();
     send.send_reset(Reason::CANCEL);
-    is_cancelled(&pair).await;
+    assert_cancelled(&pair).await;
 }
 
 #[tokio::test]
-async fn grpc_clients_hear_of_failures_in_their_own_words() {
-    let pair = Pair::new(apps::mirror(), Protocol::Grpc).await;
+async fn grpc_clients_get_failures_as_grpc_statuses() {
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Grpc).await;
     pair.endpoints(vec![]);
     let mut client = client(pair.listen).await;
-    let (response, _) = client.send_request(call("/"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
     let response = response.await.unwrap();
     assert_eq!(
-        (response.status().as_u16(), status(response.headers())),
+        (response.status().as_u16(), grpc_status(response.headers())),
         (200, "14")
     );
     assert_eq!(response.headers()["maille-error"], "no_endpoint");
 }
 
 #[tokio::test]
-async fn http1_and_http2_meet_where_a_port_declares_its_protocol() {
-    let pair = Pair::new(apps::mirror(), Protocol::Detect).await;
+async fn version_is_converted_to_the_ports_declared_protocol() {
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Detect).await;
     pair.policy(|port| port.protocol = Protocol::Http1);
     let mut client = client(pair.listen).await;
-    let mut request = call("/down");
+    let mut request = grpc_request("/down");
     request
         .headers_mut()
         .append("cookie", HeaderValue::from_static("a=1"));
@@ -354,7 +362,7 @@ async fn http1_and_http2_meet_where_a_port_declares_its_protocol() {
     let (response, mut send) = client.send_request(request, false).unwrap();
     send.send_data(Bytes::from_static(b"x"), true).unwrap();
     let mut body = response.await.unwrap().into_body();
-    let seen = String::from_utf8(next(&mut body).await.unwrap().to_vec()).unwrap();
+    let seen = String::from_utf8(next_data(&mut body).await.unwrap().to_vec()).unwrap();
     assert!(seen.starts_with("POST /down HTTP/1.1\n"), "{seen}");
     assert!(
         seen.contains("\ncookie: a=1; b=2\n") && seen.contains("\nhost: api.demo.mesh\n"),
@@ -371,48 +379,48 @@ async fn http1_and_http2_meet_where_a_port_declares_its_protocol() {
 
 #[tokio::test]
 async fn a_request_has_one_host_and_one_line_of_cookies() {
-    let pair = Pair::new(apps::mirror(), Protocol::Http2).await;
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Http2).await;
     let mut client = client(pair.listen).await;
-    let mut request = call("/");
+    let mut request = grpc_request("/");
     let headers = request.headers_mut();
     headers.insert("host", HeaderValue::from_static("other.example"));
     headers.append("cookie", HeaderValue::from_static("a=1"));
     headers.append("cookie", HeaderValue::from_static("b=2"));
     let (response, _) = client.send_request(request, true).unwrap();
     let mut body = response.await.unwrap().into_body();
-    let seen = String::from_utf8(next(&mut body).await.unwrap().to_vec()).unwrap();
+    let seen = String::from_utf8(next_data(&mut body).await.unwrap().to_vec()).unwrap();
     assert!(seen.contains("\ncookie: a=1; b=2\n"), "{seen}");
     assert!(!seen.contains("other.example"), "{seen}");
 }
 
 #[tokio::test]
-async fn a_get_that_ends_in_a_frame_of_its_own_has_no_body() {
-    let pair = Pair::new(apps::mirror(), Protocol::Http1).await;
+async fn get_with_an_empty_data_frame_has_no_body() {
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Http1).await;
     let mut client = client(pair.listen).await;
-    for said in ["", "hello"] {
+    for payload in ["", "hello"] {
         let request = Request::get("http://api.demo.mesh/").version(Version::HTTP_2);
         let request = request.body(()).unwrap();
         let (response, mut send) = client.send_request(request, false).unwrap();
-        send.send_data(Bytes::from_static(said.as_bytes()), true)
+        send.send_data(Bytes::from_static(payload.as_bytes()), true)
             .unwrap();
         let mut body = response.await.unwrap().into_body();
-        let seen = String::from_utf8(next(&mut body).await.unwrap().to_vec()).unwrap();
+        let seen = String::from_utf8(next_data(&mut body).await.unwrap().to_vec()).unwrap();
         let announced = seen.contains("\ntransfer-encoding: chunked\n");
-        assert_eq!(announced, !said.is_empty(), "{seen}");
-        assert!(seen.ends_with(&format!("\n{said}")), "{seen}");
+        assert_eq!(announced, !payload.is_empty(), "{seen}");
+        assert!(seen.ends_with(&format!("\n{payload}")), "{seen}");
     }
 }
 
 #[tokio::test]
-async fn requests_keep_their_version_at_a_port_that_takes_both() {
-    let pair = Pair::new(apps::mirror(), Protocol::Detect).await;
+async fn requests_keep_their_version_at_a_port_that_accepts_both() {
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Detect).await;
     pair.policy(|port| port.protocol = Protocol::Http);
     let (_, seen) = apps::get(pair.listen, "/").await;
     assert!(seen.starts_with("GET / HTTP/1.1\n"), "{seen}");
     let mut client = client(pair.listen).await;
-    let (response, _) = client.send_request(call("/"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
     let mut body = response.await.unwrap().into_body();
-    let seen = String::from_utf8(next(&mut body).await.unwrap().to_vec()).unwrap();
+    let seen = String::from_utf8(next_data(&mut body).await.unwrap().to_vec()).unwrap();
     assert!(
         seen.starts_with("POST http://api.demo.mesh/ HTTP/2.0\n"),
         "{seen}"
@@ -420,25 +428,25 @@ async fn requests_keep_their_version_at_a_port_that_takes_both() {
 }
 
 /// Agrees to `echo/1`, and answers whoever asks for something else.
-async fn agree(mut stream: TcpStream) {
+async fn accept_upgrade(mut stream: TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
     let head = String::from_utf8(head).unwrap();
-    let agreed = head.starts_with("GET /chat ") && head.contains("upgrade: echo/1\r\n");
-    let answer = match agreed {
+    let is_accepted = head.starts_with("GET /chat ") && head.contains("upgrade: echo/1\r\n");
+    let response = match is_accepted {
         true => "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\r\n",
         false => "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n",
     };
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    stream.write_all(response.as_bytes()).await.unwrap();
     let (mut read, mut write) = stream.split();
     tokio::io::copy(&mut read, &mut write).await.ok();
 }
 
 #[tokio::test]
-async fn an_extended_connect_succeeds_only_where_the_application_agrees() {
-    let pair = Pair::new(apps::raw(agree), Protocol::Detect).await;
+async fn extended_connect_succeeds_only_if_the_application_accepts() {
+    let pair = ProxyPair::new(apps::raw(accept_upgrade), Protocol::Detect).await;
     pair.policy(|port| port.protocol = Protocol::Http1);
     let mut client = client(pair.listen).await;
     eventually("the proxy's settings", || {
@@ -458,7 +466,7 @@ async fn an_extended_connect_succeeds_only_where_the_application_agrees() {
         assert!(!response.headers().contains_key("maille-upgrade"));
         if expected == 200 {
             send.send_data(Bytes::from_static(b"ping"), true).unwrap();
-            assert_eq!(next(&mut response.into_body()).await.unwrap(), "ping");
+            assert_eq!(next_data(&mut response.into_body()).await.unwrap(), "ping");
         }
     }
 }

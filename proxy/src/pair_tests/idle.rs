@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{Balancing, Protocol, RetryPolicy, Route, RouteAction};
-use crate::testing::apps::{self, ask, get, mirror};
-use crate::testing::frames::{self, HEADERS, SETTINGS, WHOLE, frame};
-use crate::testing::pair::{Pair, endpoint, forward, listener, route};
+use crate::testing::apps::{self, echo_server, get, send_raw};
+use crate::testing::frames::{self, END_STREAM_AND_HEADERS, HEADERS, SETTINGS, frame};
+use crate::testing::pair::{ProxyPair, endpoint, forward, listener, route};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Barrier, mpsc, oneshot};
 
 /// Twice as long as the proxy trusts a connection: it counts from when it has read the answer.
-const RESTED: Duration = Duration::from_secs(1);
+const IDLE: Duration = Duration::from_secs(1);
 
 /// The next request's head. None: the connection has ended.
 pub(super) async fn next_head(stream: &mut TcpStream) -> Option<String> {
@@ -27,22 +27,22 @@ pub(super) async fn next_head(stream: &mut TcpStream) -> Option<String> {
     String::from_utf8(head).ok()
 }
 
-async fn answer(stream: &mut TcpStream) {
-    let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
-    stream.write_all(answer).await.unwrap();
+async fn send_ok(stream: &mut TcpStream) {
+    let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+    stream.write_all(response).await.unwrap();
 }
 
 /// Waits for the next request. Returns true if the proxy closes the idle connection instead, or
 /// leaves it unused for too long.
-async fn has_rested(stream: &TcpStream) -> bool {
-    let next = tokio::time::timeout(RESTED, stream.peek(&mut [0])).await;
+async fn goes_idle(stream: &TcpStream) -> bool {
+    let next = tokio::time::timeout(IDLE, stream.peek(&mut [0])).await;
     !matches!(next, Ok(Ok(1)))
 }
 
 fn without_retries() -> Vec<Route> {
     let mut once = forward();
     once.retry = RetryPolicy {
-        limit: 0,
+        max_retries: 0,
         ..RetryPolicy::default()
     };
     vec![route(RouteAction::Forward(once))]
@@ -50,53 +50,55 @@ fn without_retries() -> Vec<Route> {
 
 /// Answers `/together` once so many ask for it, and `/die` never: the connection ends. So it does at a POST where it has rested. It
 /// counts those deaths, and says of each connection when it has rested.
-fn tired(together: usize) -> (SocketAddr, Arc<AtomicUsize>, mpsc::UnboundedReceiver<()>) {
-    let (sender, rested) = mpsc::unbounded_channel();
-    let (all, deaths) = (
-        Arc::new(Barrier::new(together)),
+fn closing_server(
+    concurrency: usize,
+) -> (SocketAddr, Arc<AtomicUsize>, mpsc::UnboundedReceiver<()>) {
+    let (sender, idle) = mpsc::unbounded_channel();
+    let (barrier, crashes) = (
+        Arc::new(Barrier::new(concurrency)),
         Arc::new(AtomicUsize::new(0)),
     );
-    let counter = deaths.clone();
+    let counter = crashes.clone();
     let app = apps::raw(move |mut stream| {
-        let (sender, all, deaths) = (sender.clone(), all.clone(), counter.clone());
+        let (sender, barrier, crashes) = (sender.clone(), barrier.clone(), counter.clone());
         async move {
-            let mut tired = false;
+            let mut is_idle = false;
             while let Some(head) = next_head(&mut stream).await {
-                if tired && head.starts_with("POST ") {
+                if is_idle && head.starts_with("POST ") {
                     return;
                 }
                 if head.contains(" /die ") {
-                    deaths.fetch_add(1, Ordering::SeqCst);
+                    crashes.fetch_add(1, Ordering::SeqCst);
                     return;
                 }
                 if head.starts_with("GET /together ") {
-                    all.wait().await;
+                    barrier.wait().await;
                 }
-                answer(&mut stream).await;
-                tired = has_rested(&stream).await;
-                if tired {
+                send_ok(&mut stream).await;
+                is_idle = goes_idle(&stream).await;
+                if is_idle {
                     sender.send(()).ok();
                 }
             }
         }
     });
-    (app, deaths, rested)
+    (app, crashes, idle)
 }
 
 #[tokio::test]
 async fn a_request_that_kills_its_worker_is_not_sent_to_the_others() {
-    let (app, deaths, mut rested) = tired(10);
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let (app, crashes, mut idle) = closing_server(10);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.route(without_retries());
-    let together = (0..10).map(|_| get(pair.listen, "/together"));
-    for (status, _) in futures_util::future::join_all(together).await {
+    let requests = (0..10).map(|_| get(pair.listen, "/together"));
+    for (status, _) in futures_util::future::join_all(requests).await {
         assert_eq!(status, 200);
     }
     for _ in 0..10 {
-        rested.recv().await.unwrap();
+        idle.recv().await.unwrap();
     }
     assert_eq!(get(pair.listen, "/die").await.0, 503);
-    assert_eq!(deaths.load(Ordering::SeqCst), 1);
+    assert_eq!(crashes.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
@@ -108,32 +110,32 @@ async fn only_the_retry_policy_repeats_a_request_that_the_application_has_read()
         ("PUT", false, 1),
         ("DELETE", false, 1),
     ] {
-        let (app, deaths, mut rested) = tired(1);
-        let pair = Pair::new(app, Protocol::Http1).await;
+        let (app, crashes, mut idle) = closing_server(1);
+        let pair = ProxyPair::new(app, Protocol::Http1).await;
         if !has_retries {
             pair.route(without_retries());
         }
         assert_eq!(get(pair.listen, "/").await.0, 200);
-        rested.recv().await.unwrap();
+        idle.recv().await.unwrap();
         let request = format!("{method} /die HTTP/1.1\r\nconnection: close\r\n\r\n");
         assert!(
-            ask(pair.listen, &request)
+            send_raw(pair.listen, &request)
                 .await
                 .starts_with("HTTP/1.1 503 ")
         );
-        assert_eq!(deaths.load(Ordering::SeqCst), expected, "{method}");
+        assert_eq!(crashes.load(Ordering::SeqCst), expected, "{method}");
     }
 }
 
 #[tokio::test]
-async fn a_post_does_not_meet_a_connection_that_is_being_closed() {
-    let (app, _, mut rested) = tired(1);
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn post_is_not_sent_on_an_idle_connection() {
+    let (app, _, mut idle) = closing_server(1);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
     for _ in 0..2 {
-        let answer = ask(pair.listen, post).await;
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-        rested.recv().await.unwrap();
+        let response = send_raw(pair.listen, post).await;
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+        idle.recv().await.unwrap();
     }
 }
 
@@ -148,8 +150,8 @@ async fn next_stream(connection: &mut TcpStream) -> Option<u32> {
 }
 
 #[tokio::test]
-async fn a_get_that_meets_an_http2_connection_at_its_end_gets_another() {
-    let (sender, mut rested) = mpsc::unbounded_channel();
+async fn get_on_a_closing_http2_connection_is_retried() {
+    let (sender, mut idle) = mpsc::unbounded_channel();
     // It ends a connection that has rested at the next request, without GOAWAY.
     let app = apps::raw(move |mut connection| {
         let sender = sender.clone();
@@ -159,52 +161,52 @@ async fn a_get_that_meets_an_http2_connection_at_its_end_gets_another() {
             connection.write_all(&settings).await.unwrap();
             let stream = next_stream(&mut connection).await.unwrap();
             // 200 is in HPACK's static table.
-            let answer = frame(HEADERS, WHOLE, stream, &[0x88]);
-            connection.write_all(&answer).await.unwrap();
-            let resting = tokio::time::timeout(RESTED, next_stream(&mut connection));
-            if resting.await.is_err() {
+            let response = frame(HEADERS, END_STREAM_AND_HEADERS, stream, &[0x88]);
+            connection.write_all(&response).await.unwrap();
+            let waiting = tokio::time::timeout(IDLE, next_stream(&mut connection));
+            if waiting.await.is_err() {
                 sender.send(()).ok();
                 next_stream(&mut connection).await;
             }
         }
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.policy(|port| port.protocol = Protocol::Http2);
     assert_eq!(get(pair.listen, "/").await.0, 200);
-    rested.recv().await.unwrap();
+    idle.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 200);
     // The server may have processed it.
     pair.route(without_retries());
-    rested.recv().await.unwrap();
+    idle.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 503);
 }
 
 /// An application that is about to end: it takes no second connection, and ends the first at the request that comes once that has rested.
-fn ending() -> (SocketAddr, oneshot::Receiver<()>) {
+fn exiting_server() -> (SocketAddr, oneshot::Receiver<()>) {
     let listener = listener();
     let address = listener.local_addr().unwrap();
-    let (sender, rested) = oneshot::channel();
+    let (sender, idle) = oneshot::channel();
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         drop(listener);
         next_head(&mut stream).await.unwrap();
-        answer(&mut stream).await;
-        assert!(has_rested(&stream).await, "it was asked too soon");
+        send_ok(&mut stream).await;
+        assert!(goes_idle(&stream).await, "it was asked too soon");
         sender.send(()).unwrap();
         next_head(&mut stream).await;
     });
-    (address, rested)
+    (address, idle)
 }
 
 #[tokio::test]
-async fn what_an_application_leaves_at_its_end_is_asked_of_another() {
-    let (ending, rested) = ending();
-    let pair = Pair::new(ending, Protocol::Http1).await;
+async fn request_to_an_exiting_application_fails_over() {
+    let (exiting, idle) = exiting_server();
+    let pair = ProxyPair::new(exiting, Protocol::Http1).await;
     pair.cluster(|cluster| cluster.balancing = Balancing::RoundRobin);
-    pair.endpoints(vec![endpoint(ending, None)]);
+    pair.endpoints(vec![endpoint(exiting, None)]);
     assert_eq!(get(pair.listen, "/").await.0, 200);
-    rested.await.unwrap();
-    pair.endpoints(vec![endpoint(ending, None), endpoint(mirror(), None)]);
+    idle.await.unwrap();
+    pair.endpoints(vec![endpoint(exiting, None), endpoint(echo_server(), None)]);
     // Each of the two is the first choice once.
     for _ in 0..2 {
         assert_eq!(get(pair.listen, "/").await.0, 200);
@@ -212,29 +214,29 @@ async fn what_an_application_leaves_at_its_end_is_asked_of_another() {
 }
 
 #[tokio::test]
-async fn an_upgrade_that_meets_a_connection_at_its_end_gets_another() {
+async fn upgrade_is_not_sent_on_an_idle_connection() {
     let app = apps::raw(|mut stream| async move {
         let mut used = false;
         while let Some(head) = next_head(&mut stream).await {
-            let begun = match head.split(' ').nth(1) {
+            let status_line = match head.split(' ').nth(1) {
                 Some("/chat") => {
                     "101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo/1"
                 }
                 Some("b.example:9") => "200 OK",
                 _ => {
-                    answer(&mut stream).await;
+                    send_ok(&mut stream).await;
                     used = true;
                     continue;
                 }
             };
             if !used {
-                let begun = format!("HTTP/1.1 {begun}\r\n\r\n");
-                stream.write_all(begun.as_bytes()).await.unwrap();
+                let status_line = format!("HTTP/1.1 {status_line}\r\n\r\n");
+                stream.write_all(status_line.as_bytes()).await.unwrap();
             }
             return;
         }
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     for (request, status) in [
         (
             "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: echo/1\r\n\r\n",
@@ -246,7 +248,7 @@ async fn an_upgrade_that_meets_a_connection_at_its_end_gets_another() {
         ),
     ] {
         assert_eq!(get(pair.listen, "/").await.0, 200);
-        let answer = ask(pair.listen, request).await;
-        assert!(answer.starts_with(status), "{answer}");
+        let response = send_raw(pair.listen, request).await;
+        assert!(response.starts_with(status), "{response}");
     }
 }

@@ -1,12 +1,12 @@
 //! What an Envoy or a gRPC program does at the mesh port: plain HTTP and opaque bytes, the port in SNI.
 #![allow(clippy::unwrap_used)]
 
-use super::http1::declining;
+use super::http1::declining_server;
 use crate::net;
 use crate::snapshot::{InboundPort, Protocol};
-use crate::testing::apps::{self, LIMIT, eventually, mirror};
-use crate::testing::pair::{CLIENT, Pair, SERVER};
-use crate::tls::{self, DenyList, Form, Socket, TlsError};
+use crate::testing::apps::{self, TEST_TIMEOUT, echo_server, eventually};
+use crate::testing::pair::{CLIENT, ProxyPair, SERVER};
+use crate::tls::{self, AbortableSocket, Alpn, DenyList, TlsError};
 use bytes::Bytes;
 use h2::ext::Protocol as Extended;
 use http::{Request, Version};
@@ -19,67 +19,71 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::client::TlsStream;
 
 /// A connection with the client's certificate, without its proxy.
-pub(super) async fn call(pair: &Pair, form: Form, port: u16) -> TlsStream<Socket> {
-    let mesh = pair.client.shared.mesh.borrow().clone().unwrap();
-    let client = mesh.client(&SERVER.into(), form).unwrap();
+pub(super) async fn connect_as_client(
+    pair: &ProxyPair,
+    alpn: Alpn,
+    port: u16,
+) -> TlsStream<AbortableSocket> {
+    let tls_context = pair.client.shared.tls_context.borrow().clone().unwrap();
+    let client = tls_context.client_config(&SERVER.into(), alpn).unwrap();
     connect(pair, client, port).await.unwrap()
 }
 
 /// The same with a configuration that may have sessions.
 pub(super) async fn connect(
-    pair: &Pair,
+    pair: &ProxyPair,
     client: Arc<ClientConfig>,
     port: u16,
-) -> Result<TlsStream<Socket>, TlsError> {
-    let stream = net::connect(pair.mesh, LIMIT).await.unwrap();
-    tls::connect(&DenyList::default(), client, port, stream, LIMIT).await
+) -> Result<TlsStream<AbortableSocket>, TlsError> {
+    let stream = net::connect(pair.mesh, TEST_TIMEOUT).await.unwrap();
+    tls::connect(&DenyList::default(), client, port, stream, TEST_TIMEOUT).await
 }
 
 /// Sends bytes, and reads until the other side ends the connection.
-async fn ask(pair: &Pair, form: Form, port: u16, bytes: &str) -> String {
-    let mut stream = call(pair, form, port).await;
+async fn exchange(pair: &ProxyPair, alpn: Alpn, port: u16, bytes: &str) -> String {
+    let mut stream = connect_as_client(pair, alpn, port).await;
     stream.write_all(bytes.as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
-    let mut answer = Vec::new();
-    let reading = tokio::time::timeout(LIMIT, stream.read_to_end(&mut answer));
+    let mut response = Vec::new();
+    let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut response));
     // A connection that is cut is an end, too.
     reading.await.expect("no end in time").ok();
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 const GET: &str = "GET /a HTTP/1.1\r\nhost: api\r\nx-forwarded-client-cert: URI=forged\r\nconnection: close\r\n\r\n";
 
 #[tokio::test]
 async fn plain_http1_reaches_the_port_that_sni_names() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Http1).await;
-    let answer = ask(&pair, Form::Http1, application.port(), GET).await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(answer.contains("GET /a HTTP/1.1"), "{answer}");
-    assert!(answer.contains(&format!("URI={CLIENT}")), "{answer}");
-    assert!(!answer.contains("forged"), "{answer}");
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
+    let response = exchange(&pair, Alpn::Http1, application.port(), GET).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    assert!(response.contains("GET /a HTTP/1.1"), "{response}");
+    assert!(response.contains(&format!("URI={CLIENT}")), "{response}");
+    assert!(!response.contains("forged"), "{response}");
 }
 
 #[tokio::test]
-async fn a_path_that_no_rule_could_see_gets_to_no_application() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Http1).await;
+async fn target_that_rules_cannot_match_is_rejected() {
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
     for target in ["GET admin", "GET *", "CONNECT /metrics"] {
         let request = format!("{target} HTTP/1.1\r\nhost: api\r\nconnection: close\r\n\r\n");
-        let answer = ask(&pair, Form::Http1, application.port(), &request).await;
-        assert!(answer.starts_with("HTTP/1.1 400"), "{target}: {answer}");
+        let response = exchange(&pair, Alpn::Http1, application.port(), &request).await;
+        assert!(response.starts_with("HTTP/1.1 400"), "{target}: {response}");
     }
 }
 
 #[tokio::test]
 async fn plain_http2_reaches_the_port_that_sni_names() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Http2).await;
-    let stream = call(&pair, Form::Http2, application.port()).await;
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http2).await;
+    let stream = connect_as_client(&pair, Alpn::Http2, application.port()).await;
     let opened =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (mut sender, driving) = opened.unwrap();
-    tokio::spawn(driving);
+    let (mut sender, connection) = opened.unwrap();
+    tokio::spawn(connection);
     let request = Request::get("http://api.demo.mesh/b").body(Full::<Bytes>::default());
     let response = sender.send_request(request.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
@@ -93,21 +97,21 @@ async fn plain_http2_reaches_the_port_that_sni_names() {
 }
 
 #[tokio::test]
-async fn who_declines_an_upgrade_is_heard_all_the_same() {
-    let application = declining();
-    let pair = Pair::new(application, Protocol::Http1).await;
+async fn declined_upgrade_returns_the_response() {
+    let application = declining_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
     let offer =
         "GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade, close\r\nupgrade: echo/1\r\n\r\n";
-    let answer = ask(&pair, Form::Http1, application.port(), offer).await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(answer.ends_with("offered echo/1!"), "{answer}");
+    let response = exchange(&pair, Alpn::Http1, application.port(), offer).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    assert!(response.ends_with("offered echo/1!"), "{response}");
 }
 
 #[tokio::test]
-async fn no_upgrade_has_the_next_request_taken_for_its_body() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Http1).await;
-    let stream = call(&pair, Form::Http2, application.port()).await;
+async fn upgrade_with_a_length_does_not_consume_the_next_request() {
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
+    let stream = connect_as_client(&pair, Alpn::Http2, application.port()).await;
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
     eventually("the proxy's settings", || {
@@ -120,9 +124,9 @@ async fn no_upgrade_has_the_next_request_taken_for_its_body() {
         .extension(Extended::from("echo/1"))
         .body(())
         .unwrap();
-    let (response, _unsaid) = client.send_request(request, false).unwrap();
-    let answered = tokio::time::timeout(LIMIT, response).await;
-    let declined = answered.expect("the application waits for a body").unwrap();
+    let (response, _body) = client.send_request(request, false).unwrap();
+    let result = tokio::time::timeout(TEST_TIMEOUT, response).await;
+    let declined = result.expect("the application waits for a body").unwrap();
     assert_eq!(declined.status(), 501);
 }
 
@@ -130,71 +134,75 @@ async fn no_upgrade_has_the_next_request_taken_for_its_body() {
 async fn opaque_bytes_pass_server_first_and_half_closed() {
     for protocol in [Protocol::Tcp, Protocol::Detect] {
         let application = apps::greeter();
-        let pair = Pair::new(application, protocol).await;
-        apps::half_close(call(&pair, Form::Opaque, application.port()).await).await;
+        let pair = ProxyPair::new(application, protocol).await;
+        apps::half_close(connect_as_client(&pair, Alpn::Opaque, application.port()).await).await;
         let open = ["inbound", r#"tls="mesh""#, CLIENT];
         assert_eq!(pair.server.count("maille_connections_total", &open), 1.0);
     }
 }
 
 #[tokio::test]
-async fn http_that_comes_as_opaque_bytes_is_judged_as_http() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Detect).await;
-    let answer = ask(&pair, Form::Opaque, application.port(), GET).await;
-    assert!(answer.contains(&format!("URI={CLIENT}")), "{answer}");
-    assert!(!answer.contains("forged"), "{answer}");
+async fn http_sent_as_opaque_bytes_is_authorized_as_http() {
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Detect).await;
+    let response = exchange(&pair, Alpn::Opaque, application.port(), GET).await;
+    assert!(response.contains(&format!("URI={CLIENT}")), "{response}");
+    assert!(!response.contains("forged"), "{response}");
     // Known too late for that, it does not get there.
-    let odd = GET.replace("GET", &"A".repeat(25));
-    let answer = ask(&pair, Form::Opaque, application.port(), &odd).await;
-    assert_eq!(answer, "");
+    let long_method = GET.replace("GET", &"A".repeat(25));
+    let response = exchange(&pair, Alpn::Opaque, application.port(), &long_method).await;
+    assert_eq!(response, "");
 }
 
 #[tokio::test]
-async fn who_is_not_allowed_is_refused_in_every_form() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Detect).await;
+async fn denied_client_is_rejected_with_every_alpn() {
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Detect).await;
     pair.policy(|port: &mut InboundPort| port.default_deny = true);
-    let answer = ask(&pair, Form::Http1, application.port(), GET).await;
-    assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
-    let answer = ask(&pair, Form::Opaque, application.port(), "bytes\n").await;
-    assert_eq!(answer, "");
+    let response = exchange(&pair, Alpn::Http1, application.port(), GET).await;
+    assert!(response.starts_with("HTTP/1.1 403"), "{response}");
+    let response = exchange(&pair, Alpn::Opaque, application.port(), "bytes\n").await;
+    assert_eq!(response, "");
 }
 
 #[tokio::test]
-async fn requests_end_with_the_callers_certificate_and_bytes_go_on() {
+async fn certificate_expiry_closes_http_but_not_opaque_connections() {
     let application = apps::raw(|mut stream| async move {
-        let mut said = [0; 1_024];
-        while let Ok(count @ 1..) = stream.read(&mut said).await {
-            let answer: &[u8] = match said.starts_with(b"GET ") {
+        let mut buffer = [0; 1_024];
+        while let Ok(count @ 1..) = stream.read(&mut buffer).await {
+            let response: &[u8] = match buffer.starts_with(b"GET ") {
                 true => b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n",
-                false => &said[..count],
+                false => &buffer[..count],
             };
-            stream.write_all(answer).await.unwrap();
+            stream.write_all(response).await.unwrap();
         }
     });
-    let pair = Pair::new(application, Protocol::Detect).await;
+    let pair = ProxyPair::new(application, Protocol::Detect).await;
     // Two connections are made with it first.
-    let lasts = Duration::from_secs(5);
-    let mesh = pair.authority.brief_mesh("demo", "web", lasts);
-    let client = mesh.client(&SERVER.into(), Form::Opaque).unwrap();
+    let lifetime = Duration::from_secs(5);
+    let tls_context = pair
+        .authority
+        .short_lived_tls_context("demo", "web", lifetime);
+    let client = tls_context
+        .client_config(&SERVER.into(), Alpn::Opaque)
+        .unwrap();
     let port = application.port();
     let mut bytes = connect(&pair, client.clone(), port).await.unwrap();
-    said_back(&mut bytes).await;
+    assert_echoes(&mut bytes).await;
     let mut requests = connect(&pair, client, port).await.unwrap();
     let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     requests.write_all(request).await.unwrap();
-    let mut answer = Vec::new();
-    let reading = tokio::time::timeout(LIMIT, requests.read_to_end(&mut answer));
+    let mut response = Vec::new();
+    let reading = tokio::time::timeout(TEST_TIMEOUT, requests.read_to_end(&mut response));
     reading.await.expect("it takes requests for ever").ok();
-    assert!(answer.starts_with(b"HTTP/1.1 200 "), "{answer:?}");
-    said_back(&mut bytes).await;
+    assert!(response.starts_with(b"HTTP/1.1 200 "), "{response:?}");
+    assert_echoes(&mut bytes).await;
 }
 
-async fn said_back(stream: &mut TlsStream<Socket>) {
+async fn assert_echoes(stream: &mut TlsStream<AbortableSocket>) {
     stream.write_all(b"bytes\n").await.unwrap();
     let mut echo = [0; 6];
-    let reading = tokio::time::timeout(LIMIT, stream.read_exact(&mut echo));
+    let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_exact(&mut echo));
     reading.await.expect("silence").unwrap();
     assert_eq!(&echo, b"bytes\n");
 }

@@ -1,33 +1,33 @@
 //! A native client that calls an Envoy or a gRPC program: the application's own protocol over mutual TLS.
 #![allow(clippy::unwrap_used)]
 
-use super::http1::{declining, is_declined};
-use crate::snapshot::{Endpoint, MeshForm, Protocol};
-use crate::testing::apps::{self, get, mirror};
-use crate::testing::pair::{CLIENT, Pair, endpoint, listener};
-use crate::tls::{Accepted, Form};
+use super::http1::{assert_declined, declining_server};
+use crate::snapshot::{Endpoint, MeshProtocol, Protocol};
+use crate::testing::apps::{self, echo_server, get};
+use crate::testing::pair::{CLIENT, ProxyPair, endpoint, listener};
+use crate::tls::{AcceptedTls, Alpn};
 use http::Request;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-fn foreign(application: SocketAddr, mesh_port: u16) -> Endpoint {
+fn interop_endpoint(application: SocketAddr, mesh_port: u16) -> Endpoint {
     let mut endpoint = endpoint(application, Some(mesh_port));
-    endpoint.mesh.as_mut().unwrap().form = MeshForm::Plain;
+    endpoint.mesh.as_mut().unwrap().protocol = MeshProtocol::Plain;
     endpoint
 }
 
 /// A pair whose client takes the service for an Envoy. A native mesh port speaks what an Envoy's does.
-async fn pair(application: SocketAddr, protocol: Protocol) -> Pair {
-    let pair = Pair::new(application, protocol).await;
-    pair.endpoints(vec![foreign(application, pair.mesh.port())]);
+async fn pair(application: SocketAddr, protocol: Protocol) -> ProxyPair {
+    let pair = ProxyPair::new(application, protocol).await;
+    pair.endpoints(vec![interop_endpoint(application, pair.mesh.port())]);
     pair
 }
 
 #[tokio::test]
 async fn http1_arrives_as_it_was_sent() {
-    let pair = pair(mirror(), Protocol::Http1).await;
+    let pair = pair(echo_server(), Protocol::Http1).await;
     for _ in 0..2 {
         let (status, seen) = get(pair.listen, "/a").await;
         assert_eq!(status, 200, "{seen}");
@@ -44,29 +44,30 @@ async fn http1_arrives_as_it_was_sent() {
 }
 
 /// In which forms and for which ports connections came.
-type Seen = Arc<Mutex<Vec<(Form, Option<u16>)>>>;
+type Handshakes = Arc<Mutex<Vec<(Alpn, Option<u16>)>>>;
 
 /// Answers every connection by TLS with the service's certificate, and notes in which form and for which port it came.
-fn envoy(pair: &Pair) -> (SocketAddr, Seen) {
+fn fake_envoy(pair: &ProxyPair) -> (SocketAddr, Handshakes) {
     let listener = listener();
     let address = listener.local_addr().unwrap();
-    let mesh = pair.server.shared.mesh.borrow().clone().unwrap();
-    let seen = Seen::default();
-    let noted = seen.clone();
+    let tls_context = pair.server.shared.tls_context.borrow().clone().unwrap();
+    let seen = Handshakes::default();
+    let recorded = seen.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let Accepted {
+            let AcceptedTls {
                 mut tls,
-                form,
+                alpn,
                 port,
                 ..
-            } = mesh.accept(stream).await.unwrap();
-            noted.lock().unwrap().push((form, port));
+            } = tls_context.accept(stream).await.unwrap();
+            recorded.lock().unwrap().push((alpn, port));
             tokio::spawn(async move {
-                let mut said = [0; 1];
-                tls.read_exact(&mut said).await.ok();
-                let answer = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
-                tls.write_all(answer.as_bytes()).await.ok();
+                let mut buffer = [0; 1];
+                tls.read_exact(&mut buffer).await.ok();
+                let response =
+                    "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
+                tls.write_all(response.as_bytes()).await.ok();
                 tls.shutdown().await.ok();
             });
         }
@@ -77,37 +78,37 @@ fn envoy(pair: &Pair) -> (SocketAddr, Seen) {
 #[tokio::test]
 async fn alpn_is_the_applications_protocol_and_sni_its_port() {
     let application = apps::raw(|_| async {});
-    for (protocol, form) in [
-        (Protocol::Http1, Form::Http1),
-        (Protocol::Http2, Form::Http2),
-        (Protocol::Tcp, Form::Opaque),
+    for (protocol, alpn) in [
+        (Protocol::Http1, Alpn::Http1),
+        (Protocol::Http2, Alpn::Http2),
+        (Protocol::Tcp, Alpn::Opaque),
     ] {
-        let pair = Pair::new(application, protocol).await;
-        let (address, seen) = envoy(&pair);
-        pair.endpoints(vec![foreign(application, address.port())]);
+        let pair = ProxyPair::new(application, protocol).await;
+        let (address, seen) = fake_envoy(&pair);
+        pair.endpoints(vec![interop_endpoint(application, address.port())]);
         let mut stream = TcpStream::connect(pair.listen).await.unwrap();
-        if form == Form::Http2 {
-            let (mut client, driving) = h2::client::handshake(stream).await.unwrap();
-            tokio::spawn(driving);
+        if alpn == Alpn::Http2 {
+            let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+            tokio::spawn(connection);
             let request = Request::get("http://a/").body(()).unwrap();
-            let (answer, _) = client.send_request(request, true).unwrap();
-            tokio::spawn(answer);
+            let (response, _) = client.send_request(request, true).unwrap();
+            tokio::spawn(response);
         } else {
             let hello = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
             stream.write_all(hello).await.unwrap();
         }
         apps::eventually("a call", || !seen.lock().unwrap().is_empty()).await;
-        let expected = (form, Some(application.port()));
+        let expected = (alpn, Some(application.port()));
         assert_eq!(seen.lock().unwrap()[0], expected, "{protocol:?}");
     }
 }
 
 #[tokio::test]
 async fn http2_arrives_as_it_was_sent() {
-    let pair = pair(mirror(), Protocol::Http2).await;
+    let pair = pair(echo_server(), Protocol::Http2).await;
     let stream = TcpStream::connect(pair.listen).await.unwrap();
-    let (mut client, driving) = h2::client::handshake(stream).await.unwrap();
-    tokio::spawn(driving);
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
     let request = Request::get("http://api.demo.mesh/b").body(()).unwrap();
     let (response, _) = client.send_request(request, true).unwrap();
     let mut body = response.await.unwrap().into_body();
@@ -119,24 +120,24 @@ async fn http2_arrives_as_it_was_sent() {
 }
 
 /// Agrees to anything, then says back what it hears.
-async fn agree(mut stream: TcpStream) {
+async fn accept_upgrade(mut stream: TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
-    let agreed =
+    let response =
         b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
-    stream.write_all(agreed).await.unwrap();
+    stream.write_all(response).await.unwrap();
     let (mut reader, mut writer) = stream.split();
     tokio::io::copy(&mut reader, &mut writer).await.ok();
 }
 
 #[tokio::test]
 async fn an_upgrade_becomes_a_byte_stream() {
-    let pair = pair(apps::raw(agree), Protocol::Http1).await;
+    let pair = pair(apps::raw(accept_upgrade), Protocol::Http1).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
-    let asking = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
-    client.write_all(asking).await.unwrap();
+    let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
+    client.write_all(request).await.unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(client.read_u8().await.unwrap());
@@ -149,9 +150,9 @@ async fn an_upgrade_becomes_a_byte_stream() {
 }
 
 #[tokio::test]
-async fn who_declines_an_upgrade_is_heard_all_the_same() {
-    let pair = pair(declining(), Protocol::Http1).await;
-    is_declined(&pair).await;
+async fn declined_upgrade_returns_the_response() {
+    let pair = pair(declining_server(), Protocol::Http1).await;
+    assert_declined(&pair).await;
 }
 
 #[tokio::test]
@@ -165,12 +166,12 @@ async fn opaque_bytes_pass_server_first_and_half_closed() {
 }
 
 #[tokio::test]
-async fn another_identity_is_refused_and_never_spoken_to_in_plain_text() {
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Http1).await;
-    let mut wrong = foreign(application, pair.mesh.port());
+async fn wrong_identity_is_rejected_without_plaintext_fallback() {
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
+    let mut wrong = interop_endpoint(application, pair.mesh.port());
     wrong.mesh.as_mut().unwrap().identity = "spiffe://mesh.test/ns/demo/sa/other".into();
     pair.endpoints(vec![wrong]);
-    let (status, answer) = get(pair.listen, "/").await;
-    assert_eq!(status, 503, "{answer}");
+    let (status, response) = get(pair.listen, "/").await;
+    assert_eq!(status, 503, "{response}");
 }

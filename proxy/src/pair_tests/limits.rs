@@ -1,12 +1,12 @@
 //! Limits on heads and streams, and the reasons that the proxy gives for its own responses.
 #![allow(clippy::unwrap_used)]
 
-use super::http2::{call, client};
+use super::http2::{client, grpc_request};
 use super::idle::next_head;
 use crate::config::{ClientAddress, HttpLimits};
 use crate::snapshot::{DirectResponse, Protocol, RouteAction};
-use crate::testing::apps::{self, ask, eventually, mirror};
-use crate::testing::pair::{Pair, route};
+use crate::testing::apps::{self, echo_server, eventually, send_raw};
+use crate::testing::pair::{ProxyPair, route};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
@@ -35,9 +35,9 @@ fn many_fields(count: usize) -> String {
     (0..count).map(|it| format!("X-{it}: a\r\n")).collect()
 }
 
-async fn get(pair: &Pair, target: &str, fields: &str) -> String {
+async fn get(pair: &ProxyPair, target: &str, fields: &str) -> String {
     let request = format!("GET {target} HTTP/1.1\r\nconnection: close\r\n{fields}\r\n");
-    ask(pair.listen, &request).await
+    send_raw(pair.listen, &request).await
 }
 
 #[track_caller]
@@ -49,7 +49,7 @@ fn assert_error(response: &str, status: u16, reason: &str) {
 
 #[tokio::test]
 async fn heads_as_large_as_common_servers_accept_pass_in_both_directions() {
-    let pair = Pair::new(reflector(), Protocol::Http1).await;
+    let pair = ProxyPair::new(reflector(), Protocol::Http1).await;
     for fields in [one_field(1024 * 1024), many_fields(5_000)] {
         let response = get(&pair, "/", &fields).await;
         assert!(response.contains(&fields), "{response:.300}");
@@ -64,7 +64,7 @@ async fn the_limits_on_heads_are_configurable() {
         max_headers: 100,
         ..HttpLimits::default()
     };
-    let pair = Pair::configured(
+    let pair = ProxyPair::configured(
         reflector(),
         Protocol::Http1,
         limits,
@@ -80,7 +80,7 @@ async fn the_limits_on_heads_are_configurable() {
         assert_error(&get(&pair, "/twice", &within).await, 502, "bad_response");
     }
     for (count, expected) in [(90, None), (101, Some("headers_too_large"))] {
-        let mut request = call("/");
+        let mut request = grpc_request("/");
         for number in 0..count {
             request.headers_mut().append("x-many", number.into());
         }
@@ -105,13 +105,13 @@ async fn an_http2_response_with_too_many_fields_is_a_bad_response() {
         let response = fields.fold(Response::builder(), |it, name| it.header(name, "a"));
         response.body(Full::new(Bytes::new())).unwrap()
     });
-    let pair = Pair::new(application, Protocol::Http2).await;
+    let pair = ProxyPair::new(application, Protocol::Http2).await;
     assert_error(&get(&pair, "/", "host: a\r\n").await, 502, "bad_response");
 }
 
 #[tokio::test]
 async fn every_response_of_the_proxy_gives_its_reason() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     assert_error(&get(&pair, "/", "a b: c\r\n").await, 400, "bad_request");
     assert_error(
         &get(&pair, &"/a".repeat(40_000), "").await,
@@ -119,12 +119,12 @@ async fn every_response_of_the_proxy_gives_its_reason() {
         "uri_too_long",
     );
     assert_error(
-        &ask(pair.listen, "\x16\x03\x01\x00\x05\x01").await,
+        &send_raw(pair.listen, "\x16\x03\x01\x00\x05\x01").await,
         400,
         "not_http",
     );
     let bad_chunk = "POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nz\r\n";
-    assert_error(&ask(pair.listen, bad_chunk).await, 400, "bad_request");
+    assert_error(&send_raw(pair.listen, bad_chunk).await, 400, "bad_request");
 
     pair.route(vec![route(RouteAction::Respond(DirectResponse {
         status: StatusCode::INTERNAL_SERVER_ERROR,
@@ -138,7 +138,7 @@ async fn every_response_of_the_proxy_gives_its_reason() {
         next_head(&mut stream).await.unwrap();
         stream.write_all(b"220 ready\r\n\r\n").await.unwrap();
     });
-    let pair = Pair::new(garbage, Protocol::Http1).await;
+    let pair = ProxyPair::new(garbage, Protocol::Http1).await;
     assert_error(&get(&pair, "/", "").await, 502, "bad_response");
 }
 
@@ -160,7 +160,7 @@ async fn waiting_http2_requests_are_bounded_across_connections() {
         max_concurrent_streams: 200,
         ..HttpLimits::default()
     };
-    let pair = Pair::configured(
+    let pair = ProxyPair::configured(
         application,
         Protocol::Http2,
         limits,
@@ -174,14 +174,14 @@ async fn waiting_http2_requests_are_bounded_across_connections() {
             client.current_max_send_streams() == 200
         })
         .await;
-        calls.extend((0..200).map(|_| client.send_request(call("/hang"), true).unwrap()));
+        calls.extend((0..200).map(|_| client.send_request(grpc_request("/hang"), true).unwrap()));
     }
     // Each connection has 100 slots, and all share 400.
     let count = || started.load(Ordering::SeqCst);
     eventually("the admitted requests", || count() >= 900).await;
     let (other, _) = client(pair.listen)
         .await
-        .send_request(call("/"), true)
+        .send_request(grpc_request("/"), true)
         .unwrap();
     assert_eq!(other.await.unwrap().status(), 200);
     assert_eq!(count(), 900);

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{Cluster, Endpoints, Mirror, Protocol, RouteAction};
-use crate::testing::apps::{self, ask, eventually, get};
-use crate::testing::pair::{Pair, SERVICE, endpoint, forward, free, route};
+use crate::testing::apps::{self, eventually, get, send_raw};
+use crate::testing::pair::{ProxyPair, SERVICE, endpoint, forward, free_address, route};
 use bytes::Bytes;
 use http::Response;
 use http_body_util::{BodyExt, Full};
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 const COPY: &str = "demo/copy:80";
 
 /// A pair whose requests are copied to `mirror`.
-async fn mirrored(mirror: SocketAddr, per_million: u32) -> Pair {
-    let pair = Pair::new(apps::mirror(), Protocol::Http1).await;
+async fn mirrored(mirror: SocketAddr, per_million: u32) -> ProxyPair {
+    let pair = ProxyPair::new(apps::echo_server(), Protocol::Http1).await;
     pair.client.change(|snapshot| {
         let mut cluster = Cluster::clone(&snapshot.clusters[SERVICE]);
         cluster.name = COPY.into();
@@ -35,28 +35,28 @@ async fn mirrored(mirror: SocketAddr, per_million: u32) -> Pair {
     pair
 }
 
-fn count(pair: &Pair, outcome: &str) -> f64 {
+fn count(pair: &ProxyPair, outcome: &str) -> f64 {
     pair.client.count("maille_mirrored_total", &[COPY, outcome])
 }
 
 async fn post(address: SocketAddr, length: usize) -> u16 {
     let body = "x".repeat(length);
-    let answer = ask(address, &format!("POST /a HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")).await;
-    answer.split(' ').nth(1).unwrap().parse().unwrap()
+    let response = send_raw(address, &format!("POST /a HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")).await;
+    response.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
 #[tokio::test]
-async fn a_mirror_gets_the_whole_request_and_the_client_only_its_own_answer() {
+async fn mirror_gets_the_request_and_its_response_is_discarded() {
     let seen: Arc<Mutex<Vec<(String, usize)>>> = Arc::default();
-    let noted = seen.clone();
+    let recorded = seen.clone();
     let app = apps::http(move |request| {
-        let noted = noted.clone();
+        let recorded = recorded.clone();
         async move {
             let path = request.uri().to_string();
             let body = request.into_body().collect().await.unwrap().to_bytes();
-            noted.lock().unwrap().push((path, body.len()));
-            let answer = Response::builder().status(500);
-            answer.body(Full::new(Bytes::from_static(b"no"))).unwrap()
+            recorded.lock().unwrap().push((path, body.len()));
+            let response = Response::builder().status(500);
+            response.body(Full::new(Bytes::from_static(b"no"))).unwrap()
         }
     });
     let pair = mirrored(app, 1_000_000).await;
@@ -72,8 +72,8 @@ async fn a_mirror_gets_the_whole_request_and_the_client_only_its_own_answer() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_mirror_that_is_dead_or_silent() {
-    let pair = mirrored(free(), 1_000_000).await;
+async fn dead_or_unresponsive_mirror_delays_no_request() {
+    let pair = mirrored(free_address(), 1_000_000).await;
     assert_eq!(get(pair.listen, "/").await.0, 200);
     eventually("the failure", || count(&pair, "failed") == 1.0).await;
 
@@ -82,18 +82,18 @@ async fn nobody_waits_for_a_mirror_that_is_dead_or_silent() {
         drop(stream);
     });
     let pair = mirrored(silent, 1_000_000).await;
-    let begin = Instant::now();
+    let started = Instant::now();
     for _ in 0..100 {
         assert_eq!(get(pair.listen, "/").await.0, 200);
     }
-    assert!(begin.elapsed() < Duration::from_secs(10));
+    assert!(started.elapsed() < Duration::from_secs(10));
     // Those beyond the limit are left out at once.
     assert_eq!(count(&pair, "overloaded"), 36.0);
 }
 
 #[tokio::test]
-async fn a_part_of_the_requests_is_copied() {
-    let pair = mirrored(apps::mirror(), 500_000).await;
+async fn a_fraction_of_requests_is_mirrored() {
+    let pair = mirrored(apps::echo_server(), 500_000).await;
     for _ in 0..200 {
         assert_eq!(get(pair.listen, "/").await.0, 200);
     }

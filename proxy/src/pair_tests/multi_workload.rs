@@ -2,16 +2,16 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::drain::Drain;
-use crate::inbound::{Arrivals, Inbound, Settings};
+use crate::inbound::{Inbound, InboundDemux, InboundSettings};
 use crate::metrics::Metrics;
 use crate::net;
-use crate::shared::{Process, Shared};
+use crate::shared::{ProcessContext, WorkerContext};
 use crate::snapshot::Protocol;
 use crate::supervise;
 use crate::testing::Authority;
-use crate::testing::apps::{LIMIT, mirror};
-use crate::testing::pair::{Proxy, listener, served};
-use crate::tls::{self, Form, Mesh, Socket, TlsError};
+use crate::testing::apps::{TEST_TIMEOUT, echo_server};
+use crate::testing::pair::{TestProxy, listener, server_snapshot};
+use crate::tls::{self, AbortableSocket, Alpn, TlsContext, TlsError};
 use crate::transport;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -25,12 +25,12 @@ const API: &str = "spiffe://mesh.test/ns/demo/sa/api";
 
 /// A host with `web` and `api`, each with one application; a stranger calls it.
 struct Host {
-    proxies: Vec<Proxy>,
+    proxies: Vec<TestProxy>,
     process: Metrics,
     ports: [u16; 2],
     mesh: SocketAddr,
-    arrivals: Arc<Arrivals>,
-    stranger: Mesh,
+    demux: Arc<InboundDemux>,
+    client_tls: TlsContext,
 }
 
 impl Host {
@@ -39,58 +39,68 @@ impl Host {
         let listener = listener();
         let mesh = listener.local_addr().unwrap();
         let (tasks, _) = supervise::tasks();
-        let process = Process {
+        let process = ProcessContext {
             metrics: Metrics::new(),
             tasks: tasks.clone(),
             drain: Drain::default(),
         };
-        let applications = [mirror(), mirror()];
+        let applications = [echo_server(), echo_server()];
         let mut proxies = Vec::new();
         let mut inbounds = Vec::new();
         for (account, application) in ["web", "api"].into_iter().zip(applications) {
-            let proxy = Proxy::new(&authority, account, served(Protocol::Http1));
-            let settings = Settings {
+            let proxy = TestProxy::new(&authority, account, server_snapshot(Protocol::Http1));
+            let settings = InboundSettings {
                 client_address: Default::default(),
                 applications: HashMap::from([(application.port(), None)]),
                 addresses: Vec::new(),
-                own: vec![mesh],
-                several: true,
-                refused: Arc::default(),
+                listen_addresses: vec![mesh],
+                multi_workload: true,
+                log_throttle: Arc::default(),
             };
-            let shared: Shared = proxy.shared.clone();
+            let shared: WorkerContext = proxy.shared.clone();
             inbounds.push(Inbound::new(shared, settings));
             proxies.push(proxy);
         }
         let metrics = process.metrics.clone();
-        let arrivals = Arrivals::new(process, vec![mesh], &inbounds);
-        tasks.spawn(arrivals.clone().run(listener));
+        let demux = InboundDemux::new(process, vec![mesh], &inbounds);
+        tasks.spawn(demux.clone().run(listener));
         Self {
             proxies,
             process: metrics,
             ports: applications.map(|application| application.port()),
             mesh,
-            arrivals,
-            stranger: authority.mesh("demo", "stranger"),
+            demux,
+            client_tls: authority.tls_context("demo", "stranger"),
         }
     }
 
     /// A connection for `port`, at which `expected` must answer.
-    async fn call(
+    async fn connect(
         &self,
         port: u16,
         expected: &str,
-        form: Form,
-    ) -> Result<TlsStream<Socket>, TlsError> {
-        let client = self.stranger.client(&expected.into(), form).unwrap();
-        let stream = net::connect(self.mesh, LIMIT).await.unwrap();
-        tls::connect(self.stranger.deny_list(), client, port, stream, LIMIT).await
+        alpn: Alpn,
+    ) -> Result<TlsStream<AbortableSocket>, TlsError> {
+        let client = self
+            .client_tls
+            .client_config(&expected.into(), alpn)
+            .unwrap();
+        let stream = net::connect(self.mesh, TEST_TIMEOUT).await.unwrap();
+        tls::connect(
+            self.client_tls.deny_list(),
+            client,
+            port,
+            stream,
+            TEST_TIMEOUT,
+        )
+        .await
     }
 }
 
 /// The status of a request by `maille/1` for `port`.
-async fn ask(tls: TlsStream<Socket>, method: Method, port: u16) -> StatusCode {
+async fn request_status(tls: TlsStream<AbortableSocket>, method: Method, port: u16) -> StatusCode {
     let (mut send, connection) = h2::client::handshake(tls).await.unwrap();
-    let driving = tokio::spawn(connection);
+    let task = tokio::spawn(connection);
     let mut request = Request::new(());
     if method == Method::CONNECT {
         *request.uri_mut() = "maille".parse().unwrap();
@@ -106,20 +116,20 @@ async fn ask(tls: TlsStream<Socket>, method: Method, port: u16) -> StatusCode {
         .unwrap();
     let (response, mut body) = send.send_request(request, false).unwrap();
     body.send_data(Bytes::new(), true).ok();
-    let status = tokio::time::timeout(LIMIT, response).await.unwrap();
-    driving.abort();
+    let status = tokio::time::timeout(TEST_TIMEOUT, response).await.unwrap();
+    task.abort();
     status.unwrap().status()
 }
 
 #[tokio::test]
-async fn each_port_is_answered_for_by_its_workload() {
+async fn each_port_is_served_by_its_workload() {
     let host = Host::new();
     let [web, api] = host.ports;
-    for (port, own, other) in [(web, WEB, API), (api, API, WEB)] {
-        let tls = host.call(port, own, Form::Native).await.unwrap();
-        assert_eq!(ask(tls, Method::GET, port).await, 200);
-        let refused = host.call(port, other, Form::Native).await.unwrap_err();
-        assert!(refused.to_string().contains(own), "{refused}");
+    for (port, identity, other) in [(web, WEB, API), (api, API, WEB)] {
+        let tls = host.connect(port, identity, Alpn::Native).await.unwrap();
+        assert_eq!(request_status(tls, Method::GET, port).await, 200);
+        let refused = host.connect(port, other, Alpn::Native).await.unwrap_err();
+        assert!(refused.to_string().contains(identity), "{refused}");
     }
     let counted = host.proxies[1].count("maille_requests_total", &["stranger", "2xx"]);
     assert_eq!(counted, 1.0, "each counts its own");
@@ -130,31 +140,34 @@ async fn a_connection_to_one_workload_never_reaches_anothers_port() {
     let host = Host::new();
     let [web, api] = host.ports;
     for method in [Method::GET, Method::CONNECT] {
-        let tls = host.call(web, WEB, Form::Native).await.unwrap();
-        assert_eq!(ask(tls, method, api).await, 403);
+        let tls = host.connect(web, WEB, Alpn::Native).await.unwrap();
+        assert_eq!(request_status(tls, method, api).await, 403);
     }
     // A port that is nobody's is reached through neither.
-    let tls = host.call(web, WEB, Form::Native).await.unwrap();
-    assert_eq!(ask(tls, Method::GET, mirror().port()).await, 403);
-    let refused = |proxy: &Proxy| proxy.count("maille_errors_total", &["another_workload"]);
+    let tls = host.connect(web, WEB, Alpn::Native).await.unwrap();
+    assert_eq!(
+        request_status(tls, Method::GET, echo_server().port()).await,
+        403
+    );
+    let refused = |proxy: &TestProxy| proxy.count("maille_errors_total", &["another_workload"]);
     assert_eq!(refused(&host.proxies[0]), 3.0);
     let reached = host.proxies[1].count("maille_requests_total", &["inbound"]);
     assert_eq!(reached, 0.0, "the other workload was not asked");
 }
 
 #[tokio::test]
-async fn what_is_for_nobodys_port_is_refused_and_counted() {
+async fn undeclared_port_is_rejected_and_counted() {
     let host = Host::new();
-    let nobodys = mirror();
-    let called = host.call(nobodys.port(), WEB, Form::Native).await;
-    assert!(called.is_err(), "{called:?}");
+    let undeclared = echo_server();
+    let result = host.connect(undeclared.port(), WEB, Alpn::Native).await;
+    assert!(result.is_err(), "{result:?}");
     let accepting = listener();
     let (client, accepted) = tokio::join!(
-        net::connect(accepting.local_addr().unwrap(), LIMIT),
+        net::connect(accepting.local_addr().unwrap(), TEST_TIMEOUT),
         net::accept(&accepting)
     );
     // It was not redirected, and is not for the mesh port: what it was going to is its own address.
-    host.arrivals.clone().serve(accepted.0, accepted.1).await;
+    host.demux.clone().serve(accepted.0, accepted.1).await;
     drop(client);
     let refused = [r#"direction="inbound""#, r#"reason="no_workload""#];
     let text = host.process.encode().unwrap();

@@ -4,12 +4,12 @@
 use super::http2::client;
 use super::interop::connect;
 use crate::snapshot::Protocol;
-use crate::testing::apps::{self, LIMIT, ask, get};
+use crate::testing::apps::{self, TEST_TIMEOUT, get, send_raw};
 use crate::testing::frames::{
-    self, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, WHOLE, frame,
+    self, END_STREAM_AND_HEADERS, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, frame,
 };
-use crate::testing::pair::{Pair, SERVER};
-use crate::tls::Form;
+use crate::testing::pair::{ProxyPair, SERVER};
+use crate::tls::Alpn;
 use bytes::Bytes;
 use h2::Reason;
 use http::{Request, Response};
@@ -22,9 +22,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
 /// Whoever cannot write for so long waits for a reader that has stopped.
-const STUCK: Duration = Duration::from_millis(200);
+const STALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// More readers that stop than the window of a connection has room for.
-const STOPPED: usize = 6;
+const STALLED_READERS: usize = 6;
 
 /// Twenty headers with 2 MB, more than any hop takes.
 fn large_head() -> impl Iterator<Item = (String, String)> {
@@ -32,7 +32,7 @@ fn large_head() -> impl Iterator<Item = (String, String)> {
 }
 
 /// Answers `/patient` when it is told to, and `/large` with more headers than anybody takes.
-fn patient() -> (SocketAddr, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
+fn slow_server() -> (SocketAddr, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
     let (sender, started) = mpsc::unbounded_channel();
     let app = apps::http(move |request| {
         let sender = sender.clone();
@@ -61,17 +61,17 @@ fn patient() -> (SocketAddr, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
 }
 
 /// A request that nobody asks again.
-async fn be_patient(address: SocketAddr) -> String {
+async fn slow_request(address: SocketAddr) -> String {
     let head =
         "POST /patient HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    ask(address, head).await
+    send_raw(address, head).await
 }
 
 #[tokio::test]
-async fn a_head_that_is_too_large_is_refused_and_breaks_nothing_else_off() {
-    let (app, mut started) = patient();
-    let pair = Pair::new(app, Protocol::Http1).await;
-    let waiting = tokio::spawn(be_patient(pair.listen));
+async fn oversized_head_is_rejected_without_affecting_other_streams() {
+    let (app, mut started) = slow_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    let waiting = tokio::spawn(slow_request(pair.listen));
     let release = started.recv().await.unwrap();
 
     let mut request = "GET / HTTP/1.1\r\nhost: a\r\n".to_owned();
@@ -82,43 +82,43 @@ async fn a_head_that_is_too_large_is_refused_and_breaks_nothing_else_off() {
     // Whoever refuses it need not have read it whole.
     client.write_all(request.as_bytes()).await.ok();
     client.write_all(b"\r\n").await.ok();
-    let mut answer = Vec::new();
-    let reading = tokio::time::timeout(LIMIT, client.read_to_end(&mut answer));
+    let mut response = Vec::new();
+    let reading = tokio::time::timeout(TEST_TIMEOUT, client.read_to_end(&mut response));
     reading.await.expect("no end of the answer in time").ok();
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(!answer.contains(" 200 OK"), "{answer}");
+    let response = String::from_utf8_lossy(&response).into_owned();
+    assert!(!response.contains(" 200 OK"), "{response}");
     assert_eq!(get(pair.listen, "/large").await.0, 502);
 
     release.send(()).unwrap();
-    let answer = waiting.await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    let response = waiting.await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
 /// Calls that are given up beside one that goes on, on a connection to a proxy.
-async fn give_up_together(
+async fn cancel_burst(
     mut io: impl AsyncRead + AsyncWrite + Unpin,
     port: u16,
     started: &mut mpsc::UnboundedReceiver<oneshot::Sender<()>>,
 ) {
     io.write_all(PREFACE).await.unwrap();
-    let patient = frames::get(1, "/patient", port);
-    io.write_all(&patient).await.unwrap();
+    let slow = frames::get(1, "/patient", port);
+    io.write_all(&slow).await.unwrap();
     io.flush().await.unwrap();
     let release = started.recv().await.unwrap();
 
     // As after a stall: requests, and that nobody waits for them any more, side by side.
-    let mut together = Vec::new();
+    let mut burst = Vec::new();
     for number in 1..=50 {
         let stream = 2 * number + 1;
-        together.extend(frames::get(stream, "/", port));
-        together.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
+        burst.extend(frames::get(stream, "/", port));
+        burst.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
     }
-    together.extend(frame(PING, 0, 0, &[0; 8]));
-    io.write_all(&together).await.unwrap();
+    burst.extend(frame(PING, 0, 0, &[0; 8]));
+    io.write_all(&burst).await.unwrap();
     io.flush().await.unwrap();
     let mut release = Some(release);
     loop {
-        let next = tokio::time::timeout(LIMIT, frames::next(&mut io)).await;
+        let next = tokio::time::timeout(TEST_TIMEOUT, frames::next(&mut io)).await;
         match next.unwrap().expect("the connection has ended") {
             // All before it has been looked at.
             (PING, _) => release.take().unwrap().send(()).unwrap(),
@@ -129,111 +129,116 @@ async fn give_up_together(
 }
 
 #[tokio::test]
-async fn callers_who_give_up_together_break_nothing_else_off() {
-    let (app, mut started) = patient();
-    let pair = Pair::new(app, Protocol::Http1).await;
-    let mesh = pair.client.shared.mesh.borrow().clone().unwrap();
-    let client = mesh.client(&SERVER.into(), Form::Native).unwrap();
+async fn burst_of_cancellations_does_not_affect_other_streams() {
+    let (app, mut started) = slow_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    let tls_context = pair.client.shared.tls_context.borrow().clone().unwrap();
+    let client = tls_context
+        .client_config(&SERVER.into(), Alpn::Native)
+        .unwrap();
     let tls = connect(&pair, client, app.port()).await.unwrap();
-    give_up_together(tls, app.port(), &mut started).await;
-    let program = TcpStream::connect(pair.listen).await.unwrap();
-    give_up_together(program, app.port(), &mut started).await;
+    cancel_burst(tls, app.port(), &mut started).await;
+    let direct = TcpStream::connect(pair.listen).await.unwrap();
+    cancel_burst(direct, app.port(), &mut started).await;
 }
 
 /// Writes without end, and says when nobody takes it any more.
-async fn pour(mut stream: TcpStream, stuck: mpsc::UnboundedSender<()>) {
+async fn write_forever(mut stream: TcpStream, stalled: mpsc::UnboundedSender<()>) {
     let bytes = vec![0; 64 * 1024];
-    while let Ok(written) = tokio::time::timeout(STUCK, stream.write(&bytes)).await {
+    while let Ok(written) = tokio::time::timeout(STALL_TIMEOUT, stream.write(&bytes)).await {
         if written.is_err() {
             return;
         }
     }
-    stuck.send(()).ok();
+    stalled.send(()).ok();
     while stream.write(&bytes).await.is_ok() {}
 }
 
 /// Takes ten megabytes.
-async fn drink(stream: &mut TcpStream) {
-    let mut all = vec![0; 10_000_000];
-    let reading = tokio::time::timeout(LIMIT, stream.read_exact(&mut all));
+async fn read_bulk(stream: &mut TcpStream) {
+    let mut buffer = vec![0; 10_000_000];
+    let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_exact(&mut buffer));
     reading.await.expect("it waits for the others").unwrap();
 }
 
 #[tokio::test]
-async fn a_reader_does_not_wait_for_those_that_have_stopped() {
-    let (sender, mut stuck) = mpsc::unbounded_channel();
-    let app = apps::raw(move |stream| pour(stream, sender.clone()));
-    let pair = Pair::new(app, Protocol::Tcp).await;
-    let mut stopped = Vec::new();
-    for _ in 0..STOPPED {
-        stopped.push(TcpStream::connect(pair.listen).await.unwrap());
-        stuck.recv().await.unwrap();
+async fn stalled_readers_do_not_block_another_reader() {
+    let (sender, mut stalled) = mpsc::unbounded_channel();
+    let app = apps::raw(move |stream| write_forever(stream, sender.clone()));
+    let pair = ProxyPair::new(app, Protocol::Tcp).await;
+    let mut idle_readers = Vec::new();
+    for _ in 0..STALLED_READERS {
+        idle_readers.push(TcpStream::connect(pair.listen).await.unwrap());
+        stalled.recv().await.unwrap();
     }
-    drink(&mut TcpStream::connect(pair.listen).await.unwrap()).await;
+    read_bulk(&mut TcpStream::connect(pair.listen).await.unwrap()).await;
     assert_eq!(pair.server.count("maille_tls_handshakes_total", &[]), 1.0);
     // Those that go on at last get theirs.
-    for stream in &mut stopped {
-        drink(stream).await;
+    for stream in &mut idle_readers {
+        read_bulk(stream).await;
     }
 }
 
 #[tokio::test]
-async fn an_upload_does_not_wait_for_those_that_nobody_reads() {
+async fn stalled_uploads_do_not_block_another_upload() {
     let app = apps::raw(|mut stream| async move {
         if stream.read_u8().await.unwrap() == b'-' {
             std::future::pending::<()>().await;
         }
-        drink(&mut stream).await;
+        read_bulk(&mut stream).await;
         stream.write_all(b"thanks").await.unwrap();
     });
-    let pair = Pair::new(app, Protocol::Tcp).await;
-    let (sender, mut stuck) = mpsc::unbounded_channel();
-    for _ in 0..STOPPED {
+    let pair = ProxyPair::new(app, Protocol::Tcp).await;
+    let (sender, mut stalled) = mpsc::unbounded_channel();
+    for _ in 0..STALLED_READERS {
         let mut stream = TcpStream::connect(pair.listen).await.unwrap();
         stream.write_all(b"-").await.unwrap();
-        tokio::spawn(pour(stream, sender.clone()));
-        stuck.recv().await.unwrap();
+        tokio::spawn(write_forever(stream, sender.clone()));
+        stalled.recv().await.unwrap();
     }
     let mut stream = TcpStream::connect(pair.listen).await.unwrap();
     stream.write_all(b"+").await.unwrap();
     let (mut read, mut write) = stream.into_split();
-    let pouring = tokio::spawn(async move { write.write_all(&vec![0; 10_000_000]).await });
+    let writing = tokio::spawn(async move { write.write_all(&vec![0; 10_000_000]).await });
     let mut thanks = [0; 6];
-    let reading = tokio::time::timeout(LIMIT, read.read_exact(&mut thanks));
+    let reading = tokio::time::timeout(TEST_TIMEOUT, read.read_exact(&mut thanks));
     reading.await.expect("it waits for the others").unwrap();
-    pouring.await.unwrap().unwrap();
+    writing.await.unwrap().unwrap();
 }
 
 /// Answers the first of three requests that have come, and says that it has not looked at the others: the connection has come to its
 /// end. On later ones it answers all.
-async fn retire(mut stream: TcpStream, first: bool) {
+async fn go_away_early(mut stream: TcpStream, first: bool) {
     stream.read_exact(&mut [0; 24]).await.unwrap();
     stream.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
-    let mut asked = 0;
+    let mut requests = 0;
     while let Some((kind, number)) = frames::next(&mut stream).await {
         if kind != HEADERS {
             continue;
         }
-        asked += 1;
+        requests += 1;
         // 200, from HPACK's static table.
-        let answer = |stream| frame(HEADERS, WHOLE, stream, &[0x88]);
+        let response = |stream| frame(HEADERS, END_STREAM_AND_HEADERS, stream, &[0x88]);
         if !first {
-            stream.write_all(&answer(number)).await.unwrap();
-        } else if asked == 3 {
+            stream.write_all(&response(number)).await.unwrap();
+        } else if requests == 3 {
             let last = frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]);
-            stream.write_all(&[answer(1), last].concat()).await.unwrap();
+            stream
+                .write_all(&[response(1), last].concat())
+                .await
+                .unwrap();
         }
     }
 }
 
 #[tokio::test]
-async fn what_a_server_has_not_looked_at_goes_to_it_again() {
+async fn unprocessed_request_is_resent_to_the_same_server() {
     let connections = AtomicUsize::new(0);
     let app = apps::raw(move |stream| {
         let number = connections.fetch_add(1, Ordering::SeqCst);
-        retire(stream, number == 0)
+        go_away_early(stream, number == 0)
     });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let client = client(pair.listen).await;
     let calls = (0..3).map(|_| {
         let mut client = client.clone();
@@ -249,7 +254,7 @@ async fn what_a_server_has_not_looked_at_goes_to_it_again() {
 }
 
 #[tokio::test]
-async fn what_a_server_has_refused_does_not_go_to_it_again() {
+async fn refused_stream_is_not_resent_to_the_same_server() {
     let app = apps::raw(|stream| async move {
         let mut connection = h2::server::handshake(stream).await.unwrap();
         let mut refused = false;
@@ -261,7 +266,7 @@ async fn what_a_server_has_refused_does_not_go_to_it_again() {
             }
         }
     });
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let mut client = client(pair.listen).await;
     for status in [503, 200] {
         let request = Request::post("http://api.demo.mesh/").body(()).unwrap();

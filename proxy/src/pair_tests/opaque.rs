@@ -2,21 +2,21 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::Protocol;
-use crate::testing::apps::{self, LIMIT, mirror};
-use crate::testing::pair::{CLIENT, Pair, endpoint, free, listener};
+use crate::testing::apps::{self, TEST_TIMEOUT, echo_server};
+use crate::testing::pair::{CLIENT, ProxyPair, endpoint, free_address, listener};
 use std::io::ErrorKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-async fn half_close(pair: &Pair) {
+async fn half_close(pair: &ProxyPair) {
     apps::half_close(TcpStream::connect(pair.listen).await.unwrap()).await;
 }
 
 #[tokio::test]
 async fn a_server_first_protocol_and_its_half_close_pass() {
     for protocol in [Protocol::Tcp, Protocol::Detect] {
-        let pair = Pair::new(apps::greeter(), protocol).await;
+        let pair = ProxyPair::new(apps::greeter(), protocol).await;
         half_close(&pair).await;
         let open = ["inbound", r#"protocol="tcp""#, r#"tls="mesh""#, CLIENT];
         assert_eq!(pair.server.count("maille_connections_total", &open), 1.0);
@@ -32,19 +32,19 @@ async fn a_server_first_protocol_and_its_half_close_pass() {
 }
 
 #[tokio::test]
-async fn server_first_on_an_undeclared_port_costs_a_moment_once() {
-    let pair = Pair::new(apps::greeter(), Protocol::Detect).await;
+async fn server_first_on_an_undeclared_port_is_delayed_only_once() {
+    let pair = ProxyPair::new(apps::greeter(), Protocol::Detect).await;
     half_close(&pair).await;
     let started = Instant::now();
     half_close(&pair).await;
-    let learnt = started.elapsed();
-    println!("time of a server-first exchange once learnt: {learnt:?}");
-    assert!(learnt < crate::detect_io::HEAD_START * 100, "{learnt:?}");
+    let elapsed = started.elapsed();
+    println!("time of a server-first exchange once learnt: {elapsed:?}");
+    assert!(elapsed < crate::detect_io::HEAD_START * 100, "{elapsed:?}");
 }
 
 #[tokio::test]
-async fn an_http_client_that_connects_early_and_speaks_late_is_still_http() {
-    let pair = Pair::new(mirror(), Protocol::Detect).await;
+async fn http_client_that_sends_late_is_still_detected_as_http() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Detect).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     // The server was connected meanwhile: the client has been silent for longer than it had to be.
     apps::eventually("the tentative connection", || {
@@ -55,14 +55,14 @@ async fn an_http_client_that_connects_early_and_speaks_late_is_still_http() {
         .write_all(b"GET /late HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
         .await
         .unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains("GET /late HTTP/1.1\n"), "{answer}");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("GET /late HTTP/1.1\n"), "{response}");
     assert_eq!(pair.client.count("maille_detected_total", &["http1"]), 1.0);
 }
 
 #[tokio::test]
-async fn a_late_http_client_is_served_where_the_application_takes_one_connection_at_a_time() {
+async fn late_http_client_is_served_by_a_single_connection_server() {
     let listener = listener();
     let app = listener.local_addr().unwrap();
     let (sender, mut accepted) = tokio::sync::mpsc::unbounded_channel();
@@ -75,34 +75,32 @@ async fn a_late_http_client_is_served_where_the_application_takes_one_connection
                     break;
                 }
             }
-            let answer = b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n";
+            let response = b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n";
             // Nobody may be there any more.
-            stream.write_all(answer).await.ok();
+            stream.write_all(response).await.ok();
         }
     });
-    let pair = Pair::new(app, Protocol::Detect).await;
+    let pair = ProxyPair::new(app, Protocol::Detect).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     // The tentative connection.
     accepted.recv().await.unwrap();
     let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
     client.write_all(request).await.unwrap();
-    let mut answer = String::new();
-    let answered = tokio::time::timeout(LIMIT, client.read_to_string(&mut answer)).await;
-    answered
-        .expect("it waits for the first connection")
-        .unwrap();
-    assert!(answer.starts_with("HTTP/1.1 204 "), "{answer}");
+    let mut response = String::new();
+    let result = tokio::time::timeout(TEST_TIMEOUT, client.read_to_string(&mut response)).await;
+    result.expect("it waits for the first connection").unwrap();
+    assert!(response.starts_with("HTTP/1.1 204 "), "{response}");
 }
 
 #[tokio::test]
 async fn the_applications_own_tls_passes_untouched() {
     let hello = b"\x16\x03\x01\x00\x05\x01\x00\x00\x01\x03";
     let app = apps::raw(|mut stream| async move {
-        let mut said = Vec::new();
-        stream.read_to_end(&mut said).await.unwrap();
-        stream.write_all(&said).await.unwrap();
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).await.unwrap();
+        stream.write_all(&received).await.unwrap();
     });
-    let pair = Pair::new(app, Protocol::Detect).await;
+    let pair = ProxyPair::new(app, Protocol::Detect).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     client.write_all(hello).await.unwrap();
     client.shutdown().await.unwrap();
@@ -118,13 +116,13 @@ async fn a_reset_stays_a_reset_in_both_directions() {
         stream.read_exact(&mut [0; 1]).await.unwrap();
         crate::net::reset(stream);
     });
-    let pair = Pair::new(app, Protocol::Tcp).await;
+    let pair = ProxyPair::new(app, Protocol::Tcp).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     client.write_all(b"x").await.unwrap();
     let error = client.read(&mut [0; 1]).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 
-    let (sender, mut ends) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut results) = tokio::sync::mpsc::unbounded_channel();
     let app = apps::raw(move |mut stream| {
         let sender = sender.clone();
         async move {
@@ -134,21 +132,24 @@ async fn a_reset_stays_a_reset_in_both_directions() {
                 .unwrap();
         }
     });
-    let pair = Pair::new(app, Protocol::Tcp).await;
+    let pair = ProxyPair::new(app, Protocol::Tcp).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     client.read_exact(&mut [0; 1]).await.unwrap();
     crate::net::reset(client);
-    assert_eq!(ends.recv().await.unwrap(), Err(ErrorKind::ConnectionReset));
+    assert_eq!(
+        results.recv().await.unwrap(),
+        Err(ErrorKind::ConnectionReset)
+    );
 }
 
 #[tokio::test]
-async fn bulk_passes_whole() {
+async fn bulk_data_passes_intact() {
     let app = apps::raw(|mut stream| async move {
         let (mut read, mut write) = stream.split();
         tokio::io::copy(&mut read, &mut write).await.ok();
         write.shutdown().await.ok();
     });
-    let pair = Pair::new(app, Protocol::Tcp).await;
+    let pair = ProxyPair::new(app, Protocol::Tcp).await;
     let stream = TcpStream::connect(pair.listen).await.unwrap();
     let (mut read, mut write) = stream.into_split();
     let bytes: Vec<u8> = (0..10_000_000_u32)
@@ -171,19 +172,19 @@ async fn bulk_passes_whole() {
 }
 
 #[tokio::test]
-async fn a_port_where_nobody_listens_is_a_reset() {
-    let pair = Pair::new(free(), Protocol::Tcp).await;
+async fn closed_port_resets_the_client() {
+    let pair = ProxyPair::new(free_address(), Protocol::Tcp).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     let error = client.read(&mut [0; 1]).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]
-async fn an_application_that_is_down_behind_its_sidecar_costs_no_connection() {
+async fn connection_fails_over_if_the_application_is_down() {
     let app = apps::greeter();
-    let pair = Pair::new(app, Protocol::Tcp).await;
+    let pair = ProxyPair::new(app, Protocol::Tcp).await;
     let mesh = Some(pair.mesh.port());
-    pair.endpoints(vec![endpoint(free(), mesh), endpoint(app, mesh)]);
+    pair.endpoints(vec![endpoint(free_address(), mesh), endpoint(app, mesh)]);
     for _ in 0..20 {
         half_close(&pair).await;
     }
@@ -195,7 +196,7 @@ async fn a_first_message_without_a_line_end_reaches_the_server() {
         let (mut read, mut write) = stream.split();
         tokio::io::copy(&mut read, &mut write).await.ok();
     });
-    let pair = Pair::new(echo, Protocol::Detect).await;
+    let pair = ProxyPair::new(echo, Protocol::Detect).await;
     for message in [
         "ruok",
         "JDWP-Handshake",
@@ -209,7 +210,7 @@ async fn a_first_message_without_a_line_end_reaches_the_server() {
         for message in [message, " and more\n"] {
             client.write_all(message.as_bytes()).await.unwrap();
             let mut echoed = vec![0; message.len()];
-            let reading = tokio::time::timeout(LIMIT, client.read_exact(&mut echoed));
+            let reading = tokio::time::timeout(TEST_TIMEOUT, client.read_exact(&mut echoed));
             reading.await.expect(message).unwrap();
             assert_eq!(echoed, message.as_bytes());
         }

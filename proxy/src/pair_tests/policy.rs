@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::shared::accept_all;
-use crate::snapshot::{Action, Mtls, Outlier, Pattern, Protocol, Rule};
-use crate::testing::Log;
-use crate::testing::apps::{self, LIMIT, ask, eventually, get, mirror};
-use crate::testing::pair::{CLIENT, Pair, SERVER, endpoint, free, listener};
+use crate::snapshot::{MtlsMode, OutlierConfig, Pattern, Protocol, Rule, RuleAction};
+use crate::testing::LogCapture;
+use crate::testing::apps::{self, TEST_TIMEOUT, echo_server, eventually, get, send_raw};
+use crate::testing::pair::{CLIENT, ProxyPair, SERVER, endpoint, free_address, listener};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tracing::Level;
 
 fn deny(path: &str) -> Rule {
     Rule {
-        action: Action::Deny,
+        action: RuleAction::Deny,
         policy: "demo/guard".into(),
         identities: vec![Pattern::new(CLIENT)],
         namespaces: Vec::new(),
@@ -29,7 +29,7 @@ fn deny(path: &str) -> Rule {
 }
 
 /// As if redirected from the application's own port.
-pub(super) async fn redirected(pair: &Pair, application: SocketAddr) -> SocketAddr {
+pub(super) async fn redirected(pair: &ProxyPair, application: SocketAddr) -> SocketAddr {
     let listener = listener();
     let address = listener.local_addr().unwrap();
     let inbound = pair.inbound.clone();
@@ -43,8 +43,8 @@ pub(super) async fn redirected(pair: &Pair, application: SocketAddr) -> SocketAd
 }
 
 #[tokio::test]
-async fn who_sends_much_before_he_listens_hears_that_he_is_denied() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn denied_client_gets_403_after_a_large_upload() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     pair.policy(|port| port.rules = vec![deny("")]);
     // More than there is room for on the way.
     let body = vec![0_u8; 16 * 1024 * 1024];
@@ -54,16 +54,16 @@ async fn who_sends_much_before_he_listens_hears_that_he_is_denied() {
     );
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     client.write_all(head.as_bytes()).await.unwrap();
-    let sending = tokio::time::timeout(LIMIT, client.write_all(&body)).await;
+    let sending = tokio::time::timeout(TEST_TIMEOUT, client.write_all(&body)).await;
     sending.expect("nobody reads it").expect("it was cut off");
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 403 "), "{answer}");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 403 "), "{response}");
 }
 
 #[tokio::test]
-async fn a_denied_identity_gets_403_and_is_counted_and_spellings_do_not_help() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn denied_path_gets_403_in_every_spelling_and_is_counted() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     pair.policy(|port| port.rules = vec![deny("/admin*")]);
     assert_eq!(get(pair.listen, "/public").await.0, 200);
     for path in [
@@ -73,14 +73,14 @@ async fn a_denied_identity_gets_403_and_is_counted_and_spellings_do_not_help() {
         "/%61dmin",
         "/public/../admin",
     ] {
-        let answer = ask(
+        let response = send_raw(
             pair.listen,
             &format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"),
         )
         .await;
         assert!(
-            answer.starts_with("HTTP/1.1 403 ") && answer.contains("maille-error: denied\r\n"),
-            "{path}: {answer}"
+            response.starts_with("HTTP/1.1 403 ") && response.contains("maille-error: denied\r\n"),
+            "{path}: {response}"
         );
     }
     assert_eq!(
@@ -97,28 +97,28 @@ async fn a_denied_identity_gets_403_and_is_counted_and_spellings_do_not_help() {
 }
 
 #[tokio::test]
-async fn where_some_paths_are_allowed_an_application_reads_the_one_that_was_judged() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn path_allow_rules_collapse_leading_slashes() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let request = "GET //public/admin?x HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-    let answer = ask(pair.listen, request).await;
-    assert!(answer.contains("GET //public/admin?x HTTP"), "{answer}");
+    let response = send_raw(pair.listen, request).await;
+    assert!(response.contains("GET //public/admin?x HTTP"), "{response}");
     let allowed = Rule {
-        action: Action::Allow,
+        action: RuleAction::Allow,
         ..deny("/public/*")
     };
     pair.policy(|port| port.rules = vec![allowed]);
-    let answer = ask(pair.listen, request).await;
-    assert!(answer.contains("GET /public/admin?x HTTP"), "{answer}");
+    let response = send_raw(pair.listen, request).await;
+    assert!(response.contains("GET /public/admin?x HTTP"), "{response}");
 }
 
 #[tokio::test]
-async fn a_rehearsed_denial_lets_through_and_is_counted() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
-    let rehearsed = Rule {
-        action: Action::WouldDeny,
+async fn audited_denial_is_allowed_and_counted() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
+    let audited = Rule {
+        action: RuleAction::WouldDeny,
         ..deny("/admin*")
     };
-    pair.policy(|port| port.rules = vec![rehearsed]);
+    pair.policy(|port| port.rules = vec![audited]);
     for path in ["/admin", "/public"] {
         assert_eq!(get(pair.listen, path).await.0, 200);
     }
@@ -128,42 +128,42 @@ async fn a_rehearsed_denial_lets_through_and_is_counted() {
 }
 
 #[tokio::test]
-async fn a_live_connection_is_judged_by_the_rules_that_hold_now() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn open_connection_is_authorized_by_the_current_rules() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
-    let mut ask = async || {
+    let mut send = async || {
         client
             .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
             .await
             .unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"x-forwarded-for: 127.0.0.1\n")
-            && !answer.ends_with(b"denied by the destination's policy\n")
+        let mut response = Vec::new();
+        while !response.ends_with(b"x-forwarded-for: 127.0.0.1\n")
+            && !response.ends_with(b"denied by the destination's policy\n")
         {
-            assert!(client.read_buf(&mut answer).await.unwrap() > 0);
+            assert!(client.read_buf(&mut response).await.unwrap() > 0);
         }
-        String::from_utf8(answer).unwrap()
+        String::from_utf8(response).unwrap()
     };
-    assert!(ask().await.starts_with("HTTP/1.1 200 "));
+    assert!(send().await.starts_with("HTTP/1.1 200 "));
     pair.policy(|port| port.rules = vec![deny("")]);
-    assert!(ask().await.starts_with("HTTP/1.1 403 "));
+    assert!(send().await.starts_with("HTTP/1.1 403 "));
     pair.policy(|port| port.rules.clear());
-    assert!(ask().await.starts_with("HTTP/1.1 200 "));
+    assert!(send().await.starts_with("HTTP/1.1 200 "));
 }
 
 #[tokio::test]
-async fn opaque_connections_are_refused_and_cut() {
+async fn denied_opaque_connections_are_rejected_and_reset() {
     let echo = apps::raw(|mut stream| async move {
         let (mut read, mut write) = stream.split();
         tokio::io::copy(&mut read, &mut write).await.ok();
     });
-    let pair = Pair::new(echo, Protocol::Tcp).await;
+    let pair = ProxyPair::new(echo, Protocol::Tcp).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     client.write_all(b"x").await.unwrap();
     client.read_exact(&mut [0; 1]).await.unwrap();
     pair.policy(|port| port.rules = vec![deny("")]);
-    let cut = client.read(&mut [0; 1]).await.unwrap_err();
-    assert_eq!(cut.kind(), ErrorKind::ConnectionReset);
+    let reset = client.read(&mut [0; 1]).await.unwrap_err();
+    assert_eq!(reset.kind(), ErrorKind::ConnectionReset);
     let mut refused = TcpStream::connect(pair.listen).await.unwrap();
     assert_eq!(
         refused.read(&mut [0; 1]).await.unwrap_err().kind(),
@@ -172,15 +172,15 @@ async fn opaque_connections_are_refused_and_cut() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_refuses_opaque_connections_is_not_taken_for_broken() {
-    let pair = Pair::new(apps::raw(|_| async {}), Protocol::Tcp).await;
+async fn policy_denial_does_not_eject_an_endpoint() {
+    let pair = ProxyPair::new(apps::raw(|_| async {}), Protocol::Tcp).await;
     pair.cluster(|cluster| {
-        cluster.outlier = Some(Outlier {
+        cluster.outlier = Some(OutlierConfig {
             consecutive_5xx: 1,
             consecutive_gateway_failure: 1,
-            interval: LIMIT,
-            base_ejection_time: LIMIT,
-            max_ejection_time: LIMIT,
+            interval: TEST_TIMEOUT,
+            base_ejection_time: TEST_TIMEOUT,
+            max_ejection_time: TEST_TIMEOUT,
             max_ejection_percent: 100,
         });
     });
@@ -194,14 +194,14 @@ async fn an_endpoint_that_refuses_opaque_connections_is_not_taken_for_broken() {
     assert_eq!(ejections_after_reset().await, 0.0);
     // One whose application is gone is.
     pair.policy(|port| port.rules.clear());
-    pair.endpoints(vec![endpoint(free(), Some(pair.mesh.port()))]);
+    pair.endpoints(vec![endpoint(free_address(), Some(pair.mesh.port()))]);
     assert_eq!(ejections_after_reset().await, 1.0);
 }
 
 #[tokio::test]
-async fn plaintext_is_refused_in_strict_mode_and_nobody_in_permissive() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Detect).await;
+async fn plaintext_is_rejected_if_strict_and_anonymous_if_permissive() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Detect).await;
     let plain = redirected(&pair, app).await;
     let mut client = TcpStream::connect(plain).await.unwrap();
     let refused = client.read(&mut [0; 1]).await.unwrap_err();
@@ -211,26 +211,26 @@ async fn plaintext_is_refused_in_strict_mode_and_nobody_in_permissive() {
             .count("maille_authorizations_total", &["deny", "(plaintext)"]),
         1.0
     );
-    pair.policy(|port| port.mtls = Mtls::Permissive);
+    pair.policy(|port| port.mtls = MtlsMode::Permissive);
     let forged = "GET / HTTP/1.1\r\nhost: a\r\nx-forwarded-client-cert: URI=spiffe://mesh.test/ns/demo/sa/web\r\nconnection: close\r\n\r\n";
-    let answer = ask(plain, forged).await;
+    let response = send_raw(plain, forged).await;
     assert!(
-        answer.ends_with("GET / HTTP/1.1\nhost: a\nx-forwarded-for: 127.0.0.1\n"),
-        "{answer}"
+        response.ends_with("GET / HTTP/1.1\nhost: a\nx-forwarded-for: 127.0.0.1\n"),
+        "{response}"
     );
     let mut allow = deny("");
-    allow.action = Action::Allow;
+    allow.action = RuleAction::Allow;
     pair.policy(|port| port.rules = vec![allow]);
-    assert!(ask(plain, forged).await.starts_with("HTTP/1.1 403 "));
+    assert!(send_raw(plain, forged).await.starts_with("HTTP/1.1 403 "));
     assert_eq!(get(pair.listen, "/").await.0, 200);
 }
 
 #[tokio::test]
-async fn the_log_says_once_why_who_has_no_sidecar_is_refused() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Detect).await;
-    let log = Log::new(Level::INFO);
-    let ports = [app, free(), free()];
+async fn plaintext_rejection_is_logged_once() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Detect).await;
+    let log = LogCapture::new(Level::INFO);
+    let ports = [app, free_address(), free_address()];
     for port in ports.into_iter().chain(ports) {
         let plain = redirected(&pair, port).await;
         let mut client = TcpStream::connect(plain).await.unwrap();
@@ -241,23 +241,23 @@ async fn the_log_says_once_why_who_has_no_sidecar_is_refused() {
 }
 
 #[tokio::test]
-async fn a_drain_does_not_wait_for_a_client_that_has_said_nothing() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Http1).await;
-    pair.policy(|port| port.mtls = Mtls::Permissive);
+async fn drain_does_not_wait_for_a_silent_client() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    pair.policy(|port| port.mtls = MtlsMode::Permissive);
     let plain = redirected(&pair, app).await;
     // Once this is answered, what had connected before has been accepted.
     let mut client = TcpStream::connect(plain).await.unwrap();
     assert_eq!(get(plain, "/").await.0, 200);
-    assert_eq!(pair.server.drain.drain(LIMIT).await, 0);
-    let ended = tokio::time::timeout(LIMIT, client.read(&mut [0; 1])).await;
-    assert_eq!(ended.expect("it is still open").unwrap(), 0);
+    assert_eq!(pair.server.drain.drain(TEST_TIMEOUT).await, 0);
+    let result = tokio::time::timeout(TEST_TIMEOUT, client.read(&mut [0; 1])).await;
+    assert_eq!(result.expect("it is still open").unwrap(), 0);
 }
 
 #[tokio::test]
-async fn nothing_is_accepted_before_the_policy_has_come() {
-    let app = mirror();
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn nothing_is_accepted_before_the_policy_arrives() {
+    let app = echo_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     let plain = redirected(&pair, app).await;
     pair.server.change(|snapshot| snapshot.inbound = None);
     // Refused before anybody has looked at it, so that the caller's sidecar may ask another endpoint; here is none.
@@ -270,60 +270,60 @@ async fn nothing_is_accepted_before_the_policy_has_come() {
 }
 
 #[tokio::test]
-async fn a_late_client_is_heard_where_only_some_requests_are_refused() {
-    let pair = Pair::new(mirror(), Protocol::Detect).await;
+async fn late_client_is_served_if_only_some_requests_are_denied() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Detect).await;
     pair.policy(|port| port.rules = vec![deny("/admin")]);
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
-    let ended = tokio::time::timeout(Duration::from_millis(300), client.readable()).await;
-    assert!(ended.is_err(), "it was cut");
+    let result = tokio::time::timeout(Duration::from_millis(300), client.readable()).await;
+    assert!(result.is_err(), "it was cut");
     let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
     client.write_all(request).await.unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
 #[tokio::test]
-async fn http_that_is_called_opaque_is_judged_and_cleaned_as_http() {
-    let pair = Pair::new(mirror(), Protocol::Tcp).await;
+async fn http_sent_as_opaque_is_authorized_and_sanitized_as_http() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Tcp).await;
     pair.policy(|port| {
         port.protocol = Protocol::Detect;
         port.rules = vec![deny("/admin")];
     });
     let head =
         "HTTP/1.1\r\nhost: a\r\nx-forwarded-client-cert: URI=forged\r\nconnection: close\r\n\r\n";
-    let answer = ask(pair.listen, &format!("GET / {head}")).await;
+    let response = send_raw(pair.listen, &format!("GET / {head}")).await;
     assert!(
-        answer.contains(&format!(
+        response.contains(&format!(
             "x-forwarded-client-cert: By={SERVER};URI={CLIENT}\n"
         )),
-        "{answer}"
+        "{response}"
     );
-    assert!(!answer.contains("forged"), "{answer}");
-    let answer = ask(pair.listen, &format!("GET /admin {head}")).await;
-    assert!(answer.starts_with("HTTP/1.1 403 "), "{answer}");
+    assert!(!response.contains("forged"), "{response}");
+    let response = send_raw(pair.listen, &format!("GET /admin {head}")).await;
+    assert!(response.starts_with("HTTP/1.1 403 "), "{response}");
 }
 
 /// A connection that the client's proxy passes on as it is, to a port of this protocol.
-async fn as_opaque(application: SocketAddr, protocol: Protocol) -> Pair {
-    let pair = Pair::new(application, Protocol::Tcp).await;
+async fn as_opaque(application: SocketAddr, protocol: Protocol) -> ProxyPair {
+    let pair = ProxyPair::new(application, Protocol::Tcp).await;
     pair.policy(|port| port.protocol = protocol);
     pair
 }
 
 #[tokio::test]
-async fn nobody_forges_who_he_is_by_an_odd_beginning() {
+async fn unusual_first_bytes_cannot_forge_an_identity() {
     let rest = "ET / HTTP/1.1\r\nhost: a\r\nx-forwarded-client-cert: URI=forged\r\nconnection: close\r\n\r\n";
-    let own = format!("x-forwarded-client-cert: By={SERVER};URI={CLIENT}\n");
+    let xfcc = format!("x-forwarded-client-cert: By={SERVER};URI={CLIENT}\n");
     for protocol in [Protocol::Detect, Protocol::Http1] {
-        let pair = as_opaque(mirror(), protocol).await;
-        let answer = ask(pair.listen, &format!("\r\nG{rest}")).await;
+        let pair = as_opaque(echo_server(), protocol).await;
+        let response = send_raw(pair.listen, &format!("\r\nG{rest}")).await;
         assert!(
-            answer.contains(&own) && !answer.contains("forged"),
-            "{answer}"
+            response.contains(&xfcc) && !response.contains("forged"),
+            "{response}"
         );
 
-        let pair = as_opaque(mirror(), protocol).await;
+        let pair = as_opaque(echo_server(), protocol).await;
         let mut client = TcpStream::connect(pair.listen).await.unwrap();
         client.write_all(b"G").await.unwrap();
         // It connects tentatively on an undeclared port, and assumes HTTP on a declared one.
@@ -333,18 +333,18 @@ async fn nobody_forges_who_he_is_by_an_odd_beginning() {
         })
         .await;
         client.write_all(rest.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        let reading = tokio::time::timeout(LIMIT, client.read_to_string(&mut answer));
+        let mut response = String::new();
+        let reading = tokio::time::timeout(TEST_TIMEOUT, client.read_to_string(&mut response));
         reading.await.unwrap().unwrap();
         assert!(
-            answer.contains(&own) && !answer.contains("forged"),
-            "{answer}"
+            response.contains(&xfcc) && !response.contains("forged"),
+            "{response}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_port_that_declares_http_gets_nothing_else() {
+async fn http_port_rejects_other_protocols() {
     let app = apps::raw(|mut stream| async move {
         stream.write_all(b"reached").await.unwrap();
     });
@@ -358,16 +358,16 @@ async fn a_port_that_declares_http_gets_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_long_method_brings_no_forged_caller_to_a_port_that_only_takes_http() {
-    let app = mirror();
+async fn long_method_cannot_forge_an_identity_on_an_http_port() {
+    let app = echo_server();
     let pair = as_opaque(app, Protocol::Http).await;
-    pair.policy(|port| port.mtls = Mtls::Permissive);
+    pair.policy(|port| port.mtls = MtlsMode::Permissive);
     let plain = redirected(&pair, app).await;
     let method = "A".repeat(25);
     let request =
         format!("{method} / HTTP/1.1\r\nhost: a\r\nx-forwarded-client-cert: URI=forged\r\n\r\n");
-    for way in [pair.listen, plain] {
-        let mut client = TcpStream::connect(way).await.unwrap();
+    for address in [pair.listen, plain] {
+        let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(request.as_bytes()).await.unwrap();
         let refused = client.read(&mut [0; 1]).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionReset);
@@ -377,14 +377,14 @@ async fn a_long_method_brings_no_forged_caller_to_a_port_that_only_takes_http() 
 }
 
 #[tokio::test]
-async fn a_request_that_is_known_too_late_is_cut_off() {
-    let app = mirror();
+async fn request_detected_too_late_is_reset() {
+    let app = echo_server();
     let pair = as_opaque(app, Protocol::Detect).await;
-    pair.policy(|port| port.mtls = Mtls::Permissive);
+    pair.policy(|port| port.mtls = MtlsMode::Permissive);
     let plain = redirected(&pair, app).await;
     let mut passed = 0.0;
-    for way in [pair.listen, plain] {
-        let mut client = TcpStream::connect(way).await.unwrap();
+    for address in [pair.listen, plain] {
+        let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(&[b'A'; 25]).await.unwrap();
         passed += 1.0;
         eventually("it is taken for opaque bytes", || {
@@ -393,8 +393,8 @@ async fn a_request_that_is_known_too_late_is_cut_off() {
         .await;
         let rest = b" / HTTP/1.1\r\nhost: a\r\nx-forwarded-client-cert: URI=forged\r\n\r\n";
         client.write_all(rest).await.unwrap();
-        let mut answer = [0; 1];
-        let reading = tokio::time::timeout(LIMIT, client.read(&mut answer));
+        let mut response = [0; 1];
+        let reading = tokio::time::timeout(TEST_TIMEOUT, client.read(&mut response));
         let refused = reading.await.expect("it waits").unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionReset);
     }
@@ -411,7 +411,7 @@ async fn a_port_with_rules_gets_the_path_that_was_authorized() {
         let response = format!("HTTP/1.1 200 OK\r\n\r\n{}", head.split(' ').nth(1).unwrap());
         stream.write_all(response.as_bytes()).await.unwrap();
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.policy(|port| port.rules = vec![deny("/admin")]);
     for (target, seen) in [
         ("/public#/../admin", "/public"),

@@ -1,11 +1,11 @@
 //! Retries, their budget, timeouts, ejection: what the application is asked, and what the client gets.
 #![allow(clippy::unwrap_used)]
 
-use super::http2::{call, client, next};
-use crate::snapshot::{Balancing, Outlier, Protocol, RetryOn, RetryPolicy, RouteAction};
-use crate::testing::apps::{self, LIMIT, ask, eventually, get};
-use crate::testing::frames::{self, HEADERS, SETTINGS, WHOLE, frame};
-use crate::testing::pair::{Pair, endpoint, forward, free, route};
+use super::http2::{client, grpc_request, next_data};
+use crate::snapshot::{Balancing, OutlierConfig, Protocol, RetryOn, RetryPolicy, RouteAction};
+use crate::testing::apps::{self, TEST_TIMEOUT, eventually, get, send_raw};
+use crate::testing::frames::{self, END_STREAM_AND_HEADERS, HEADERS, SETTINGS, frame};
+use crate::testing::pair::{ProxyPair, endpoint, forward, free_address, route};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -18,9 +18,9 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// Fails as long as `fails` is not counted down, then tells the body's length.
-fn failing(fails: usize) -> (SocketAddr, Arc<AtomicUsize>) {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counter = asked.clone();
+fn failing_server(fails: usize) -> (SocketAddr, Arc<AtomicUsize>) {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = requests.clone();
     let app = apps::http(move |request| {
         let number = counter.fetch_add(1, Ordering::SeqCst);
         async move {
@@ -36,7 +36,7 @@ fn failing(fails: usize) -> (SocketAddr, Arc<AtomicUsize>) {
             Response::builder().status(status).body(body).unwrap()
         }
     });
-    (app, asked)
+    (app, requests)
 }
 
 fn policy(limit: u32) -> RetryPolicy {
@@ -47,14 +47,14 @@ fn policy(limit: u32) -> RetryPolicy {
             ..RetryOn::default()
         },
         statuses: Vec::new(),
-        limit,
+        max_retries: limit,
         per_try_timeout: None,
         backoff_base: Duration::from_millis(1),
         backoff_max: Duration::from_millis(2),
     }
 }
 
-fn retrying(pair: &Pair, policy: RetryPolicy, timeout: Option<Duration>) {
+fn set_retry_policy(pair: &ProxyPair, policy: RetryPolicy, timeout: Option<Duration>) {
     let mut forward = forward();
     forward.retry = policy;
     forward.timeout = timeout;
@@ -63,28 +63,31 @@ fn retrying(pair: &Pair, policy: RetryPolicy, timeout: Option<Duration>) {
 
 async fn post(address: SocketAddr, length: usize) -> (u16, String) {
     let body = "x".repeat(length);
-    let answer = ask(address, &format!("POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")).await;
-    let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
+    let response = send_raw(address, &format!("POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")).await;
+    let status = response.split(' ').nth(1).unwrap().parse().unwrap();
+    (
+        status,
+        response.split_once("\r\n\r\n").unwrap().1.to_owned(),
+    )
 }
 
 #[tokio::test]
-async fn a_small_body_is_sent_again_and_a_large_one_is_not() {
-    let (app, asked) = failing(2);
-    let pair = Pair::new(app, Protocol::Http1).await;
-    retrying(&pair, policy(2), None);
+async fn only_a_small_body_is_retried() {
+    let (app, requests) = failing_server(2);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    set_retry_policy(&pair, policy(2), None);
     assert_eq!(post(pair.listen, 1_000).await, (200, "1000".to_owned()));
-    assert_eq!(asked.load(Ordering::SeqCst), 3);
+    assert_eq!(requests.load(Ordering::SeqCst), 3);
     assert_eq!(pair.client.count("maille_retries_total", &["sent"]), 2.0);
     assert_eq!(
         pair.client.count("maille_retries_total", &["succeeded"]),
         1.0
     );
-    let (app, asked) = failing(2);
-    let pair = Pair::new(app, Protocol::Http1).await;
-    retrying(&pair, policy(2), None);
+    let (app, requests) = failing_server(2);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    set_retry_policy(&pair, policy(2), None);
     assert_eq!(post(pair.listen, 100_000).await, (503, "100000".to_owned()));
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
     assert_eq!(
         pair.client
             .count("maille_retries_total", &["body_too_large"]),
@@ -93,40 +96,40 @@ async fn a_small_body_is_sent_again_and_a_large_one_is_not() {
 }
 
 #[tokio::test]
-async fn the_number_of_tries_is_kept_and_without_a_policy_there_is_one() {
-    let (app, asked) = failing(usize::MAX);
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn retry_limit_is_honoured_and_5xx_is_not_retried_by_default() {
+    let (app, requests) = failing_server(usize::MAX);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     assert_eq!(get(pair.listen, "/").await.0, 503);
-    assert_eq!(asked.swap(0, Ordering::SeqCst), 1);
-    retrying(&pair, policy(3), None);
+    assert_eq!(requests.swap(0, Ordering::SeqCst), 1);
+    set_retry_policy(&pair, policy(3), None);
     assert_eq!(get(pair.listen, "/").await.0, 503);
-    assert_eq!(asked.load(Ordering::SeqCst), 4);
+    assert_eq!(requests.load(Ordering::SeqCst), 4);
 }
 
 /// How many tries the client's load report calls failures, since the last look.
-fn reported_failures(pair: &Pair) -> u64 {
+fn reported_failures(pair: &ProxyPair) -> u64 {
     let clusters = pair.client.metrics.loads().take();
     let localities = clusters.iter().flat_map(|cluster| &cluster.localities);
     localities.map(|(_, counts)| counts.failed).sum()
 }
 
 #[tokio::test]
-async fn a_call_that_fails_is_no_success_though_its_status_is_200() {
-    let asked = Arc::new(AtomicUsize::new(0));
+async fn grpc_error_in_a_200_counts_as_a_failure() {
+    let requests = Arc::new(AtomicUsize::new(0));
     let app = apps::http(move |_| {
-        let status = match asked.fetch_add(1, Ordering::SeqCst) {
+        let status = match requests.fetch_add(1, Ordering::SeqCst) {
             0 | 1 => "14",
             _ => "0",
         };
         async move {
-            let answer = Response::builder().header("grpc-status", status);
-            answer.body(Full::<Bytes>::default()).unwrap()
+            let response = Response::builder().header("grpc-status", status);
+            response.body(Full::<Bytes>::default()).unwrap()
         }
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
-    let mut patient = policy(2);
-    patient.on.unavailable = true;
-    retrying(&pair, patient, None);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    let mut retry = policy(2);
+    retry.on.unavailable = true;
+    set_retry_policy(&pair, retry, None);
     assert_eq!(get(pair.listen, "/").await.0, 200);
     let succeeded = pair.client.count("maille_retries_total", &["succeeded"]);
     assert_eq!(succeeded, 1.0);
@@ -134,7 +137,7 @@ async fn a_call_that_fails_is_no_success_though_its_status_is_200() {
 }
 
 /// Ends each call without a message, with headers of its own before the status: the first as unavailable, all others well.
-async fn end_at_once(mut stream: TcpStream, asked: Arc<AtomicUsize>) {
+async fn respond_without_messages(mut stream: TcpStream, requests: Arc<AtomicUsize>) {
     stream.read_exact(&mut [0; 24]).await.unwrap();
     stream.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
     // 200 is in HPACK's static table, and so is the name `content-type`; 0 begins a name that is not.
@@ -143,46 +146,46 @@ async fn end_at_once(mut stream: TcpStream, asked: Arc<AtomicUsize>) {
         if kind != HEADERS {
             continue;
         }
-        let status: &[u8] = match asked.fetch_add(1, Ordering::SeqCst) {
+        let status: &[u8] = match requests.fetch_add(1, Ordering::SeqCst) {
             0 => b"\x0214",
             _ => b"\x010",
         };
         let trailers = [&b"\0\x0bgrpc-status"[..], status].concat();
-        let answer = [
+        let response = [
             frame(HEADERS, 0x4, number, &head),
-            frame(HEADERS, WHOLE, number, &trailers),
+            frame(HEADERS, END_STREAM_AND_HEADERS, number, &trailers),
         ];
-        stream.write_all(&answer.concat()).await.unwrap();
+        stream.write_all(&response.concat()).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_call_that_fails_behind_its_servers_headers_is_tried_again() {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let app = apps::raw(move |stream| end_at_once(stream, asked.clone()));
-    let pair = Pair::new(app, Protocol::Http2).await;
-    let mut patient = policy(1);
-    patient.on.unavailable = true;
-    retrying(&pair, patient, None);
+async fn grpc_error_in_trailers_is_retried() {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let app = apps::raw(move |stream| respond_without_messages(stream, requests.clone()));
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
+    let mut retry = policy(1);
+    retry.on.unavailable = true;
+    set_retry_policy(&pair, retry, None);
     let mut client = client(pair.listen).await;
-    let (response, _) = client.send_request(call("/"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
     let mut body = response.await.unwrap().into_body();
-    assert!(next(&mut body).await.is_none());
+    assert!(next_data(&mut body).await.is_none());
     let trailers = body.trailers().await.unwrap().unwrap();
     assert_eq!(trailers["grpc-status"], "0");
 }
 
 #[tokio::test]
-async fn an_answer_that_the_routes_time_cuts_off_is_reported_as_a_failure() {
+async fn response_cut_by_the_route_timeout_is_reported_as_a_failure() {
     let app = apps::raw(|mut stream| async move {
         assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
-        let begun = b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf";
-        stream.write_all(begun).await.unwrap();
+        let partial = b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf";
+        stream.write_all(partial).await.unwrap();
         // Until the proxy gives up.
         stream.read_to_end(&mut Vec::new()).await.ok();
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
-    retrying(&pair, policy(0), Some(Duration::from_secs(1)));
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    set_retry_policy(&pair, policy(0), Some(Duration::from_secs(1)));
     assert_eq!(get(pair.listen, "/").await, (200, "half".to_owned()));
     let mut failures = 0;
     eventually("the failure is reported", || {
@@ -195,110 +198,110 @@ async fn an_answer_that_the_routes_time_cuts_off_is_reported_as_a_failure() {
 }
 
 /// Says each time when some of a body has come, and answers with all of it. The first `fails` requests are answered before that.
-fn repeating(fails: usize) -> (SocketAddr, UnboundedReceiver<()>) {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let (sender, heard) = unbounded_channel();
+fn echo_server(fails: usize) -> (SocketAddr, UnboundedReceiver<()>) {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let (sender, progress) = unbounded_channel();
     let app = apps::http(move |request| {
-        let is_early = asked.fetch_add(1, Ordering::SeqCst) < fails;
+        let is_early = requests.fetch_add(1, Ordering::SeqCst) < fails;
         let sender = sender.clone();
         async move {
             let mut body = request.into_body();
-            let mut all = Vec::new();
+            let mut received = Vec::new();
             while let Some(frame) = body.frame().await {
-                all.extend(frame.unwrap().into_data().unwrap());
+                received.extend(frame.unwrap().into_data().unwrap());
                 sender.send(()).unwrap();
                 if is_early {
                     // What is still to come is taken all the same.
                     tokio::spawn(body.collect());
-                    let answer = Response::builder().status(503);
-                    return answer.body(Full::default()).unwrap();
+                    let response = Response::builder().status(503);
+                    return response.body(Full::default()).unwrap();
                 }
             }
-            Response::new(Full::new(Bytes::from(all)))
+            Response::new(Full::new(Bytes::from(received)))
         }
     });
-    (app, heard)
+    (app, progress)
 }
 
 /// Sends the rest of a body once the application has the first bytes. The answer must have all of it.
-async fn sends_in_two(pair: &Pair, heard: &mut UnboundedReceiver<()>, rest: &str) {
+async fn send_in_two_parts(pair: &ProxyPair, progress: &mut UnboundedReceiver<()>, rest: &str) {
     let mut client = client(pair.listen).await;
     let request = Request::post("http://api.demo.mesh/").body(()).unwrap();
     let (response, mut send) = client.send_request(request, false).unwrap();
     send.send_data(Bytes::from_static(b"one"), false).unwrap();
-    heard.recv().await.unwrap();
+    progress.recv().await.unwrap();
     send.send_data(Bytes::from(rest.to_owned()), true).unwrap();
-    let answered = tokio::time::timeout(LIMIT, response).await;
-    let answered = answered.expect("the rest never arrived").unwrap();
-    let mut body = answered.into_body();
-    let mut answer = Vec::new();
-    while let Some(data) = next(&mut body).await {
-        answer.extend(data);
+    let result = tokio::time::timeout(TEST_TIMEOUT, response).await;
+    let result = result.expect("the rest never arrived").unwrap();
+    let mut body = result.into_body();
+    let mut response = Vec::new();
+    while let Some(data) = next_data(&mut body).await {
+        response.extend(data);
     }
-    let whole = format!("one{rest}").into_bytes();
-    assert!(answer == whole, "{} bytes", answer.len());
-    while heard.try_recv().is_ok() {}
+    let expected = format!("one{rest}").into_bytes();
+    assert!(response == expected, "{} bytes", response.len());
+    while progress.try_recv().is_ok() {}
 }
 
 #[tokio::test]
-async fn a_body_on_its_way_goes_on_to_whoever_takes_it() {
-    let (app, mut heard) = repeating(0);
-    let pair = Pair::new(app, Protocol::Http2).await;
+async fn streaming_body_continues_on_the_next_attempt() {
+    let (app, mut progress) = echo_server(0);
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     pair.cluster(|cluster| cluster.balancing = Balancing::RoundRobin);
     let port = Some(pair.mesh.port());
     // Nobody listens behind the first: its sidecar refuses the stream.
-    pair.endpoints(vec![endpoint(free(), port), endpoint(app, port)]);
+    pair.endpoints(vec![endpoint(free_address(), port), endpoint(app, port)]);
     for _ in 0..6 {
-        sends_in_two(&pair, &mut heard, "two").await;
+        send_in_two_parts(&pair, &mut progress, "two").await;
     }
 
-    let (app, mut heard) = repeating(1);
-    let pair = Pair::new(app, Protocol::Http2).await;
+    let (app, mut progress) = echo_server(1);
+    let pair = ProxyPair::new(app, Protocol::Http2).await;
     let mut slow = policy(1);
     slow.backoff_base = Duration::from_millis(200);
     slow.backoff_max = Duration::from_millis(200);
-    retrying(&pair, slow, None);
-    sends_in_two(&pair, &mut heard, &"x".repeat(100_000)).await;
+    set_retry_policy(&pair, slow, None);
+    send_in_two_parts(&pair, &mut progress, &"x".repeat(100_000)).await;
 }
 
 /// Breaks off the first exchange before any answer. The second value counts exchanges.
-fn breaking_off() -> (SocketAddr, Arc<AtomicUsize>) {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counter = asked.clone();
+fn aborting_server() -> (SocketAddr, Arc<AtomicUsize>) {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = requests.clone();
     let app = apps::raw(move |mut stream| {
         let number = counter.fetch_add(1, Ordering::SeqCst);
         async move {
             assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
             if number > 0 {
-                let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-                stream.write_all(answer).await.unwrap();
+                let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+                stream.write_all(response).await.unwrap();
             }
         }
     });
-    (app, asked)
+    (app, requests)
 }
 
 #[tokio::test]
-async fn only_what_changes_nothing_is_asked_again_unasked() {
-    let (app, asked) = breaking_off();
-    let pair = Pair::new(app, Protocol::Http1).await;
+async fn only_safe_methods_are_retried_by_default() {
+    let (app, requests) = aborting_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     assert_eq!(get(pair.listen, "/").await.0, 200);
-    assert_eq!(asked.load(Ordering::SeqCst), 2);
-    let (app, asked) = breaking_off();
-    let pair = Pair::new(app, Protocol::Http1).await;
+    assert_eq!(requests.load(Ordering::SeqCst), 2);
+    let (app, requests) = aborting_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     assert_eq!(post(pair.listen, 10).await.0, 503);
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
-    let (app, asked) = breaking_off();
-    let pair = Pair::new(app, Protocol::Http1).await;
-    retrying(&pair, policy(0), None);
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
+    let (app, requests) = aborting_server();
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    set_retry_policy(&pair, policy(0), None);
     assert_eq!(get(pair.listen, "/").await.0, 503, "it was turned off");
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
 async fn the_budget_bounds_retries_when_everything_fails() {
-    let (app, asked) = failing(usize::MAX);
-    let pair = Pair::new(app, Protocol::Http1).await;
+    let (app, requests) = failing_server(usize::MAX);
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.cluster(|cluster| {
         cluster.limits.retry_budget.percent = 20.0;
         cluster.limits.retry_budget.min_concurrency = 1;
@@ -306,11 +309,11 @@ async fn the_budget_bounds_retries_when_everything_fails() {
     let mut slow = policy(5);
     slow.backoff_base = Duration::from_millis(20);
     slow.backoff_max = Duration::from_millis(20);
-    retrying(&pair, slow, None);
+    set_retry_policy(&pair, slow, None);
     let calls = (0..200).map(|_| get(pair.listen, "/"));
     let statuses = futures_util::future::join_all(calls).await;
     assert!(statuses.iter().all(|(status, _)| *status == 503));
-    let retries = asked.load(Ordering::SeqCst) - 200;
+    let retries = requests.load(Ordering::SeqCst) - 200;
     assert!(
         retries < 200,
         "{retries} retries of 200 requests that could each have made 5"
@@ -324,15 +327,15 @@ async fn the_budget_bounds_retries_when_everything_fails() {
         cluster.limits.retry_budget.percent = 0.0;
         cluster.limits.retry_budget.min_concurrency = 0;
     });
-    asked.store(0, Ordering::SeqCst);
+    requests.store(0, Ordering::SeqCst);
     get(pair.listen, "/").await;
-    assert_eq!(asked.load(Ordering::SeqCst), 1, "no budget, no retry");
+    assert_eq!(requests.load(Ordering::SeqCst), 1, "no budget, no retry");
 }
 
 #[tokio::test]
-async fn timeouts_end_tries_and_the_whole() {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counter = asked.clone();
+async fn per_try_and_route_timeouts_are_enforced() {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = requests.clone();
     let app = apps::http(move |_| {
         let first = counter.fetch_add(1, Ordering::SeqCst) == 0;
         async move {
@@ -342,40 +345,40 @@ async fn timeouts_end_tries_and_the_whole() {
             Response::new(Full::new(Bytes::from_static(b"second")))
         }
     });
-    let pair = Pair::new(app, Protocol::Http1).await;
-    let mut hurried = policy(1);
-    hurried.per_try_timeout = Some(Duration::from_millis(500));
-    retrying(&pair, hurried, Some(LIMIT));
+    let pair = ProxyPair::new(app, Protocol::Http1).await;
+    let mut retry = policy(1);
+    retry.per_try_timeout = Some(Duration::from_millis(500));
+    set_retry_policy(&pair, retry, Some(TEST_TIMEOUT));
     assert_eq!(get(pair.listen, "/").await, (200, "second".to_owned()));
 
     let stuck = apps::http(|_| std::future::pending::<Response<Full<Bytes>>>());
-    let pair = Pair::new(stuck, Protocol::Http1).await;
+    let pair = ProxyPair::new(stuck, Protocol::Http1).await;
     let mut timed = forward();
     timed.timeout = Some(Duration::from_millis(50));
     pair.route(vec![route(RouteAction::Forward(timed))]);
-    let answer = ask(
+    let response = send_raw(
         pair.listen,
         "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n",
     )
     .await;
     assert!(
-        answer.starts_with("HTTP/1.1 504 ") && answer.contains("maille-error: timeout\r\n"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 504 ") && response.contains("maille-error: timeout\r\n"),
+        "{response}"
     );
 }
 
 #[tokio::test]
 async fn an_endpoint_that_fails_is_ejected_and_the_other_serves() {
-    let (bad, asked) = failing(usize::MAX);
-    let (good, _) = failing(0);
-    let pair = Pair::new(good, Protocol::Http1).await;
+    let (bad, requests) = failing_server(usize::MAX);
+    let (good, _) = failing_server(0);
+    let pair = ProxyPair::new(good, Protocol::Http1).await;
     pair.cluster(|cluster| {
-        cluster.outlier = Some(Outlier {
+        cluster.outlier = Some(OutlierConfig {
             consecutive_5xx: 3,
             consecutive_gateway_failure: 0,
-            interval: LIMIT,
-            base_ejection_time: 10 * LIMIT,
-            max_ejection_time: 10 * LIMIT,
+            interval: TEST_TIMEOUT,
+            base_ejection_time: 10 * TEST_TIMEOUT,
+            max_ejection_time: 10 * TEST_TIMEOUT,
             max_ejection_percent: 50,
         });
         cluster.balancing = Balancing::RoundRobin;
@@ -386,7 +389,7 @@ async fn an_endpoint_that_fails_is_ejected_and_the_other_serves() {
     for _ in 0..40 {
         failed += usize::from(get(pair.listen, "/").await.0 == 503);
     }
-    assert_eq!((failed, asked.load(Ordering::SeqCst)), (3, 3));
+    assert_eq!((failed, requests.load(Ordering::SeqCst)), (3, 3));
     assert_eq!(
         pair.client
             .count("maille_ejections_total", &["demo/api:80"]),
@@ -395,17 +398,17 @@ async fn an_endpoint_that_fails_is_ejected_and_the_other_serves() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_hangs_is_ejected_by_the_time_of_the_route() {
+async fn hung_endpoint_is_ejected_after_route_timeouts() {
     let stuck = apps::http(|_| std::future::pending::<Response<Full<Bytes>>>());
-    let (good, _) = failing(0);
-    let pair = Pair::new(good, Protocol::Http1).await;
+    let (good, _) = failing_server(0);
+    let pair = ProxyPair::new(good, Protocol::Http1).await;
     pair.cluster(|cluster| {
-        cluster.outlier = Some(Outlier {
+        cluster.outlier = Some(OutlierConfig {
             consecutive_5xx: 0,
             consecutive_gateway_failure: 2,
-            interval: LIMIT,
-            base_ejection_time: 10 * LIMIT,
-            max_ejection_time: 10 * LIMIT,
+            interval: TEST_TIMEOUT,
+            base_ejection_time: 10 * TEST_TIMEOUT,
+            max_ejection_time: 10 * TEST_TIMEOUT,
             max_ejection_percent: 50,
         });
         cluster.balancing = Balancing::RoundRobin;
@@ -414,9 +417,9 @@ async fn an_endpoint_that_hangs_is_ejected_by_the_time_of_the_route() {
     timed.timeout = Some(Duration::from_millis(500));
     pair.route(vec![route(RouteAction::Forward(timed))]);
     pair.endpoints(vec![endpoint(stuck, None), endpoint(good, None)]);
-    let mut late = 0;
+    let mut timeouts = 0;
     for _ in 0..20 {
-        late += usize::from(get(pair.listen, "/").await.0 == 504);
+        timeouts += usize::from(get(pair.listen, "/").await.0 == 504);
     }
-    assert_eq!(late, 2);
+    assert_eq!(timeouts, 2);
 }

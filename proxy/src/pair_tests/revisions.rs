@@ -5,8 +5,8 @@ use super::idle::next_head;
 use super::interop::connect;
 use crate::snapshot::Protocol;
 use crate::testing::apps;
-use crate::testing::pair::{Pair, SERVER};
-use crate::tls::{Form, Revision};
+use crate::testing::pair::{ProxyPair, SERVER};
+use crate::tls::{Alpn, Revision};
 use http::{HeaderMap, Request};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
@@ -23,14 +23,18 @@ async fn an_old_client_gets_none_of_the_new_fields() {
         let response = format!("HTTP/1.1 200 Fine\r\nConnection: close\r\n{rest}");
         stream.write_all(response.as_bytes()).await.unwrap();
     });
-    let pair = Pair::new(application, Protocol::Http1).await;
-    let mesh = pair.client.shared.mesh.borrow().clone().unwrap();
-    let mut config = Arc::unwrap_or_clone(mesh.client(&SERVER.into(), Form::Native).unwrap());
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
+    let tls_context = pair.client.shared.tls_context.borrow().clone().unwrap();
+    let mut config = Arc::unwrap_or_clone(
+        tls_context
+            .client_config(&SERVER.into(), Alpn::Native)
+            .unwrap(),
+    );
     config.alpn_protocols = vec![b"maille/1".to_vec()];
     let tls = connect(&pair, config.into(), application.port())
         .await
         .unwrap();
-    assert_eq!(Revision::of(tls.get_ref().1), Revision::Original);
+    assert_eq!(Revision::negotiated(tls.get_ref().1), Revision::Original);
     let (mut client, connection) = h2::client::handshake(tls).await.unwrap();
     tokio::spawn(connection);
     let mut send = async |request: http::request::Builder| {

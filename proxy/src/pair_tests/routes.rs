@@ -5,13 +5,13 @@ use crate::snapshot::{
     Backend, Backends, DirectResponse, HeaderChange, HeaderChanges, PathMatch, PathRewrite,
     Protocol, Redirect, Route, RouteAction, RouteMatch,
 };
-use crate::testing::apps::{get, mirror};
-use crate::testing::pair::{Pair, SERVICE, forward, route};
+use crate::testing::apps::{echo_server, get};
+use crate::testing::pair::{ProxyPair, SERVICE, forward, route};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
 use std::sync::Arc;
 
-fn at(path: &str, action: RouteAction) -> Route {
+fn route_at(path: &str, action: RouteAction) -> Route {
     Route {
         matches: RouteMatch {
             path: PathMatch::Segments(path.into()),
@@ -40,11 +40,11 @@ fn backend(cluster: &str, weight: u32) -> Backend {
 
 #[tokio::test]
 async fn the_first_route_that_matches_is_taken() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let mut rewritten = forward();
     rewritten.rewrite = Some(PathRewrite::Prefix("/v2".into()));
     rewritten.host = Some(HeaderValue::from_static("other.example"));
-    let mut changed = at("/old", RouteAction::Forward(rewritten));
+    let mut changed = route_at("/old", RouteAction::Forward(rewritten));
     changed.request_headers = HeaderChanges {
         set: vec![set("x-route", "old", false)],
         remove: vec![HeaderName::from_static("x-secret")],
@@ -66,8 +66,8 @@ async fn the_first_route_that_matches_is_taken() {
     };
     pair.route(vec![
         changed,
-        at("/moved", RouteAction::Redirect(redirect)),
-        at("/tea", RouteAction::Respond(direct)),
+        route_at("/moved", RouteAction::Redirect(redirect)),
+        route_at("/tea", RouteAction::Respond(direct)),
     ]);
     let (status, seen) = get(pair.listen, "/old/x?y=1").await;
     assert_eq!(status, 200);
@@ -83,8 +83,8 @@ async fn the_first_route_that_matches_is_taken() {
 }
 
 #[tokio::test]
-async fn weights_split_requests_and_a_missing_backend_answers_500() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+async fn weights_split_requests_and_a_missing_backend_returns_500() {
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let mut split = forward();
     split.backends = Arc::new(Backends::new(vec![
         backend(SERVICE, 90),
@@ -109,7 +109,7 @@ async fn weights_split_requests_and_a_missing_backend_answers_500() {
 
 #[tokio::test]
 async fn routes_change_under_a_live_connection() {
-    let pair = Pair::new(mirror(), Protocol::Http1).await;
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     assert_eq!(get(pair.listen, "/").await.0, 200);
     pair.route(vec![]);
     assert_eq!(get(pair.listen, "/").await.0, 404);

@@ -1,11 +1,11 @@
 //! A network that pauses, and a server that hangs.
 #![allow(clippy::unwrap_used)]
 
-use super::http2::call;
+use super::http2::grpc_request;
 use crate::snapshot::{Balancing, Protocol};
-use crate::testing::apps::{self, LIMIT, get, mirror};
+use crate::testing::apps::{self, TEST_TIMEOUT, echo_server, get};
 use crate::testing::frames::{self, HEADERS, SETTINGS, frame};
-use crate::testing::pair::{Pair, endpoint};
+use crate::testing::pair::{ProxyPair, endpoint};
 use crate::testing::skip_unless_root;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::io::Read;
@@ -36,7 +36,7 @@ fn isolate() {
 }
 
 /// Adds (`-A`) or deletes (`-D`) the rules that drop the packets between the sidecars.
-fn drop_packets(pair: &Pair, action: &str) {
+fn drop_packets(pair: &ProxyPair, action: &str) {
     for direction in ["--dport", "--sport"] {
         let port = pair.mesh.port().to_string();
         let rule = [action, "INPUT", "-p", "tcp", direction, &port, "-j", "DROP"];
@@ -60,7 +60,7 @@ async fn established_connections_survive_a_network_pause() {
         let (mut read, mut write) = stream.split();
         tokio::io::copy(&mut read, &mut write).await.ok();
     });
-    let pair = Pair::new(echo, Protocol::Tcp).await;
+    let pair = ProxyPair::new(echo, Protocol::Tcp).await;
     let mut busy = TcpStream::connect(pair.listen).await.unwrap();
     let mut idle = TcpStream::connect(pair.listen).await.unwrap();
     for stream in [&mut busy, &mut idle] {
@@ -82,13 +82,13 @@ async fn established_connections_survive_a_network_pause() {
 }
 
 #[tokio::test]
-async fn a_silent_sidecar_keeps_its_posts_and_loses_its_gets() {
+async fn unresponsive_sidecar_keeps_posts_while_gets_fail_over() {
     if skip_unless_root() {
         return;
     }
     isolate();
-    let application = mirror();
-    let pair = Pair::new(application, Protocol::Http1).await;
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
     pair.cluster(|cluster| {
         cluster.balancing = Balancing::RoundRobin;
         cluster.connect_timeout = Duration::from_secs(2);
@@ -103,7 +103,7 @@ async fn a_silent_sidecar_keeps_its_posts_and_loses_its_gets() {
     assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err());
 
     let silent = endpoint(application, Some(pair.mesh.port()));
-    pair.endpoints(vec![silent, endpoint(mirror(), None)]);
+    pair.endpoints(vec![silent, endpoint(echo_server(), None)]);
     // Any request makes the balancer read the new endpoints.
     let other = tokio::spawn(get(pair.listen, "/"));
     for request in [waiting, other] {
@@ -112,7 +112,7 @@ async fn a_silent_sidecar_keeps_its_posts_and_loses_its_gets() {
     for _ in 0..2 {
         let request = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
         assert!(
-            apps::ask(pair.listen, request)
+            apps::send_raw(pair.listen, request)
                 .await
                 .starts_with("HTTP/1.1 200 ")
         );
@@ -142,12 +142,12 @@ async fn hang(mut stream: TcpStream) {
 
 /// Returns when a stream to a hung server fails.
 async fn stream_fails(sends_pings: bool) {
-    let pair = Pair::new(apps::raw(hang), Protocol::Http2).await;
+    let pair = ProxyPair::new(apps::raw(hang), Protocol::Http2).await;
     let stream = TcpStream::connect(pair.listen).await.unwrap();
     let (mut client, mut connection) = h2::client::handshake(stream).await.unwrap();
     let mut pings = connection.ping_pong().unwrap();
     tokio::spawn(connection);
-    let (response, _) = client.send_request(call("/"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
     let mut body = response.await.unwrap().into_body();
     while timeout(Duration::from_secs(2), body.data()).await.is_err() {
         if sends_pings {
@@ -158,10 +158,14 @@ async fn stream_fails(sends_pings: bool) {
 
 #[tokio::test]
 async fn only_a_client_with_keepalive_notices_a_hung_server() {
-    let mut patient = std::pin::pin!(stream_fails(false));
+    let mut without_pings = std::pin::pin!(stream_fails(false));
     tokio::select! {
-        noticed = timeout(3 * LIMIT, stream_fails(true)) => noticed.unwrap(),
-        () = &mut patient => panic!("a stream without keepalive failed"),
+        noticed = timeout(3 * TEST_TIMEOUT, stream_fails(true)) => noticed.unwrap(),
+        () = &mut without_pings => panic!("a stream without keepalive failed"),
     }
-    assert!(timeout(Duration::from_secs(2), patient).await.is_err());
+    assert!(
+        timeout(Duration::from_secs(2), without_pings)
+            .await
+            .is_err()
+    );
 }

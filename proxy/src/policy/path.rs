@@ -8,70 +8,74 @@ const SLASHES: [char; 2] = ['/', '\\'];
 
 /// A path in the ways in which servers read it. Only for judging: what is sent on stays as it came.
 #[derive(Debug)]
-pub struct Path<'a> {
+pub struct RequestPath<'a> {
     /// As most do.
-    normal: Cow<'a, str>,
+    normalized: Cow<'a, str>,
     /// As it stands, where it has `..` in it: many resolve none.
     literal: Option<&'a str>,
     /// As a URL without a scheme, which `//host/path` is (RFC 3986 §4.2).
-    behind_host: Option<Cow<'a, str>>,
+    after_host: Option<Cow<'a, str>>,
     /// It has `..` in it, and what that leads out of is hidden: there are more ways than these.
-    hidden: bool,
+    is_ambiguous: bool,
 }
 
-impl<'a> Path<'a> {
+impl<'a> RequestPath<'a> {
     /// Reads the path of a request, without its query.
-    pub fn of(path: &'a str) -> Self {
-        let resolved = normal(path);
-        let (mut literal, mut hidden) = (None, false);
+    pub fn parse(path: &'a str) -> Self {
+        let resolved = normalize(path);
+        let (mut literal, mut is_ambiguous) = (None, false);
         // Nearly every path is as it should be.
         if matches!(resolved, Cow::Owned(_)) {
             let decoded = decode(path).replace('\\', "/");
             // Servlets take `..;` for `..`.
-            let up = |segment: &str| segment == ".." || segment.starts_with("..;");
-            let climbs = decoded.split('/').any(up);
-            hidden = climbs && (decoded != path || path.contains("//") || path.contains(';'));
-            literal = climbs.then_some(path);
+            let is_parent = |segment: &str| segment == ".." || segment.starts_with("..;");
+            let has_parent = decoded.split('/').any(is_parent);
+            is_ambiguous =
+                has_parent && (decoded != path || path.contains("//") || path.contains(';'));
+            literal = has_parent.then_some(path);
         }
         Self {
-            normal: resolved,
+            normalized: resolved,
             literal,
-            behind_host: behind_host(path).map(normal),
-            hidden,
+            after_host: strip_host(path).map(normalize),
+            is_ambiguous,
         }
     }
 
     /// Whether some server may take it for one of these: then a denial holds.
-    pub(super) fn may_be(&self, paths: &[Pattern]) -> bool {
-        let one = |read: &str| {
-            let bare = read.contains(';').then(|| without_parameters(read));
+    pub(super) fn may_match(&self, paths: &[Pattern]) -> bool {
+        let matches_any = |candidate: &str| {
+            let bare = candidate
+                .contains(';')
+                .then(|| without_parameters(candidate));
             let bare = bare.as_deref();
-            paths
-                .iter()
-                .any(|path| resembles(path, read) || bare.is_some_and(|bare| resembles(path, bare)))
+            paths.iter().any(|path| {
+                matches_loosely(path, candidate)
+                    || bare.is_some_and(|bare| matches_loosely(path, bare))
+            })
         };
-        self.hidden
-            || one(&self.normal)
-            || self.literal.is_some_and(one)
-            || self.behind_host.as_deref().is_some_and(one)
+        self.is_ambiguous
+            || matches_any(&self.normalized)
+            || self.literal.is_some_and(matches_any)
+            || self.after_host.as_deref().is_some_and(matches_any)
     }
 
     /// Whether it is one of these, with its `..` resolved or not: then an allowance holds.
-    pub(super) fn is(&self, paths: &[Pattern]) -> bool {
-        let one = |read: &str| paths.iter().any(|path| path.matches(read));
-        !self.hidden && one(&self.normal) && self.literal.is_none_or(one)
+    pub(super) fn always_matches(&self, paths: &[Pattern]) -> bool {
+        let matches_any = |candidate: &str| paths.iter().any(|path| path.matches(candidate));
+        !self.is_ambiguous && matches_any(&self.normalized) && self.literal.is_none_or(matches_any)
     }
 }
 
 /// Whether some server may take `read` for what is meant: many know no case (Express, ASP.NET), and ask for no `/` at the end.
-fn resembles(meant: &Pattern, read: &str) -> bool {
-    match meant {
-        Pattern::Exact(whole) => {
-            let names = [&**whole, read].map(|path| path.strip_suffix('/').unwrap_or(path));
+fn matches_loosely(pattern: &Pattern, candidate: &str) -> bool {
+    match pattern {
+        Pattern::Exact(exact) => {
+            let names = [&**exact, candidate].map(|path| path.strip_suffix('/').unwrap_or(path));
             names[0].eq_ignore_ascii_case(names[1])
         }
         Pattern::Prefix(start) => {
-            let beginning = read.as_bytes().get(..start.len());
+            let beginning = candidate.as_bytes().get(..start.len());
             beginning.is_some_and(|beginning| beginning.eq_ignore_ascii_case(start.as_bytes()))
         }
     }
@@ -85,23 +89,23 @@ fn without_parameters(path: &str) -> String {
             Some((name, _)) => name,
             None => segment,
         });
-    normal(&names.collect::<Vec<_>>().join("/")).into_owned()
+    normalize(&names.collect::<Vec<_>>().join("/")).into_owned()
 }
 
-fn behind_host(path: &str) -> Option<&str> {
-    let host = &path[before_host(path)?.len()..];
+fn strip_host(path: &str) -> Option<&str> {
+    let host = &path[leading_slashes(path)?.len()..];
     Some(host.find(SLASHES).map_or("/", |end| &host[end..]))
 }
 
 /// The slashes that a path begins with, where they are several: some servers take what follows for a host.
-pub fn before_host(path: &str) -> Option<&str> {
+pub fn leading_slashes(path: &str) -> Option<&str> {
     let host = path.trim_start_matches(SLASHES);
     let slashes = &path[..path.len() - host.len()];
     (slashes.len() > 1).then_some(slashes)
 }
 
 /// Decodes what need not be encoded, merges slashes, resolves `.` and `..` (RFC 3986 §6.2.2).
-fn normal(path: &str) -> Cow<'_, str> {
+fn normalize(path: &str) -> Cow<'_, str> {
     let suspicious =
         path.contains('%') || path.contains("//") || path.contains("/.") || path.contains('\\');
     if !suspicious {
@@ -150,10 +154,10 @@ fn decode(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::normal;
+    use super::normalize;
 
     #[test]
-    fn different_spellings_of_a_path_are_one() {
+    fn equivalent_spellings_normalize_to_one_path() {
         for (path, expected) in [
             ("/admin", "/admin"),
             ("//admin", "/admin"),
@@ -169,7 +173,7 @@ mod tests {
             ("/é%", "/é%"),
             ("/../..", "/"),
         ] {
-            assert_eq!(normal(path), expected, "{path}");
+            assert_eq!(normalize(path), expected, "{path}");
         }
     }
 }

@@ -4,7 +4,7 @@
 use super::*;
 use crate::snapshot::{Pattern, Protocol};
 
-fn rule(action: Action, policy: &str) -> Rule {
+fn rule(action: RuleAction, policy: &str) -> Rule {
     Rule {
         action,
         policy: policy.into(),
@@ -15,7 +15,7 @@ fn rule(action: Action, policy: &str) -> Rule {
     }
 }
 
-fn port(mtls: Mtls, rules: Vec<Rule>) -> InboundPort {
+fn port(mtls: MtlsMode, rules: Vec<Rule>) -> InboundPort {
     InboundPort {
         protocol: Protocol::Detect,
         mtls,
@@ -33,10 +33,10 @@ fn peer(namespace: &str, account: &str) -> Option<PeerIdentity> {
     })
 }
 
-fn get(path: &str) -> Option<RequestFacts<'_>> {
-    Some(RequestFacts {
+fn get(path: &str) -> Option<RequestAttributes<'_>> {
+    Some(RequestAttributes {
         method: "GET",
-        path: Path::of(path),
+        path: RequestPath::parse(path),
     })
 }
 
@@ -44,25 +44,25 @@ fn get(path: &str) -> Option<RequestFacts<'_>> {
 fn check(
     port: &InboundPort,
     peer: Option<PeerIdentity>,
-    request: Option<RequestFacts<'_>>,
+    request: Option<RequestAttributes<'_>>,
     expected: Verdict<'_>,
 ) {
-    assert_eq!(judge(port, peer.as_ref(), request), expected);
+    assert_eq!(authorize(port, peer.as_ref(), request), expected);
 }
 
 #[test]
-fn without_rules_only_strictness_refuses() {
-    let open = port(Mtls::Permissive, vec![]);
+fn without_rules_only_strict_mtls_denies() {
+    let open = port(MtlsMode::Permissive, vec![]);
     check(&open, None, None, Verdict::Allow(None));
     check(&open, peer("a", "b"), get("/"), Verdict::Allow(None));
-    let strict = port(Mtls::Strict, vec![]);
+    let strict = port(MtlsMode::Strict, vec![]);
     check(&strict, None, get("/"), Verdict::Deny(Denial::Plaintext));
     check(&strict, peer("a", "b"), None, Verdict::Allow(None));
 }
 
 #[test]
-fn an_allow_policy_without_rules_allows_nobody() {
-    let mut closed = port(Mtls::Permissive, vec![]);
+fn allow_policy_without_rules_denies_all() {
+    let mut closed = port(MtlsMode::Permissive, vec![]);
     closed.default_deny = true;
     check(
         &closed,
@@ -73,34 +73,34 @@ fn an_allow_policy_without_rules_allows_nobody() {
 }
 
 #[test]
-fn requests_may_be_let_in_where_opaque_bytes_are_not() {
-    let about = |action: Action, path: &str| {
-        let mut about = rule(action, "demo/paths");
-        about.paths = vec![Pattern::new(path)];
-        about
+fn requests_may_be_allowed_where_opaque_bytes_are_not() {
+    let scoped = |action: RuleAction, path: &str| {
+        let mut scoped = rule(action, "demo/paths");
+        scoped.paths = vec![Pattern::new(path)];
+        scoped
     };
     let check = |rules: Vec<Rule>, expected: bool| {
-        let port = port(Mtls::Strict, rules);
+        let port = port(MtlsMode::Strict, rules);
         let caller = peer("a", "b");
-        assert_eq!(may_let_in_requests(&port, caller.as_ref()), expected);
-        assert!(!may_let_in_requests(&port, None), "in plain text");
+        assert_eq!(may_allow_requests(&port, caller.as_ref()), expected);
+        assert!(!may_allow_requests(&port, None), "in plain text");
     };
-    let mut of_others = rule(Action::Allow, "demo/others");
-    of_others.namespaces = vec!["c".into()];
+    let mut for_others = rule(RuleAction::Allow, "demo/others");
+    for_others.namespaces = vec!["c".into()];
     check(vec![], true);
-    check(vec![about(Action::Deny, "/admin")], true);
-    check(vec![about(Action::Allow, "/public")], true);
-    check(vec![rule(Action::Deny, "demo/all")], false);
-    check(vec![of_others], false);
+    check(vec![scoped(RuleAction::Deny, "/admin")], true);
+    check(vec![scoped(RuleAction::Allow, "/public")], true);
+    check(vec![rule(RuleAction::Deny, "demo/all")], false);
+    check(vec![for_others], false);
 }
 
 #[test]
-fn a_denial_wins_whatever_its_place() {
-    let mut deny = rule(Action::Deny, "demo/deny");
+fn deny_wins_regardless_of_rule_order() {
+    let mut deny = rule(RuleAction::Deny, "demo/deny");
     deny.identities = vec![Pattern::new("spiffe://mesh.test/ns/demo/sa/bad")];
     let both = port(
-        Mtls::Permissive,
-        vec![rule(Action::Allow, "demo/all"), deny],
+        MtlsMode::Permissive,
+        vec![rule(RuleAction::Allow, "demo/all"), deny],
     );
     check(
         &both,
@@ -118,11 +118,11 @@ fn a_denial_wins_whatever_its_place() {
 
 #[test]
 fn plaintext_matches_no_identity_and_no_namespace() {
-    let mut by_id = rule(Action::Allow, "demo/id");
+    let mut by_id = rule(RuleAction::Allow, "demo/id");
     by_id.identities = vec![Pattern::new("*")];
-    let mut by_namespace = rule(Action::Allow, "demo/ns");
+    let mut by_namespace = rule(RuleAction::Allow, "demo/ns");
     by_namespace.namespaces = vec!["demo".into()];
-    let port = port(Mtls::Permissive, vec![by_id, by_namespace]);
+    let port = port(MtlsMode::Permissive, vec![by_id, by_namespace]);
     check(&port, None, get("/"), Verdict::Deny(Denial::NotAllowed));
     check(
         &port,
@@ -133,11 +133,11 @@ fn plaintext_matches_no_identity_and_no_namespace() {
 }
 
 #[test]
-fn methods_and_paths_bind_requests_and_are_cautious_about_opaque_bytes() {
-    let mut allow = rule(Action::Allow, "demo/read");
+fn method_and_path_rules_fail_closed_for_opaque_connections() {
+    let mut allow = rule(RuleAction::Allow, "demo/read");
     allow.methods = vec!["GET".into()];
     allow.paths = vec![Pattern::new("/public/*")];
-    let reading = port(Mtls::Permissive, vec![allow]);
+    let reading = port(MtlsMode::Permissive, vec![allow]);
     check(
         &reading,
         None,
@@ -152,9 +152,9 @@ fn methods_and_paths_bind_requests_and_are_cautious_about_opaque_bytes() {
     );
     check(&reading, None, None, Verdict::Deny(Denial::NotAllowed));
 
-    let mut deny = rule(Action::Deny, "demo/admin");
+    let mut deny = rule(RuleAction::Deny, "demo/admin");
     deny.paths = vec![Pattern::new("/admin")];
-    let guarded = port(Mtls::Permissive, vec![deny]);
+    let guarded = port(MtlsMode::Permissive, vec![deny]);
     check(
         &guarded,
         None,
@@ -171,15 +171,19 @@ fn methods_and_paths_bind_requests_and_are_cautious_about_opaque_bytes() {
 }
 
 #[test]
-fn what_servers_read_in_several_ways_is_denied_by_one_and_allowed_by_all() {
-    let check = |action: Action, pattern: &str, path: &str, expected: bool| {
-        let mut about = rule(action, "demo/paths");
-        about.paths = vec![Pattern::new(pattern)];
-        let port = port(Mtls::Permissive, vec![about]);
-        let verdict = judge(&port, None, get(path));
-        assert_eq!(verdict.lets_in(), expected, "{action:?} {pattern}: {path}");
+fn ambiguous_path_is_denied_by_any_reading_and_allowed_only_by_all() {
+    let check = |action: RuleAction, pattern: &str, path: &str, expected: bool| {
+        let mut scoped = rule(action, "demo/paths");
+        scoped.paths = vec![Pattern::new(pattern)];
+        let port = port(MtlsMode::Permissive, vec![scoped]);
+        let verdict = authorize(&port, None, get(path));
+        assert_eq!(
+            verdict.is_allowed(),
+            expected,
+            "{action:?} {pattern}: {path}"
+        );
     };
-    let denied = |path, expected: bool| check(Action::Deny, "/admin*", path, !expected);
+    let denied = |path, expected: bool| check(RuleAction::Deny, "/admin*", path, !expected);
     denied("/admin/../public", true);
     denied("/public/../admin", true);
     denied("/admin/..%2Fpublic", true);
@@ -193,7 +197,7 @@ fn what_servers_read_in_several_ways_is_denied_by_one_and_allowed_by_all() {
     denied("/;a/admin", true);
     denied("/public/..;/admin", true);
     denied("/public;a=b/admin", false);
-    let allowed = |path, expected: bool| check(Action::Allow, "/public*", path, expected);
+    let allowed = |path, expected: bool| check(RuleAction::Allow, "/public*", path, expected);
     allowed("/admin/../public", false);
     allowed("/public/../admin", false);
     allowed("/public/..%2Fpublic", false);
@@ -203,46 +207,46 @@ fn what_servers_read_in_several_ways_is_denied_by_one_and_allowed_by_all() {
     allowed("/public/..;/admin", false);
     allowed("/public/a;b=c", true);
     allowed("/Public", false);
-    check(Action::Deny, "/admin", "/admin/", false);
-    check(Action::Deny, "/admin/", "/admin", false);
-    check(Action::Deny, "/admin", "/admin;a=b", false);
-    check(Action::Deny, "/admin", "/admin/x", true);
-    check(Action::Deny, "/admin/*", "/admin;a=b/x", false);
-    check(Action::Deny, "/admin/*", "/admin", true);
+    check(RuleAction::Deny, "/admin", "/admin/", false);
+    check(RuleAction::Deny, "/admin/", "/admin", false);
+    check(RuleAction::Deny, "/admin", "/admin;a=b", false);
+    check(RuleAction::Deny, "/admin", "/admin/x", true);
+    check(RuleAction::Deny, "/admin/*", "/admin;a=b/x", false);
+    check(RuleAction::Deny, "/admin/*", "/admin", true);
 }
 
 #[test]
-fn a_method_in_small_letters_is_denied_like_the_other_and_not_allowed_like_it() {
-    for action in [Action::Deny, Action::Allow] {
-        let mut about = rule(action, "demo/methods");
-        about.methods = vec!["DELETE".into()];
-        let port = port(Mtls::Permissive, vec![about]);
-        let request = RequestFacts {
+fn lowercase_method_matches_deny_but_not_allow_rules() {
+    for action in [RuleAction::Deny, RuleAction::Allow] {
+        let mut scoped = rule(action, "demo/methods");
+        scoped.methods = vec!["DELETE".into()];
+        let port = port(MtlsMode::Permissive, vec![scoped]);
+        let request = RequestAttributes {
             method: "delete",
-            path: Path::of("/"),
+            path: RequestPath::parse("/"),
         };
-        let verdict = judge(&port, None, Some(request));
-        assert!(!verdict.lets_in(), "{action:?}");
+        let verdict = authorize(&port, None, Some(request));
+        assert!(!verdict.is_allowed(), "{action:?}");
     }
 }
 
 #[test]
-fn a_connect_is_denied_with_whatever_may_be_asked_behind_it() {
-    let mut about = rule(Action::Deny, "demo/admin");
-    about.methods = vec!["DELETE".into()];
-    about.paths = vec![Pattern::new("/admin*")];
-    let guarded = port(Mtls::Permissive, vec![about]);
+fn connect_is_denied_by_any_request_deny_rule() {
+    let mut scoped = rule(RuleAction::Deny, "demo/admin");
+    scoped.methods = vec!["DELETE".into()];
+    scoped.paths = vec![Pattern::new("/admin*")];
+    let guarded = port(MtlsMode::Permissive, vec![scoped]);
     let connect = || {
-        Some(RequestFacts {
+        Some(RequestAttributes {
             method: "CONNECT",
-            path: Path::of(""),
+            path: RequestPath::parse(""),
         })
     };
     let denied = Verdict::Deny(Denial::Denied("demo/admin"));
     check(&guarded, None, connect(), denied);
-    let mut tunnels = rule(Action::Allow, "demo/tunnels");
+    let mut tunnels = rule(RuleAction::Allow, "demo/tunnels");
     tunnels.methods = vec!["CONNECT".into()];
-    let proxy = port(Mtls::Permissive, vec![tunnels]);
+    let proxy = port(MtlsMode::Permissive, vec![tunnels]);
     check(
         &proxy,
         None,
@@ -253,10 +257,10 @@ fn a_connect_is_denied_with_whatever_may_be_asked_behind_it() {
 
 #[test]
 fn the_lists_of_one_rule_must_all_match() {
-    let mut both = rule(Action::Allow, "demo/both");
+    let mut both = rule(RuleAction::Allow, "demo/both");
     both.identities = vec![Pattern::new("spiffe://mesh.test/ns/*")];
     both.namespaces = vec!["demo".into()];
-    let port = port(Mtls::Strict, vec![both]);
+    let port = port(MtlsMode::Strict, vec![both]);
     check(
         &port,
         peer("demo", "x"),
@@ -272,27 +276,28 @@ fn the_lists_of_one_rule_must_all_match() {
 }
 
 #[test]
-fn a_rehearsal_refuses_nobody_and_names_who_would() {
-    let of = |action, policy, namespaces: &[&str]| Rule {
+fn audit_mode_denies_nothing_and_names_the_policy() {
+    let namespace_rule = |action, policy, namespaces: &[&str]| Rule {
         namespaces: namespaces.iter().map(|name| (*name).into()).collect(),
         ..rule(action, policy)
     };
     let mut port = port(
-        Mtls::Permissive,
+        MtlsMode::Permissive,
         vec![
-            of(Action::WouldAllow, "demo/some", &["good", "bad"]),
-            of(Action::WouldDeny, "demo/no", &["bad"]),
+            namespace_rule(RuleAction::WouldAllow, "demo/some", &["good", "bad"]),
+            namespace_rule(RuleAction::WouldDeny, "demo/no", &["bad"]),
         ],
     );
     port.audited_by = Some("demo/some".into());
-    let judged = |port: &InboundPort, namespace: &str, expected: Verdict<'_>| {
+    let check_namespace = |port: &InboundPort, namespace: &str, expected: Verdict<'_>| {
         check(port, peer(namespace, "a"), get("/"), expected);
     };
-    judged(&port, "good", Verdict::Allow(None));
-    judged(&port, "bad", Verdict::Audit("demo/no"));
-    judged(&port, "other", Verdict::Audit("demo/some"));
+    check_namespace(&port, "good", Verdict::Allow(None));
+    check_namespace(&port, "bad", Verdict::Audit("demo/no"));
+    check_namespace(&port, "other", Verdict::Audit("demo/some"));
     // It opens nothing either.
-    port.rules.push(of(Action::Allow, "demo/one", &["other"]));
-    judged(&port, "other", Verdict::Allow(Some("demo/one")));
-    judged(&port, "good", Verdict::Deny(Denial::NotAllowed));
+    port.rules
+        .push(namespace_rule(RuleAction::Allow, "demo/one", &["other"]));
+    check_namespace(&port, "other", Verdict::Allow(Some("demo/one")));
+    check_namespace(&port, "good", Verdict::Deny(Denial::NotAllowed));
 }

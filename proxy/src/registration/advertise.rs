@@ -1,7 +1,7 @@
 //! Where a workload is whose configuration does not say: at the address from which its host calls a controller.
 
 use crate::config::HostPort;
-use crate::control_plane::looked_up;
+use crate::control_plane::system_lookup;
 use crate::net;
 use std::iter;
 use std::net::IpAddr;
@@ -9,42 +9,42 @@ use tokio::sync::watch;
 use tracing::warn;
 
 /// Sets the workload's address to the one from which `controller` is called. Answers whether that has changed.
-pub(super) fn follow(addresses: &watch::Sender<Vec<IpAddr>>, controller: IpAddr) -> bool {
-    let Ok(own) = net::source(controller) else {
+pub(super) fn update_address(addresses: &watch::Sender<Vec<IpAddr>>, controller: IpAddr) -> bool {
+    let Ok(local) = net::source_address(controller) else {
         return false;
     };
-    let has_moved = addresses.send_if_modified(|addresses| {
-        let is_other = *addresses != [own];
-        *addresses = vec![own];
-        is_other
+    let moved = addresses.send_if_modified(|addresses| {
+        let changed = *addresses != [local];
+        *addresses = vec![local];
+        changed
     });
-    if has_moved && own.is_loopback() {
+    if moved && local.is_loopback() {
         warn!(
-            address = %own,
+            address = %local,
             "other hosts cannot reach this workload: its address was detected as loopback because all known controllers are on this host; set workload.addresses"
         );
     }
-    has_moved
+    moved
 }
 
 /// The address of a controller to which this host has a way: of the one that is called, or of another where that one is on this host, for nobody else
 /// gets to the loopback. `source` says from which address an address is called.
-pub(super) async fn outward(
-    called: &HostPort,
-    all: &[HostPort],
+pub(super) async fn routable_controller(
+    current: &HostPort,
+    controllers: &[HostPort],
     source: impl Fn(IpAddr) -> Option<IpAddr>,
 ) -> Option<IpAddr> {
-    let mut inside = None;
-    for controller in iter::once(called).chain(all) {
-        for there in looked_up(controller).await {
-            match source(there) {
-                Some(own) if !own.is_loopback() => return Some(there),
-                Some(_) => inside = inside.or(Some(there)),
+    let mut on_loopback = None;
+    for controller in iter::once(current).chain(controllers) {
+        for address in system_lookup(controller).await {
+            match source(address) {
+                Some(local) if !local.is_loopback() => return Some(address),
+                Some(_) => on_loopback = on_loopback.or(Some(address)),
                 None => {}
             }
         }
     }
-    inside
+    on_loopback
 }
 
 #[cfg(test)]
@@ -53,16 +53,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_controller_on_the_own_host_does_not_say_where_others_find_that() {
-        let source = |there: IpAddr| match there.is_loopback() {
-            true => Some(there),
+    async fn remote_controller_is_preferred_over_a_local_one() {
+        let source = |address: IpAddr| match address.is_loopback() {
+            true => Some(address),
             false => Some([10, 0, 0, 1].into()),
         };
         // As Debian writes the host's own name into /etc/hosts.
-        let all = ["127.0.1.1:4700", "10.0.0.2:4700"].map(|one| one.parse::<HostPort>().unwrap());
-        let found = outward(&all[0], &all, source).await;
-        assert_eq!(found, Some([10, 0, 0, 2].into()));
-        let alone = outward(&all[0], &all[..1], source).await;
-        assert_eq!(alone, Some([127, 0, 1, 1].into()));
+        let controllers =
+            ["127.0.1.1:4700", "10.0.0.2:4700"].map(|text| text.parse::<HostPort>().unwrap());
+        let remote = routable_controller(&controllers[0], &controllers, source).await;
+        assert_eq!(remote, Some([10, 0, 0, 2].into()));
+        let local_only = routable_controller(&controllers[0], &controllers[..1], source).await;
+        assert_eq!(local_only, Some([127, 0, 1, 1].into()));
     }
 }

@@ -1,12 +1,12 @@
 //! The workload as the control plane takes it.
 
-use crate::config::{Bind, Config, Port, Protocol};
+use crate::config::{BindAddress, Config, PortConfig, ProtocolSetting};
 use crate::health::{Health, PortHealth};
 use std::net::{IpAddr, UdpSocket};
 use xds_api::maille::v1::{self, EnvoyListeners, Instance, InstancePort, Mesh};
 
 /// What is registered while the workload is reached at these addresses and the ports' health is this.
-pub fn instance(
+pub fn build_instance(
     config: &Config,
     addresses: &[IpAddr],
     mesh: Mesh,
@@ -21,46 +21,50 @@ pub fn instance(
         labels: labels
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect(),
-        ports: workload.ports.iter().map(|one| port(one, health)).collect(),
+        ports: workload
+            .ports
+            .iter()
+            .map(|it| instance_port(it, health))
+            .collect(),
         mesh: mesh.into(),
         mesh_port: config.advertise.mesh_port.into(),
         locality: workload.locality.clone(),
-        envoy: (mesh == Mesh::Envoy).then(|| envoy(config)),
+        envoy: (mesh == Mesh::Envoy).then(|| envoy_listeners(config)),
     }
 }
 
 /// What the Envoy is to bind.
-fn envoy(config: &Config) -> EnvoyListeners {
-    let listed = |binds: &[Bind]| {
-        let possible = binds
+fn envoy_listeners(config: &Config) -> EnvoyListeners {
+    let addresses = |binds: &[BindAddress]| {
+        let bindable = binds
             .iter()
-            .filter(|bind| bind.required || exists(bind.address.ip()));
-        possible.map(|bind| bind.address.to_string()).collect()
+            .filter(|bind| bind.required || is_local_address(bind.address.ip()));
+        bindable.map(|bind| bind.address.to_string()).collect()
     };
     EnvoyListeners {
-        mesh: listed(&config.listen.mesh),
-        outbound: listed(&config.listen.outbound),
+        mesh: addresses(&config.listen.mesh),
+        outbound: addresses(&config.listen.outbound),
     }
 }
 
 /// Whether this host has the address at all: Envoy refuses a whole listener for one that it cannot bind.
-fn exists(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-fn port(port: &Port, health: &PortHealth) -> InstancePort {
+fn instance_port(port: &PortConfig, health: &PortHealth) -> InstancePort {
     let health = match health.get(&port.port) {
         Some(Health::Healthy) => v1::Health::Healthy,
         Some(Health::Unhealthy) => v1::Health::Unhealthy,
         Some(Health::Unknown) | None => v1::Health::Unknown,
     };
     let protocol = match port.protocol {
-        Protocol::Detect => v1::Protocol::Detect,
-        Protocol::Http1 => v1::Protocol::Http1,
-        Protocol::Http2 => v1::Protocol::Http2,
-        Protocol::Grpc => v1::Protocol::Grpc,
-        Protocol::Tcp => v1::Protocol::Tcp,
-        Protocol::Tls => v1::Protocol::Tls,
+        ProtocolSetting::Detect => v1::Protocol::Detect,
+        ProtocolSetting::Http1 => v1::Protocol::Http1,
+        ProtocolSetting::Http2 => v1::Protocol::Http2,
+        ProtocolSetting::Grpc => v1::Protocol::Grpc,
+        ProtocolSetting::Tcp => v1::Protocol::Tcp,
+        ProtocolSetting::Tls => v1::Protocol::Tls,
     };
     InstancePort {
         name: port.name.clone(),
@@ -69,6 +73,6 @@ fn port(port: &Port, health: &PortHealth) -> InstancePort {
         health: health.into(),
         application: port
             .application
-            .map_or_else(String::new, |at| at.to_string()),
+            .map_or_else(String::new, |address| address.to_string()),
     }
 }

@@ -1,9 +1,9 @@
 //! The task that registers, renews and withdraws.
 
-use super::advertise::{follow, outward};
-use super::instance;
+use super::advertise::{routable_controller, update_address};
+use super::build_instance;
 use crate::config::{Config, HostPort};
-use crate::control_plane::{Backoff, ConnectError, Controllers, connect};
+use crate::control_plane::{Backoff, ChannelError, Controllers, connect};
 use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use crate::net;
@@ -21,15 +21,15 @@ use xds_api::maille::v1::registration_client::RegistrationClient;
 use xds_api::maille::v1::{Mesh, RegisterRequest, RenewRequest, WithdrawRequest};
 
 /// Between attempts. The first are quick: a leader's election is over in a second.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// For one call; a write waits for a log entry and, without a leader, for the next leader.
-const CALL_LIMIT: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lease that is told to be shorter or longer than this is a mistake.
-const LEASE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(3_600));
+const LEASE_BOUNDS: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(3_600));
 
 /// What is registered, and with whom.
 #[derive(Debug)]
-pub struct Settings {
+pub struct RegistrationSettings {
     /// Whom to tell.
     pub controllers: Controllers,
     /// The workload stands there.
@@ -39,14 +39,14 @@ pub struct Settings {
     /// What speaks at its mesh port.
     pub mesh: Mesh,
     /// Where this proxy takes the traffic: what it is told. Until its own policy is there it would refuse everything.
-    pub told: Option<watch::Receiver<Arc<Snapshot>>>,
+    pub snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
 }
 
 /// Whether the control plane has the workload now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum RegistrationState {
     /// Not yet, or the last call has failed: the lease may have ended.
-    Unsure,
+    Unknown,
     /// It has.
     Registered,
     /// It has been asked to forget it.
@@ -57,7 +57,7 @@ pub enum Standing {
 #[derive(Debug)]
 pub struct Registration {
     registered: watch::Receiver<bool>,
-    standing: watch::Receiver<Standing>,
+    state: watch::Receiver<RegistrationState>,
     registered_healthy: watch::Receiver<bool>,
     withdraw: mpsc::Sender<oneshot::Sender<()>>,
 }
@@ -69,8 +69,8 @@ impl Registration {
     }
 
     /// Whether it has it now, as that changes.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.standing.clone()
+    pub fn state(&self) -> watch::Receiver<RegistrationState> {
+        self.state.clone()
     }
 
     /// Returns a future that resolves once the control plane has committed the workload with all
@@ -83,51 +83,51 @@ impl Registration {
     }
 
     /// Takes the workload out, within `limit`. Answers whether the control plane has agreed.
-    pub async fn withdraw(&self, limit: Duration) -> bool {
-        let (done, told) = oneshot::channel();
-        let asked = async {
+    pub async fn withdraw(&self, max_wait: Duration) -> bool {
+        let (done, confirmed) = oneshot::channel();
+        let request = async {
             self.withdraw.send(done).await.ok()?;
-            told.await.ok()
+            confirmed.await.ok()
         };
-        matches!(timeout(limit, asked).await, Ok(Some(())))
+        matches!(timeout(max_wait, request).await, Ok(Some(())))
     }
 }
 
 /// Starts the task. A workload without ports has nothing to register.
 pub fn start(
-    settings: Settings,
+    settings: RegistrationSettings,
     identity: Identity,
     health: watch::Receiver<PortHealth>,
     tasks: &Tasks,
 ) -> Registration {
     let (registered, receiver) = watch::channel(false);
-    let (stands, standing) = watch::channel(Standing::Unsure);
+    let (state_tx, state) = watch::channel(RegistrationState::Unknown);
     let registered_healthy = watch::Sender::new(false);
     let (withdraw, withdrawals) = mpsc::channel(1);
-    let lease = Lease {
+    let lease = LeaseTask {
         settings,
         identity,
         health,
         registered,
-        stands,
+        state_tx,
         registered_healthy: registered_healthy.clone(),
         generation: generation(),
-        calls: 0,
-        agreed: false,
-        connected: None,
-        controller: None,
+        sequence: 0,
+        committed: false,
+        connection: None,
+        controller_ip: None,
     };
     let stopping = tasks.stopping();
-    tasks.vital("registration", async move {
-        let mut keeping = Box::pin(lease.keep(withdrawals));
+    tasks.spawn_vital("registration", async move {
+        let mut running = Box::pin(lease.run(withdrawals));
         tokio::select! {
             () = stopping.cancelled() => {}
-            () = &mut keeping => {}
+            () = &mut running => {}
         }
     });
     Registration {
         registered: receiver,
-        standing,
+        state,
         registered_healthy: registered_healthy.subscribe(),
         withdraw,
     }
@@ -143,97 +143,97 @@ fn generation() -> u64 {
 
 /// A call was not answered as hoped.
 #[derive(Debug, thiserror::Error)]
-enum CallError {
+enum RpcError {
     #[error(transparent)]
-    Connect(#[from] ConnectError),
+    Connect(#[from] ChannelError),
     #[error("the controller returned an error: {} ({:?})", .0.message(), .0.code())]
     Status(Status),
 }
 
-impl CallError {
+impl RpcError {
     /// Whether the lease has ended.
-    fn is_lost(&self) -> bool {
+    fn is_lease_expired(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == Code::NotFound)
     }
 }
 
 /// What is to be done next.
-enum Next {
+enum LeaseAction {
     Register,
     Renew,
 }
 
-struct Lease {
-    settings: Settings,
+struct LeaseTask {
+    settings: RegistrationSettings,
     identity: Identity,
     health: watch::Receiver<PortHealth>,
     registered: watch::Sender<bool>,
-    stands: watch::Sender<Standing>,
+    state_tx: watch::Sender<RegistrationState>,
     registered_healthy: watch::Sender<bool>,
     generation: u64,
     /// Writes that were begun: their order is this process's, whichever controller passes them on when.
-    calls: u64,
+    sequence: u64,
     /// Whether what holds now is agreed on: a change whose call failed is told again.
-    agreed: bool,
+    committed: bool,
     /// The connection in use, the certificate that it was made with, and where it leads.
-    connected: Option<(Channel, Arc<Credentials>, HostPort)>,
+    connection: Option<(Channel, Arc<Credentials>, HostPort)>,
     /// By which address a controller is called. None: the configuration says where the workload is.
-    controller: Option<IpAddr>,
+    controller_ip: Option<IpAddr>,
 }
 
-impl Lease {
-    async fn keep(mut self, mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>) {
-        let mut backoff = Backoff::new(PAUSE.0, PAUSE.1);
-        let mut next = Next::Register;
+impl LeaseTask {
+    async fn run(mut self, mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>) {
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut next = LeaseAction::Register;
         let mut at = Instant::now();
         loop {
             let outcome = tokio::select! {
                 biased;
                 Some(done) = withdrawals.recv() => {
                     // What is under way may be so at a controller that does not answer, and there is no time to find out.
-                    self.connected = None;
-                    self.stands.send_replace(Standing::Withdrawn);
+                    self.connection = None;
+                    self.state_tx.send_replace(RegistrationState::Withdrawn);
                     return self.withdraw(done).await;
                 }
-                outcome = self.act(next, at) => outcome,
+                outcome = self.step(next, at) => outcome,
             };
             match outcome {
                 Ok(lease) => {
                     backoff.reset();
-                    self.stands.send_replace(Standing::Registered);
-                    let (shortest, longest) = LEASE;
+                    self.state_tx.send_replace(RegistrationState::Registered);
+                    let (shortest, longest) = LEASE_BOUNDS;
                     at = Instant::now() + lease.clamp(shortest, longest) / 3;
-                    next = Next::Renew;
+                    next = LeaseAction::Renew;
                 }
                 Err(error) => {
-                    self.connected = None;
-                    self.stands.send_replace(Standing::Unsure);
-                    if error.is_lost() {
+                    self.connection = None;
+                    self.state_tx.send_replace(RegistrationState::Unknown);
+                    if error.is_lease_expired() {
                         // The controllers are there again, and nobody can call the workload.
                         backoff.reset();
                     }
-                    at = Instant::now() + backoff.pause();
-                    next = self.after(&error);
+                    at = Instant::now() + backoff.next_delay();
+                    next = self.action_after(&error);
                 }
             }
         }
     }
 
     /// Waits until something is to be done, and does it.
-    async fn act(&mut self, next: Next, at: Instant) -> Result<Duration, CallError> {
+    async fn step(&mut self, next: LeaseAction, at: Instant) -> Result<Duration, RpcError> {
         match self.wait(next, at).await {
-            Next::Register => self.register().await,
-            Next::Renew => self.renew().await,
+            LeaseAction::Register => self.register().await,
+            LeaseAction::Renew => self.renew().await,
         }
     }
 
     /// After a failure what is not agreed on, or was lost, is registered; anything else is tried again.
-    fn after(&self, error: &CallError) -> Next {
-        let lost = error.is_lost();
+    fn action_after(&self, error: &RpcError) -> LeaseAction {
+        let expired = error.is_lease_expired();
         let report = error as &dyn std::error::Error;
-        if lost {
+        if expired {
             info!("registration lease expired; registering again");
-        } else if self.agreed {
+        } else if self.committed {
             warn!(error = report, "cannot renew the registration; retrying");
         } else {
             warn!(
@@ -241,16 +241,16 @@ impl Lease {
                 "cannot register the workload's current state; retrying"
             );
         }
-        match self.agreed && !lost {
-            true => Next::Renew,
-            false => Next::Register,
+        match self.committed && !expired {
+            true => LeaseAction::Renew,
+            false => LeaseAction::Register,
         }
     }
 
     /// Until the time has come, the health has changed or the policy has come.
-    async fn wait(&mut self, next: Next, at: Instant) -> Next {
-        let policy = policy(&mut self.settings.told);
-        let told = async {
+    async fn wait(&mut self, next: LeaseAction, at: Instant) -> LeaseAction {
+        let policy_arrived = wait_for_policy(&mut self.settings.snapshots);
+        let health_changed = async {
             match self.health.changed().await {
                 Ok(()) => {}
                 // Nobody checks any more, what was told stays.
@@ -260,10 +260,10 @@ impl Lease {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(at) => next,
-            () = told => Next::Register,
-            () = policy => {
-                self.settings.told = None;
-                Next::Register
+            () = health_changed => LeaseAction::Register,
+            () = policy_arrived => {
+                self.settings.snapshots = None;
+                LeaseAction::Register
             }
         }
     }
@@ -271,44 +271,46 @@ impl Lease {
     /// What is registered of the ports' health: nothing yet, as long as no traffic can be taken.
     fn health(&mut self) -> PortHealth {
         let mut health = self.health.borrow_and_update().clone();
-        let told = self.settings.told.as_ref();
-        if told.is_some_and(|told| told.borrow().inbound.is_none()) {
-            health.values_mut().for_each(|one| *one = Health::Unknown);
+        let snapshots = self.settings.snapshots.as_ref();
+        if snapshots.is_some_and(|snapshots| snapshots.borrow().inbound.is_none()) {
+            health
+                .values_mut()
+                .for_each(|status| *status = Health::Unknown);
         }
         health
     }
 
-    async fn register(&mut self) -> Result<Duration, CallError> {
+    async fn register(&mut self) -> Result<Duration, RpcError> {
         let health = self.health();
-        self.agreed = false;
+        self.committed = false;
         let mut client = self.client().await?;
-        self.follow_host();
+        self.refresh_address();
         let addresses = self.settings.addresses.borrow().clone();
         let (config, mesh) = (&self.settings.config, self.settings.mesh);
         let request = RegisterRequest {
-            instance: Some(instance(config, &addresses, mesh, &health)),
+            instance: Some(build_instance(config, &addresses, mesh, &health)),
             generation: self.generation,
-            sequence: self.next_call(),
+            sequence: self.next_sequence(),
         };
         // Whoever ends before the answer comes has it to take back all the same.
         self.registered.send_replace(true);
-        let answer = limited(client.register(request)).await?.into_inner();
-        self.agreed = true;
+        let response = with_timeout(client.register(request)).await?.into_inner();
+        self.committed = true;
         if health.values().all(|health| *health == Health::Healthy) {
             self.registered_healthy.send_replace(true);
         }
-        self.hear(&answer.controllers);
+        self.update_controllers(&response.controllers);
         info!(
-            index = answer.index,
-            lease_seconds = answer.lease_seconds,
+            index = response.index,
+            lease_seconds = response.lease_seconds,
             ?addresses,
             ?health,
             "registered"
         );
-        Ok(Duration::from_secs(answer.lease_seconds.into()))
+        Ok(Duration::from_secs(response.lease_seconds.into()))
     }
 
-    async fn renew(&mut self) -> Result<Duration, CallError> {
+    async fn renew(&mut self) -> Result<Duration, RpcError> {
         let workload = &self.settings.config.workload;
         let request = RenewRequest {
             namespace: workload.namespace.to_string(),
@@ -317,22 +319,22 @@ impl Lease {
         };
         let mut client = self.client().await?;
         // The connection may have come back from another address without a word.
-        if self.follow_host() {
+        if self.refresh_address() {
             return self.register().await;
         }
-        let answer = limited(client.renew(request)).await?.into_inner();
-        self.hear(&answer.controllers);
+        let response = with_timeout(client.renew(request)).await?.into_inner();
+        self.update_controllers(&response.controllers);
         debug!(
-            lease_seconds = answer.lease_seconds,
+            lease_seconds = response.lease_seconds,
             "registration lease renewed"
         );
-        Ok(Duration::from_secs(answer.lease_seconds.into()))
+        Ok(Duration::from_secs(response.lease_seconds.into()))
     }
 
     /// Every answer says which controllers there are.
-    fn hear(&self, controllers: &[String]) {
-        if let Some((.., by)) = &self.connected {
-            self.settings.controllers.hear(controllers, by);
+    fn update_controllers(&self, controllers: &[String]) {
+        if let Some((.., source)) = &self.connection {
+            self.settings.controllers.update(controllers, source);
         }
     }
 
@@ -345,12 +347,12 @@ impl Lease {
             generation: self.generation,
             sequence: 0,
         };
-        let mut backoff = Backoff::new(PAUSE.0, PAUSE.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         while !done.is_closed() {
-            request.sequence = self.next_call();
+            request.sequence = self.next_sequence();
             let attempt = async {
                 let mut client = self.client().await?;
-                limited(client.withdraw(request.clone())).await
+                with_timeout(client.withdraw(request.clone())).await
             };
             let outcome = tokio::select! {
                 () = done.closed() => break,
@@ -365,12 +367,12 @@ impl Lease {
                     break;
                 }
                 Err(error) => {
-                    self.connected = None;
+                    self.connection = None;
                     warn!(
                         error = &error as &dyn std::error::Error,
                         "cannot withdraw the registration; retrying"
                     );
-                    tokio::time::sleep(backoff.pause()).await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         }
@@ -379,35 +381,36 @@ impl Lease {
     }
 
     /// Where the configuration does not say where the workload is, it is where its host is. Answers whether that has changed.
-    fn follow_host(&self) -> bool {
+    fn refresh_address(&self) -> bool {
         let addresses = &self.settings.addresses;
-        self.controller
-            .is_some_and(|controller| follow(addresses, controller))
+        self.controller_ip
+            .is_some_and(|controller| update_address(addresses, controller))
     }
 
-    fn next_call(&mut self) -> u64 {
-        self.calls += 1;
-        self.calls
+    fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
     }
 
     /// The connection in use, or one to the first controller that answers.
-    async fn client(&mut self) -> Result<RegistrationClient<Channel>, CallError> {
-        let credentials = self.identity.first().await;
-        if let Some((channel, with, _)) = &self.connected
-            && Arc::ptr_eq(with, &credentials)
+    async fn client(&mut self) -> Result<RegistrationClient<Channel>, RpcError> {
+        let credentials = self.identity.wait_for_credentials().await;
+        if let Some((channel, used, _)) = &self.connection
+            && Arc::ptr_eq(used, &credentials)
         {
             return Ok(RegistrationClient::new(channel.clone()));
         }
         let mut failure = None;
         let controllers = self.settings.controllers.shuffled().await;
         for controller in &controllers {
-            match connect(controller, credentials.controller()).await {
+            match connect(controller, credentials.controller_tls()).await {
                 Ok(channel) => {
                     if self.settings.config.workload.addresses.is_empty() {
-                        let source = |there| net::source(there).ok();
-                        self.controller = outward(controller, &controllers, source).await;
+                        let source = |address| net::source_address(address).ok();
+                        self.controller_ip =
+                            routable_controller(controller, &controllers, source).await;
                     }
-                    self.connected = Some((channel.clone(), credentials, controller.clone()));
+                    self.connection = Some((channel.clone(), credentials, controller.clone()));
                     return Ok(RegistrationClient::new(channel));
                 }
                 Err(error) => failure = Some(error),
@@ -415,24 +418,27 @@ impl Lease {
         }
         Err(match failure {
             Some(error) => error.into(),
-            None => CallError::Status(Status::unavailable("no controller is configured")),
+            None => RpcError::Status(Status::unavailable("no controller is configured")),
         })
     }
 }
 
 /// Returns once the workload's own policy is there; never where nobody waits for it.
-async fn policy(told: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
-    let there = match told {
-        Some(told) => told.wait_for(|told| told.inbound.is_some()).await.is_ok(),
+async fn wait_for_policy(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
+    let arrived = match snapshots {
+        Some(snapshots) => snapshots
+            .wait_for(|snapshots| snapshots.inbound.is_some())
+            .await
+            .is_ok(),
         None => false,
     };
-    if !there {
+    if !arrived {
         std::future::pending::<()>().await;
     }
 }
 
-async fn limited<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, CallError> {
-    let answer = timeout(CALL_LIMIT, call).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
-    answer.map_err(CallError::Status)
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, RpcError> {
+    let result = timeout(RPC_TIMEOUT, call).await;
+    let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
+    result.map_err(RpcError::Status)
 }

@@ -31,7 +31,7 @@ pub enum HashKey {
 
 /// When an endpoint is left alone for a while.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outlier {
+pub struct OutlierConfig {
     /// So many 5xx answers, or failures to get one, in a row. 0: not counted.
     pub consecutive_5xx: u32,
     /// So many 502, 503, 504, or failures to get an answer, in a row. 0: not counted.
@@ -67,7 +67,7 @@ impl Default for RetryBudget {
 
 /// What is too much for one destination, counted by this proxy.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Limits {
+pub struct ClusterLimits {
     /// Connections, and opaque streams that stand for one.
     pub max_connections: Option<u32>,
     /// Requests that wait for a connection.
@@ -94,14 +94,14 @@ pub struct Cluster {
     /// How an endpoint is picked.
     pub balancing: Balancing,
     /// When an endpoint is left alone. None: never.
-    pub outlier: Option<Outlier>,
+    pub outlier: Option<OutlierConfig>,
     /// What is too much.
-    pub limits: Limits,
+    pub limits: ClusterLimits,
 }
 
 /// Whether an endpoint says that it can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Health {
+pub enum EndpointHealth {
     /// It is sent traffic.
     Healthy,
     /// It is sent none, unless no endpoint is healthy.
@@ -110,7 +110,7 @@ pub enum Health {
 
 /// What a meshed endpoint speaks inside of mutual TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum MeshForm {
+pub enum MeshProtocol {
     /// `maille/1`.
     Native,
     /// The application's own protocol: an Envoy, or a gRPC program.
@@ -123,7 +123,7 @@ pub struct MeshAddress {
     /// Where it is reached; the address is the endpoint's own.
     pub port: u16,
     /// What is spoken there.
-    pub form: MeshForm,
+    pub protocol: MeshProtocol,
     /// The SPIFFE id that it must prove.
     pub identity: Arc<str>,
 }
@@ -151,7 +151,7 @@ pub struct Endpoint {
     /// Smaller comes first, where the control plane says what is near; 0 throughout where it does not.
     pub priority: u32,
     /// Whether it is sent traffic.
-    pub health: Health,
+    pub health: EndpointHealth,
     /// Relative to its neighbours; at least 1.
     pub weight: u32,
     /// None: it is reached in plain text.

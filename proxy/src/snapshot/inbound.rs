@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// Whether plaintext is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mtls {
+pub enum MtlsMode {
     /// Plaintext is taken; it matches no identity rule.
     Permissive,
     /// Only verified peers.
@@ -16,7 +16,7 @@ pub enum Mtls {
 
 /// What an authorization rule does where it matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum RuleAction {
     /// One of the rules of this kind must match where there is any.
     Allow,
     /// Refuses, whatever else matches.
@@ -41,15 +41,15 @@ impl Pattern {
     pub fn new(text: &str) -> Self {
         text.strip_suffix('*').map_or_else(
             || Self::Exact(text.into()),
-            |start| Self::Prefix(start.into()),
+            |prefix| Self::Prefix(prefix.into()),
         )
     }
 
     /// Whether `text` is meant.
     pub fn matches(&self, text: &str) -> bool {
         match self {
-            Self::Exact(whole) => &**whole == text,
-            Self::Prefix(start) => text.starts_with(&**start),
+            Self::Exact(exact) => &**exact == text,
+            Self::Prefix(prefix) => text.starts_with(&**prefix),
         }
     }
 }
@@ -58,7 +58,7 @@ impl Pattern {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     /// Allow or deny.
-    pub action: Action,
+    pub action: RuleAction,
     /// `<namespace>/<policy>`, for metrics and the log.
     pub policy: Arc<str>,
     /// SPIFFE ids. Plaintext matches only an empty list.
@@ -77,7 +77,7 @@ pub struct InboundPort {
     /// How its bytes are understood.
     pub protocol: Protocol,
     /// Whether plaintext is taken.
-    pub mtls: Mtls,
+    pub mtls: MtlsMode,
     /// Denials and allowances, in any order: denials are asked first.
     pub rules: Vec<Rule>,
     /// True where an allow policy selects the port: no match, no access.
@@ -88,7 +88,7 @@ pub struct InboundPort {
 
 /// How lines of the access log look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogForm {
+pub enum AccessLogFormat {
     /// As Apache's combined log.
     Apache,
     /// One object a line.
@@ -97,7 +97,7 @@ pub enum LogForm {
 
 /// The workload's own listener resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inbound {
+pub struct InboundResource {
     /// The workload's namespace.
     pub namespace: Arc<str>,
     /// The workload's name.
@@ -109,12 +109,12 @@ pub struct Inbound {
     /// What holds for every other port.
     pub default: Arc<InboundPort>,
     /// Where the workload calls out by explicit listeners.
-    pub upstreams: Vec<Upstream>,
+    pub upstreams: Vec<ExplicitListener>,
     /// What is written of whatever comes in. None: nothing.
-    pub access_log: Option<LogForm>,
+    pub access_log: Option<AccessLogFormat>,
 }
 
-impl Inbound {
+impl InboundResource {
     /// What holds for `port`.
     pub fn port(&self, port: u16) -> &Arc<InboundPort> {
         self.ports.get(&port).unwrap_or(&self.default)
@@ -123,7 +123,7 @@ impl Inbound {
 
 /// An explicit listener.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Upstream {
+pub struct ExplicitListener {
     /// Where it listens.
     pub listen: SocketAddr,
     /// The listener that it leads to: `out/<service>.<namespace>:<port>`.

@@ -50,34 +50,35 @@ pub struct Listener {
     /// Where everything that is not HTTP goes. None: the port is always HTTP, or `named` says it.
     pub opaque: Option<Arc<Backends>>,
     /// Where the application's own TLS goes, by the name that it asks for. Empty: nothing looks for that.
-    pub named: Vec<Servers>,
+    pub sni_routes: Vec<SniRoute>,
 }
 
 impl Listener {
     /// Everywhere where opaque bytes may go.
     pub fn opaque_backends(&self) -> impl Iterator<Item = &Backends> {
-        let named = self.named.iter().map(|one| &one.backends);
-        self.opaque.as_deref().into_iter().chain(named)
+        let by_sni = self.sni_routes.iter().map(|route| &route.backends);
+        self.opaque.as_deref().into_iter().chain(by_sni)
     }
 }
 
 /// Servers by the names that clients ask for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Servers {
+pub struct SniRoute {
     /// In lower case; `*.` before a name: all that end so.
     pub names: Vec<Arc<str>>,
     /// Where their connections go.
     pub backends: Backends,
 }
 
-impl Servers {
+impl SniRoute {
     /// How exactly a name is meant: an exact one more than any end, a longer end more than a shorter one. None: not at all.
-    pub fn fits(&self, asked: &str) -> Option<usize> {
-        let fits = |name: &Arc<str>| match name.strip_prefix('*') {
-            Some(end) => (asked.len() > end.len() && asked.ends_with(end)).then_some(end.len()),
-            None => (**name == *asked).then_some(usize::MAX),
+    pub fn specificity(&self, server_name: &str) -> Option<usize> {
+        let specificity = |name: &Arc<str>| match name.strip_prefix('*') {
+            Some(suffix) => (server_name.len() > suffix.len() && server_name.ends_with(suffix))
+                .then_some(suffix.len()),
+            None => (**name == *server_name).then_some(usize::MAX),
         };
-        self.names.iter().filter_map(fits).max()
+        self.names.iter().filter_map(specificity).max()
     }
 }
 
@@ -102,21 +103,21 @@ pub struct Roots {
     /// DER.
     pub certificates: Vec<Vec<u8>>,
     /// Whom to refuse though the chain leads to them.
-    pub revoked: Arc<Revoked>,
+    pub revoked: Arc<Revocations>,
 }
 
 /// The control plane's deny list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Revoked {
+pub struct Revocations {
     /// SHA-256 of leaves.
     pub certificates: BTreeSet<[u8; 32]>,
     /// SPIFFE ids, with all of their certificates.
     pub identities: BTreeSet<Arc<str>>,
 }
 
-impl Revoked {
+impl Revocations {
     /// Whether a certificate, by its SHA-256, or whose it is, is in it.
-    pub fn holds(&self, certificate: &[u8; 32], identity: &str) -> bool {
+    pub fn contains(&self, certificate: &[u8; 32], identity: &str) -> bool {
         self.identities.contains(identity) || self.certificates.contains(certificate)
     }
 }
@@ -126,17 +127,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_exact_name_is_meant() {
-        let servers = |names: &[&str]| Servers {
+    fn the_most_specific_server_name_wins() {
+        let servers = |names: &[&str]| SniRoute {
             names: names.iter().map(|name| Arc::from(*name)).collect(),
             backends: Backends::single("a"),
         };
         let exact = servers(&["a.test", "b.test"]);
-        let (near, far) = (servers(&["x", "*.a.test"]), servers(&["*.test"]));
-        assert!(exact.fits("a.test") > far.fits("a.test"));
-        assert!(near.fits("x.y.a.test") > far.fits("x.y.a.test"));
-        for (one, asked) in [(&exact, "c.test"), (&near, "a.test"), (&far, "test")] {
-            assert_eq!(one.fits(asked), None, "{asked}");
+        let (narrow, wide) = (servers(&["x", "*.a.test"]), servers(&["*.test"]));
+        assert!(exact.specificity("a.test") > wide.specificity("a.test"));
+        assert!(narrow.specificity("x.y.a.test") > wide.specificity("x.y.a.test"));
+        for (route, server_name) in [(&exact, "c.test"), (&narrow, "a.test"), (&wide, "test")] {
+            assert_eq!(route.specificity(server_name), None, "{server_name}");
         }
     }
 }

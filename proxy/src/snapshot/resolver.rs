@@ -22,13 +22,13 @@ pub enum Resolution {
 pub type ResolveFuture<'a> = Pin<Box<dyn Future<Output = Resolution> + Send + 'a>>;
 
 /// A question under way.
-pub type SettleFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+pub type RevalidateFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// Held while a connection to a name is open.
 pub type InUse = Arc<()>;
 
 /// Everything that the data path knows of the mesh.
-pub trait Directory: Send + Sync + std::fmt::Debug {
+pub trait DestinationResolver: Send + Sync + std::fmt::Debug {
     /// Snapshots as they come; the one that holds now is always there.
     fn snapshots(&self) -> &watch::Receiver<Arc<Snapshot>>;
 
@@ -39,14 +39,14 @@ pub trait Directory: Send + Sync + std::fmt::Debug {
     fn hold(&self, name: &str) -> InUse;
 
     /// Whether there has been nobody to ask for longer than a change of controllers takes.
-    fn is_alone(&self) -> bool;
+    fn is_disconnected(&self) -> bool;
 
     /// Asks whether what was told of `out/…` still holds: an endpoint that is said to be there is not. A controller that does
     /// not answer is left for another one.
-    fn doubt(&self, name: &str);
+    fn revalidate(&self, name: &str);
 
     /// Ends when a doubted name was told anew, with all that has changed since, or nobody could say before the deadline.
-    fn settled<'a>(&'a self, name: &'a str, deadline: Instant) -> SettleFuture<'a>;
+    fn revalidated<'a>(&'a self, name: &'a str, deadline: Instant) -> RevalidateFuture<'a>;
 
     /// Where workers say whether the explicit listeners are open.
     fn upstreams(&self) -> &Upstreams;

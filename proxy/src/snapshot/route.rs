@@ -35,7 +35,7 @@ pub struct Route {
 #[derive(Debug, Clone)]
 pub struct Cors {
     /// One must pass.
-    pub origins: Vec<TextTest>,
+    pub origins: Vec<StringMatch>,
     /// Whether cookies and the like may come along.
     pub credentials: bool,
     /// The methods of requests.
@@ -54,7 +54,7 @@ pub struct RouteMatch {
     /// Of the path, without the query.
     pub path: PathMatch,
     /// The method. None: any.
-    pub method: Option<TextTest>,
+    pub method: Option<StringMatch>,
     /// Each must hold.
     pub headers: Vec<HeaderMatch>,
     /// Each must hold.
@@ -76,7 +76,7 @@ pub enum PathMatch {
 
 /// A test of a text.
 #[derive(Debug, Clone)]
-pub enum TextTest {
+pub enum StringMatch {
     /// The whole text.
     Exact(Box<str>),
     /// The whole text matches; whoever builds it anchors the pattern at both ends.
@@ -89,16 +89,16 @@ pub struct HeaderMatch {
     /// Whose value is looked at; several values are joined with a comma.
     pub name: HeaderName,
     /// What must hold.
-    pub test: HeaderTest,
+    pub condition: HeaderCondition,
 }
 
 /// What a header must be.
 #[derive(Debug, Clone)]
-pub enum HeaderTest {
+pub enum HeaderCondition {
     /// It is there, or it is not.
     Present(bool),
     /// Its value passes.
-    Value(TextTest),
+    Value(StringMatch),
 }
 
 /// A test of one query parameter; the first of its name counts.
@@ -107,7 +107,7 @@ pub struct QueryMatch {
     /// Compared as it stands in the URL.
     pub name: Box<str>,
     /// What its value must be.
-    pub test: TextTest,
+    pub condition: StringMatch,
 }
 
 /// What is done with a request.
@@ -153,7 +153,7 @@ pub struct Backends {
     /// At least one.
     pub backends: Vec<Backend>,
     /// The sum of the weights; at least 1.
-    pub total: u64,
+    pub total_weight: u64,
 }
 
 impl Backends {
@@ -169,11 +169,14 @@ impl Backends {
 
     /// Counts the weights.
     pub fn new(backends: Vec<Backend>) -> Self {
-        let total = backends
+        let total_weight = backends
             .iter()
             .map(|backend| u64::from(backend.weight))
             .sum();
-        Self { backends, total }
+        Self {
+            backends,
+            total_weight,
+        }
     }
 }
 
@@ -209,7 +212,7 @@ pub struct RetryPolicy {
     /// Statuses for `retriable_status_codes`.
     pub statuses: Vec<StatusCode>,
     /// Tries after the first.
-    pub limit: u32,
+    pub max_retries: u32,
     /// For each try. None: only the whole has a limit.
     pub per_try_timeout: Option<Duration>,
     /// The first pause is drawn from 0 to this, each further one from twice the range.
@@ -229,7 +232,7 @@ impl Default for RetryPolicy {
                 ..RetryOn::default()
             },
             statuses: Vec::new(),
-            limit: 1,
+            max_retries: 1,
             per_try_timeout: None,
             backoff_base: Duration::ZERO,
             backoff_max: Duration::ZERO,
@@ -273,7 +276,7 @@ pub struct Redirect {
 #[derive(Debug, Clone)]
 pub enum RedirectPath {
     /// All of it, the query too where it holds one.
-    Whole(Box<str>),
+    Full(Box<str>),
     /// The matched prefix is replaced.
     Prefix(Box<str>),
 }

@@ -1,6 +1,6 @@
 //! Whether the explicit listeners that were told are open, as each worker says it: the control plane hears of it.
 
-use super::Inbound;
+use super::InboundResource;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -8,15 +8,15 @@ use tokio::time::{Instant, timeout_at};
 
 /// What a worker says, which has sockets of its own.
 #[derive(Debug, Default)]
-struct Said {
+struct BindStatus {
     /// Whose listeners it has looked at last.
-    inbound: Option<Arc<Inbound>>,
+    inbound: Option<Arc<InboundResource>>,
     /// Those that it cannot open, and why.
-    shut: Option<String>,
+    error: Option<String>,
 }
 
-impl Said {
-    fn is_about(&self, inbound: Option<&Arc<Inbound>>) -> bool {
+impl BindStatus {
+    fn is_for(&self, inbound: Option<&Arc<InboundResource>>) -> bool {
         self.inbound.as_ref().map(Arc::as_ptr) == inbound.map(Arc::as_ptr)
     }
 }
@@ -24,42 +24,46 @@ impl Said {
 /// One workload's explicit listeners.
 #[derive(Debug, Default)]
 pub struct Upstreams {
-    workers: watch::Sender<BTreeMap<usize, Said>>,
+    workers: watch::Sender<BTreeMap<usize, BindStatus>>,
 }
 
 impl Upstreams {
     /// A worker that opens them too. It is waited for until what this gives is dropped.
-    pub fn worker(&self) -> Worker {
-        let mut place = 0;
+    pub fn register_worker(&self) -> UpstreamWorker {
+        let mut id = 0;
         self.workers.send_modify(|workers| {
-            place = workers.last_key_value().map_or(0, |(last, _)| last + 1);
-            workers.insert(place, Said::default());
+            id = workers.last_key_value().map_or(0, |(last, _)| last + 1);
+            workers.insert(id, BindStatus::default());
         });
-        Worker {
+        UpstreamWorker {
             workers: self.workers.clone(),
-            place,
+            id,
         }
     }
 
     /// Ends once every worker has opened all that `inbound` tells.
-    pub async fn open(&self, inbound: Option<&Arc<Inbound>>) {
-        self.until(|said| said.is_about(inbound) && said.shut.is_none())
+    pub async fn wait_open(&self, inbound: Option<&Arc<InboundResource>>) {
+        self.wait_for_all(|status| status.is_for(inbound) && status.error.is_none())
             .await;
     }
 
     /// Ends with `open`. Where a worker cannot open one until `deadline`, it ends then and says which, and why.
-    pub async fn shut(&self, inbound: Option<&Arc<Inbound>>, deadline: Instant) -> Option<String> {
-        if timeout_at(deadline, self.open(inbound)).await.is_ok() {
+    pub async fn bind_error(
+        &self,
+        inbound: Option<&Arc<InboundResource>>,
+        deadline: Instant,
+    ) -> Option<String> {
+        if timeout_at(deadline, self.wait_open(inbound)).await.is_ok() {
             return None;
         }
-        self.until(|said| said.is_about(inbound)).await;
+        self.wait_for_all(|status| status.is_for(inbound)).await;
         let workers = self.workers.borrow();
-        workers.values().find_map(|said| said.shut.clone())
+        workers.values().find_map(|status| status.error.clone())
     }
 
-    async fn until(&self, passes: impl Fn(&Said) -> bool) {
+    async fn wait_for_all(&self, predicate: impl Fn(&BindStatus) -> bool) {
         let mut workers = self.workers.subscribe();
-        let all = workers.wait_for(|workers| workers.values().all(&passes));
+        let all = workers.wait_for(|workers| workers.values().all(&predicate));
         // Its sender is `self`.
         all.await.ok();
     }
@@ -67,31 +71,31 @@ impl Upstreams {
 
 /// One worker's part in them.
 #[derive(Debug)]
-pub struct Worker {
-    workers: watch::Sender<BTreeMap<usize, Said>>,
-    place: usize,
+pub struct UpstreamWorker {
+    workers: watch::Sender<BTreeMap<usize, BindStatus>>,
+    id: usize,
 }
 
-impl Worker {
+impl UpstreamWorker {
     /// Says that it has looked at what `inbound` tells, and what it could not open of it.
-    pub fn tell(&self, inbound: Option<&Arc<Inbound>>, shut: &[String]) {
-        let shut = (!shut.is_empty()).then(|| shut.join("; "));
+    pub fn report(&self, inbound: Option<&Arc<InboundResource>>, errors: &[String]) {
+        let errors = (!errors.is_empty()).then(|| errors.join("; "));
         self.workers.send_if_modified(|workers| {
-            let said = workers.entry(self.place).or_default();
-            let is_new = !said.is_about(inbound) || said.shut != shut;
-            *said = Said {
+            let status = workers.entry(self.id).or_default();
+            let changed = !status.is_for(inbound) || status.error != errors;
+            *status = BindStatus {
                 inbound: inbound.cloned(),
-                shut,
+                error: errors,
             };
-            is_new
+            changed
         });
     }
 }
 
-impl Drop for Worker {
+impl Drop for UpstreamWorker {
     fn drop(&mut self) {
         self.workers.send_modify(|workers| {
-            workers.remove(&self.place);
+            workers.remove(&self.id);
         });
     }
 }

@@ -8,61 +8,61 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, Default)]
 pub struct Readiness {
     /// Each with why it has not come, where somebody knows.
-    waits: watch::Sender<BTreeMap<Arc<str>, Option<String>>>,
+    pending: watch::Sender<BTreeMap<Arc<str>, Option<String>>>,
 }
 
 /// Something that must come before the process is ready. Dropping it says that it has come.
 #[derive(Debug)]
-pub struct Pending {
-    what: Arc<str>,
+pub struct ReadinessGuard {
+    name: Arc<str>,
     readiness: Readiness,
 }
 
 impl Readiness {
     /// The process is not ready until the returned value is dropped.
-    pub fn wait_for(&self, what: impl Into<Arc<str>>) -> Pending {
-        let what = what.into();
-        self.explain(&what, None);
-        Pending {
-            what,
+    pub fn wait_for(&self, name: impl Into<Arc<str>>) -> ReadinessGuard {
+        let name = name.into();
+        self.set_reason(&name, None);
+        ReadinessGuard {
+            name,
             readiness: self.clone(),
         }
     }
 
     /// What is still missing, and why. Empty: the process is ready.
     pub fn missing(&self) -> Vec<String> {
-        let shown = |(what, why): (&Arc<str>, &Option<String>)| match why {
-            Some(why) => format!("{what} ({why})"),
-            None => what.to_string(),
+        let describe = |(name, reason): (&Arc<str>, &Option<String>)| match reason {
+            Some(reason) => format!("{name} ({reason})"),
+            None => name.to_string(),
         };
-        self.waits.borrow().iter().map(shown).collect()
+        self.pending.borrow().iter().map(describe).collect()
     }
 
     /// Returns once nothing is missing.
-    pub async fn complete(&self) {
-        let mut waits = self.waits.subscribe();
+    pub async fn ready(&self) {
+        let mut pending = self.pending.subscribe();
         // An error would mean that the sender is gone, and `self` holds it.
-        waits.wait_for(|waits| waits.is_empty()).await.ok();
+        pending.wait_for(|pending| pending.is_empty()).await.ok();
     }
 
-    fn explain(&self, what: &Arc<str>, why: Option<String>) {
-        self.waits.send_modify(|waits| {
-            waits.insert(what.clone(), why);
+    fn set_reason(&self, name: &Arc<str>, reason: Option<String>) {
+        self.pending.send_modify(|pending| {
+            pending.insert(name.clone(), reason);
         });
     }
 }
 
-impl Pending {
+impl ReadinessGuard {
     /// Says why it has not come yet; `None` takes that back.
-    pub fn explain(&self, why: Option<String>) {
-        self.readiness.explain(&self.what, why);
+    pub fn set_reason(&self, reason: Option<String>) {
+        self.readiness.set_reason(&self.name, reason);
     }
 }
 
-impl Drop for Pending {
+impl Drop for ReadinessGuard {
     fn drop(&mut self) {
-        self.readiness.waits.send_modify(|waits| {
-            waits.remove(&self.what);
+        self.readiness.pending.send_modify(|pending| {
+            pending.remove(&self.name);
         });
     }
 }
@@ -73,18 +73,18 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn ready_is_when_everything_has_come() {
+    fn ready_once_all_guards_are_dropped() {
         let readiness = Readiness::default();
         let certificate = readiness.wait_for("certificate");
         let listeners = readiness.wait_for("listeners");
         assert_eq!(readiness.missing(), ["certificate", "listeners"]);
-        certificate.explain(Some("no token".into()));
+        certificate.set_reason(Some("no token".into()));
         assert_eq!(readiness.missing(), ["certificate (no token)", "listeners"]);
         drop(certificate);
         assert_eq!(readiness.missing(), ["listeners"]);
-        assert!(readiness.complete().now_or_never().is_none());
+        assert!(readiness.ready().now_or_never().is_none());
         drop(listeners);
         assert!(readiness.missing().is_empty());
-        assert!(readiness.complete().now_or_never().is_some());
+        assert!(readiness.ready().now_or_never().is_some());
     }
 }

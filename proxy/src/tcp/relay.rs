@@ -21,17 +21,17 @@ pub async fn relay(
     revoked: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let mut up = Flow::new(first_line, &metrics.read);
-    let mut down = Flow::new(FirstLine::OVER, &metrics.written);
+    let mut down = Flow::new(FirstLine::DONE, &metrics.written);
     let both = poll_fn(|context| {
         let up = up.poll(&mut client, &mut server, context);
-        let up = up.map_err(|stop| stop.blame(Side::Client, Side::Server))?;
+        let up = up.map_err(|error| error.blame(Side::Client, Side::Server))?;
         let down = down.poll(&mut server, &mut client, context);
-        ready!(down.map_err(|stop| stop.blame(Side::Server, Side::Client)))?;
+        ready!(down.map_err(|error| error.blame(Side::Server, Side::Client)))?;
         up.map(Ok)
     });
     let (broken, error) = tokio::select! {
         biased;
-        ended = both => match ended {
+        result = both => match result {
             Ok(()) => return Ok(()),
             Err(failure) => failure,
         },
@@ -58,13 +58,13 @@ enum Side {
 }
 
 /// Why a flow stopped early.
-enum Stop {
+enum FlowError {
     Read(io::Error),
     Write(io::Error),
     Rejected(io::Error),
 }
 
-impl Stop {
+impl FlowError {
     /// Returns the side whose connection broke, if any, and the error.
     fn blame(self, source: Side, sink: Side) -> (Option<Side>, io::Error) {
         match self {
@@ -77,7 +77,7 @@ impl Stop {
 
 /// One direction of a connection.
 struct Flow<'a> {
-    state: State,
+    state: PipeState,
     unwritten: Bytes,
     written: u64,
     first_line: FirstLine,
@@ -85,7 +85,7 @@ struct Flow<'a> {
 }
 
 #[derive(PartialEq, Eq)]
-enum State {
+enum PipeState {
     Copying,
     Closing,
     Closed,
@@ -94,7 +94,7 @@ enum State {
 impl<'a> Flow<'a> {
     fn new(first_line: FirstLine, counter: &'a ByteCount) -> Self {
         Self {
-            state: State::Copying,
+            state: PipeState::Copying,
             unwritten: Bytes::new(),
             written: 0,
             first_line,
@@ -107,23 +107,23 @@ impl<'a> Flow<'a> {
         source: &mut Stream,
         sink: &mut Stream,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), Stop>> {
-        while self.state == State::Copying {
-            ready!(self.poll_write(sink, context)).map_err(Stop::Write)?;
+    ) -> Poll<Result<(), FlowError>> {
+        while self.state == PipeState::Copying {
+            ready!(self.poll_write(sink, context)).map_err(FlowError::Write)?;
             let Poll::Ready(read) = source.poll_read(context) else {
-                return sink.poll_reset(context).map(Stop::Write).map(Err);
+                return sink.poll_reset(context).map(FlowError::Write).map(Err);
             };
-            match read.map_err(Stop::Read)? {
+            match read.map_err(FlowError::Read)? {
                 Some(bytes) => {
-                    self.first_line.check(&bytes).map_err(Stop::Rejected)?;
+                    self.first_line.check(&bytes).map_err(FlowError::Rejected)?;
                     self.unwritten = bytes;
                 }
-                None => self.state = State::Closing,
+                None => self.state = PipeState::Closing,
             }
         }
-        if self.state == State::Closing {
-            ready!(sink.poll_shutdown(context)).map_err(Stop::Write)?;
-            self.state = State::Closed;
+        if self.state == PipeState::Closing {
+            ready!(sink.poll_shutdown(context)).map_err(FlowError::Write)?;
+            self.state = PipeState::Closed;
         }
         Poll::Ready(Ok(()))
     }

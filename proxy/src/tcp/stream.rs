@@ -203,7 +203,7 @@ impl Stream {
 
     /// Returns a future that completes when the socket breaks, without reading or writing.
     pub fn broken(&self) -> impl Future<Output = ()> + use<> {
-        let broken = self.transport.socket().map(net::broken);
+        let broken = self.transport.socket().map(net::wait_until_broken);
         async move {
             match broken {
                 Some(broken) => broken.await,
@@ -225,8 +225,8 @@ impl Stream {
     /// Await it before [`Self::reset`], which discards what is still queued.
     pub fn delivered(&mut self) -> impl Future<Output = ()> + use<> {
         let sent: BoxFuture<'static, ()> = match &mut self.transport {
-            Transport::Tcp(socket) => net::sent(socket).boxed(),
-            Transport::Tls(tls) => net::sent(tls.get_ref().0.get_ref()).boxed(),
+            Transport::Tcp(socket) => net::wait_until_sent(socket).boxed(),
+            Transport::Tls(tls) => net::wait_until_sent(tls.get_ref().0.get_ref()).boxed(),
             Transport::Tunnel(tunnel) => tunnel.sent().boxed(),
         };
         tokio::time::timeout(LINGER, sent).map(drop)

@@ -1,6 +1,6 @@
 //! The transports that carry one connection of an application.
 
-use crate::tls::Socket;
+use crate::tls::AbortableSocket;
 use crate::transport::Tunnel;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,7 +15,7 @@ pub enum Transport {
     /// Plain TCP.
     Tcp(TcpStream),
     /// Mutual TLS with an Envoy or a gRPC application.
-    Tls(Box<TlsStream<Socket>>),
+    Tls(Box<TlsStream<AbortableSocket>>),
     /// A CONNECT stream between two sidecars.
     Tunnel(Box<Tunnel>),
 }
@@ -37,8 +37,8 @@ impl From<TcpStream> for Transport {
     }
 }
 
-impl From<TlsStream<Socket>> for Transport {
-    fn from(tls: TlsStream<Socket>) -> Self {
+impl From<TlsStream<AbortableSocket>> for Transport {
+    fn from(tls: TlsStream<AbortableSocket>) -> Self {
         Self::Tls(Box::new(tls))
     }
 }

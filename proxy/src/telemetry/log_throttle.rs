@@ -7,27 +7,33 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// One that is refused is named in the log this often; what is refused in between is counted.
-const PACE: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(60);
 /// So many are remembered for that. A host on which more are refused within a minute is told of some of them twice.
-const NAMED: usize = 256;
+const MAX_KEYS: usize = 256;
 
 /// When each was named last.
 #[derive(Debug, Default)]
-pub struct Pace<K> {
-    named: Mutex<HashMap<K, Instant>>,
+pub struct LogThrottle<K> {
+    last_logged: Mutex<HashMap<K, Instant>>,
 }
 
-impl<K: Eq + Hash> Pace<K> {
+impl<K: Eq + Hash> LogThrottle<K> {
     /// Whether it is time to name this one.
-    pub fn due(&self, one: K, now: Instant) -> bool {
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
-        if named.get(&one).is_some_and(|last| now < *last + PACE) {
+    pub fn should_log(&self, key: K, now: Instant) -> bool {
+        let mut last_logged = self
+            .last_logged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if last_logged
+            .get(&key)
+            .is_some_and(|last| now < *last + INTERVAL)
+        {
             return false;
         }
-        if named.len() >= NAMED {
-            named.clear();
+        if last_logged.len() >= MAX_KEYS {
+            last_logged.clear();
         }
-        named.insert(one, now);
+        last_logged.insert(key, now);
         true
     }
 }
@@ -38,16 +44,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_refused_is_named_once_a_minute() {
-        let pace = Pace::default();
+    fn each_key_is_logged_once_a_minute() {
+        let throttle = LogThrottle::default();
         let start = Instant::now();
-        assert!(pace.due(7, start));
-        assert!(!pace.due(7, start + PACE / 2));
-        assert!(pace.due(8, start + PACE / 2), "another one");
-        assert!(pace.due(7, start + PACE));
-        for one in 1_000..3_000 {
-            pace.due(one, start);
+        assert!(throttle.should_log(7, start));
+        assert!(!throttle.should_log(7, start + INTERVAL / 2));
+        assert!(throttle.should_log(8, start + INTERVAL / 2), "another one");
+        assert!(throttle.should_log(7, start + INTERVAL));
+        for key in 1_000..3_000 {
+            throttle.should_log(key, start);
         }
-        assert!(pace.named.lock().unwrap().len() <= NAMED);
+        assert!(throttle.last_logged.lock().unwrap().len() <= MAX_KEYS);
     }
 }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// What no test should take.
-pub(crate) const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves raw connections, one after the other and beside each other.
 pub(crate) fn raw<F>(serve: impl Fn(TcpStream) -> F + Send + 'static) -> SocketAddr
@@ -35,9 +35,9 @@ where
 pub(crate) fn greeter() -> SocketAddr {
     raw(|mut stream| async move {
         stream.write_all(b"220 ready\r\n").await.unwrap();
-        let mut said = Vec::new();
-        stream.read_to_end(&mut said).await.ok();
-        stream.write_all(&said).await.ok();
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).await.ok();
+        stream.write_all(&received).await.ok();
     })
 }
 
@@ -49,14 +49,14 @@ pub(crate) async fn half_close(mut client: impl AsyncRead + AsyncWrite + Unpin) 
     client.write_all(b"EHLO me\r\n").await.unwrap();
     client.shutdown().await.unwrap();
     let mut rest = String::new();
-    let reading = tokio::time::timeout(LIMIT, client.read_to_string(&mut rest));
+    let reading = tokio::time::timeout(TEST_TIMEOUT, client.read_to_string(&mut rest));
     reading.await.unwrap().unwrap();
     assert_eq!(rest, "EHLO me\r\n");
 }
 
 /// Serves HTTP/1 or HTTP/2, whichever the caller speaks.
 pub(crate) fn http<F, B>(
-    answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+    handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
 ) -> SocketAddr
 where
     F: Future<Output = Response<B>> + Send + 'static,
@@ -64,10 +64,10 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     raw(move |stream| {
-        let answer = answer.clone();
+        let handler = handler.clone();
         let service = service_fn(move |request| {
-            let answer = answer(request);
-            async move { Ok::<_, Infallible>(answer.await) }
+            let handler = handler(request);
+            async move { Ok::<_, Infallible>(handler.await) }
         });
         async move {
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
@@ -81,7 +81,7 @@ where
 }
 
 /// Tells what it saw: the request's line and headers, sorted, then its body.
-pub(crate) fn mirror() -> SocketAddr {
+pub(crate) fn echo_server() -> SocketAddr {
     http(|request| async move {
         let (parts, body) = request.into_parts();
         let mut lines = vec![format!(
@@ -110,42 +110,42 @@ pub(crate) fn mirror() -> SocketAddr {
 }
 
 /// Sends raw bytes and reads until the server ends the connection.
-pub(crate) async fn ask(address: SocketAddr, request: &str) -> String {
+pub(crate) async fn send_raw(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    tokio::time::timeout(LIMIT, stream.read_to_end(&mut answer))
+    let mut response = Vec::new();
+    tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut response))
         .await
         .expect("no end of the answer in time")
         .ok();
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// A GET on a connection of its own: the status and the body.
 pub(crate) async fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let answer = ask(
+    let response = send_raw(
         address,
         &format!("GET {path} HTTP/1.1\r\nhost: api.demo.mesh\r\nconnection: close\r\n\r\n"),
     )
     .await;
-    let status = answer
+    let status = response
         .split(' ')
         .nth(1)
         .and_then(|status| status.parse().ok());
-    let body = answer
+    let body = response
         .split_once("\r\n\r\n")
         .map(|(_, body)| body.to_owned());
-    (status.unwrap_or(0), body.unwrap_or(answer))
+    (status.unwrap_or(0), body.unwrap_or(response))
 }
 
 /// Waits until something holds.
-pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !holds() {
+        while !condition() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(LIMIT, waiting)
+    tokio::time::timeout(TEST_TIMEOUT, waiting)
         .await
         .unwrap_or_else(|_| panic!("never came: {what}"));
 }

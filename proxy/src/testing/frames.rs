@@ -14,7 +14,7 @@ pub(crate) const PING: u8 = 6;
 pub(crate) const GOAWAY: u8 = 7;
 
 /// On a HEADERS frame: it is whole, and all that there is.
-pub(crate) const WHOLE: u8 = 0x5;
+pub(crate) const END_STREAM_AND_HEADERS: u8 = 0x5;
 
 /// One frame.
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub(crate) fn get(stream: u32, path: &str, port: u16) -> Vec<u8> {
         text("maille-port"),
         text(&port.to_string()),
     ];
-    frame(HEADERS, WHOLE, stream, &parts.concat())
+    frame(HEADERS, END_STREAM_AND_HEADERS, stream, &parts.concat())
 }
 
 /// The next frame's kind and stream. None: there is none.

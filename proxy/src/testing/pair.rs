@@ -7,12 +7,13 @@ use crate::drain::Drain;
 use crate::http::SharedSlots;
 use crate::metrics::Metrics;
 use crate::net;
-use crate::shared::Shared;
+use crate::shared::WorkerContext;
 use crate::snapshot::{
-    Backends, Balancing, Cluster, Directory, Endpoint, Endpoints, Forward, HeaderChanges, Health,
-    InUse, Inbound, InboundPort, Limits, Listener, Locality, LogForm, MeshAddress, MeshForm, Mtls,
-    Named, Protocol, Resolution, ResolveFuture, RetryPolicy, Route, RouteAction, RouteMatch,
-    Routes, SettleFuture, Snapshot, Upstream, Upstreams,
+    AccessLogFormat, Backends, Balancing, Cluster, ClusterLimits, DestinationResolver, Endpoint,
+    EndpointHealth, Endpoints, ExplicitListener, Forward, HeaderChanges, InUse, InboundPort,
+    InboundResource, Listener, Locality, MeshAddress, MeshProtocol, MtlsMode, Protocol, Resolution,
+    ResolveFuture, ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, RouteMatch,
+    Routes, Snapshot, Upstreams,
 };
 use crate::supervise::{self, Tasks};
 use crate::{inbound, outbound};
@@ -33,14 +34,14 @@ pub(crate) const SERVER: &str = "spiffe://mesh.test/ns/demo/sa/api";
 
 /// A directory whose snapshot the test publishes.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct FakeResolver {
     receiver: watch::Receiver<Arc<Snapshot>>,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    unheard: Arc<Mutex<Option<Snapshot>>>,
+    withheld: Arc<Mutex<Option<Snapshot>>>,
     upstreams: Upstreams,
 }
 
-impl Directory for Told {
+impl DestinationResolver for FakeResolver {
     fn snapshots(&self) -> &watch::Receiver<Arc<Snapshot>> {
         &self.receiver
     }
@@ -54,14 +55,14 @@ impl Directory for Told {
         InUse::default()
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_disconnected(&self) -> bool {
         false
     }
 
-    fn doubt(&self, _: &str) {}
+    fn revalidate(&self, _: &str) {}
 
-    fn settled<'a>(&'a self, _: &'a str, _: Instant) -> SettleFuture<'a> {
-        if let Some(snapshot) = self.unheard.lock().unwrap().take() {
+    fn revalidated<'a>(&'a self, _: &'a str, _: Instant) -> RevalidateFuture<'a> {
+        if let Some(snapshot) = self.withheld.lock().unwrap().take() {
             self.snapshots.send_replace(Arc::new(snapshot));
         }
         Box::pin(std::future::ready(()))
@@ -73,22 +74,22 @@ impl Directory for Told {
 }
 
 /// One proxy's surroundings.
-pub(crate) struct Proxy {
+pub(crate) struct TestProxy {
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
     /// What the control plane has told and the proxy hears only when it asks again.
-    pub(crate) unheard: Arc<Mutex<Option<Snapshot>>>,
+    pub(crate) withheld: Arc<Mutex<Option<Snapshot>>>,
     pub(crate) metrics: Metrics,
     pub(crate) tasks: Tasks,
     pub(crate) drain: Drain,
-    pub(crate) shared: Shared,
-    lines: Lines,
+    pub(crate) shared: WorkerContext,
+    lines: LogBuffer,
 }
 
 /// An access log that a test reads.
 #[derive(Debug, Clone, Default)]
-struct Lines(Arc<Mutex<Vec<u8>>>);
+struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl std::io::Write for Lines {
+impl std::io::Write for LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().extend(bytes);
         Ok(bytes.len())
@@ -99,26 +100,26 @@ impl std::io::Write for Lines {
     }
 }
 
-impl Proxy {
+impl TestProxy {
     pub(crate) fn new(authority: &Authority, account: &str, snapshot: Snapshot) -> Self {
         let (snapshots, receiver) = watch::channel(Arc::new(snapshot));
-        let (_, mesh) = watch::channel(Some(Arc::new(authority.mesh("demo", account))));
+        let (_, mesh) = watch::channel(Some(Arc::new(authority.tls_context("demo", account))));
         let (tasks, _) = supervise::tasks();
         let drain = Drain::default();
         let metrics = Metrics::new();
-        let lines = Lines::default();
-        let unheard: Arc<Mutex<Option<Snapshot>>> = Arc::default();
-        let told = Told {
+        let lines = LogBuffer::default();
+        let withheld: Arc<Mutex<Option<Snapshot>>> = Arc::default();
+        let resolver = FakeResolver {
             receiver,
             snapshots: snapshots.clone(),
-            unheard: unheard.clone(),
+            withheld: withheld.clone(),
             upstreams: Upstreams::default(),
         };
-        let shared = Shared {
-            directory: Arc::new(told),
-            mesh,
+        let shared = WorkerContext {
+            resolver: Arc::new(resolver),
+            tls_context: mesh,
             metrics: metrics.clone(),
-            access_log: AccessLog::to(&metrics, lines.clone()),
+            access_log: AccessLog::with_output(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),
             limits: HttpLimits::default(),
@@ -126,7 +127,7 @@ impl Proxy {
         };
         Self {
             snapshots,
-            unheard,
+            withheld,
             metrics,
             tasks,
             drain,
@@ -155,27 +156,27 @@ impl Proxy {
     }
 
     /// Changes the snapshot, and the proxy does not hear of it.
-    pub(crate) fn change_unheard(&self, change: impl FnOnce(&mut Snapshot)) {
+    pub(crate) fn change_withheld(&self, change: impl FnOnce(&mut Snapshot)) {
         let mut snapshot = Snapshot::clone(&self.snapshots.borrow());
         change(&mut snapshot);
-        *self.unheard.lock().unwrap() = Some(snapshot);
+        *self.withheld.lock().unwrap() = Some(snapshot);
     }
 
     /// The sum of all series of a metric whose line holds all of `parts`.
     pub(crate) fn count(&self, metric: &str, parts: &[&str]) -> f64 {
         let text = self.metrics.encode().unwrap();
-        let wanted =
+        let is_match =
             |line: &&str| line.starts_with(metric) && parts.iter().all(|part| line.contains(part));
         let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
-        text.lines().filter(wanted).map(value).sum()
+        text.lines().filter(is_match).map(value).sum()
     }
 }
 
 /// A client's proxy, a service's proxy, and where to call.
-pub(crate) struct Pair {
+pub(crate) struct ProxyPair {
     pub(crate) authority: Authority,
-    pub(crate) client: Proxy,
-    pub(crate) server: Proxy,
+    pub(crate) client: TestProxy,
+    pub(crate) server: TestProxy,
     /// The client's explicit listener.
     pub(crate) listen: SocketAddr,
     /// The service's mesh port.
@@ -183,7 +184,7 @@ pub(crate) struct Pair {
     pub(crate) inbound: Arc<inbound::Inbound>,
 }
 
-fn served_by(endpoints: Vec<Endpoint>) -> impl FnOnce(&mut Snapshot) {
+fn set_endpoints(endpoints: Vec<Endpoint>) -> impl FnOnce(&mut Snapshot) {
     let endpoints = Endpoints {
         name: SERVICE.into(),
         endpoints,
@@ -198,21 +199,21 @@ fn served_by(endpoints: Vec<Endpoint>) -> impl FnOnce(&mut Snapshot) {
 }
 
 /// An address on the loopback at which nobody listens unless the test does.
-pub(crate) fn free() -> SocketAddr {
-    keep("127.0.0.1:0".parse().unwrap())
+pub(crate) fn free_address() -> SocketAddr {
+    reserve_address("127.0.0.1:0".parse().unwrap())
 }
 
 /// Keeps an address from other tests for as long as this one runs: connections to it are refused, and this test may listen there.
-pub(crate) fn keep(address: SocketAddr) -> SocketAddr {
+pub(crate) fn reserve_address(address: SocketAddr) -> SocketAddr {
     thread_local! {
         // Each test has a thread of its own.
-        static KEPT: RefCell<Vec<Socket>> = const { RefCell::new(Vec::new()) };
+        static RESERVED: RefCell<Vec<Socket>> = const { RefCell::new(Vec::new()) };
     }
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_reuse_address(true).unwrap();
     socket.bind(&address.into()).unwrap();
     let address = socket.local_addr().unwrap().as_socket().unwrap();
-    KEPT.with_borrow_mut(|kept| kept.push(socket));
+    RESERVED.with_borrow_mut(|reserved| reserved.push(socket));
     address
 }
 
@@ -220,7 +221,7 @@ pub(crate) fn listener() -> TcpListener {
     net::listen("127.0.0.1:0".parse().unwrap(), false).unwrap()
 }
 
-impl Pair {
+impl ProxyPair {
     /// `application` serves the service; both sides understand its port as `protocol`.
     pub(crate) async fn new(application: SocketAddr, protocol: Protocol) -> Self {
         Self::configured(
@@ -242,25 +243,32 @@ impl Pair {
         let authority = Authority::new();
         let mesh = listener();
         let address = mesh.local_addr().unwrap();
-        let listen = free();
-        let server = Proxy::new(&authority, "api", served(protocol)).with_limits(limits);
-        let settings = inbound::Settings {
+        let listen = free_address();
+        let server =
+            TestProxy::new(&authority, "api", server_snapshot(protocol)).with_limits(limits);
+        let settings = inbound::InboundSettings {
             applications: HashMap::from([(application.port(), None)]),
             addresses: Vec::new(),
-            own: vec![address],
-            several: false,
+            listen_addresses: vec![address],
+            multi_workload: false,
             client_address,
-            refused: Arc::default(),
+            log_throttle: Arc::default(),
         };
         let inbound = inbound::Inbound::new(server.shared.clone(), settings);
         server.tasks.spawn(inbound.clone().run(mesh));
         let endpoint = endpoint(application, Some(address.port()));
-        let client = Proxy::new(&authority, "web", called(listen, protocol, vec![endpoint]));
+        let client = TestProxy::new(
+            &authority,
+            "web",
+            client_snapshot(listen, protocol, vec![endpoint]),
+        );
         let client = client.with_limits(limits);
         let outbound =
-            outbound::Outbound::new(client.shared.clone(), outbound::Settings::default());
+            outbound::Outbound::new(client.shared.clone(), outbound::OutboundSettings::default());
         let (sender, ready) = oneshot::channel();
-        client.tasks.spawn(outbound.follow_upstreams(false, sender));
+        client
+            .tasks
+            .spawn(outbound.reconcile_listeners(false, sender));
         ready.await.unwrap();
         Self {
             authority,
@@ -294,18 +302,18 @@ impl Pair {
 
     /// Replaces the client's endpoints.
     pub(crate) fn endpoints(&self, endpoints: Vec<Endpoint>) {
-        self.client.change(served_by(endpoints));
+        self.client.change(set_endpoints(endpoints));
     }
 
     /// Replaces them, and the client does not hear of it.
-    pub(crate) fn endpoints_unheard(&self, endpoints: Vec<Endpoint>) {
-        self.client.change_unheard(served_by(endpoints));
+    pub(crate) fn withhold_endpoints(&self, endpoints: Vec<Endpoint>) {
+        self.client.change_withheld(set_endpoints(endpoints));
     }
 
     /// Has the service's proxy write down what comes in.
-    pub(crate) fn log(&self, form: LogForm) {
+    pub(crate) fn enable_access_log(&self, form: AccessLogFormat) {
         self.server.change(|snapshot| {
-            let mut inbound = Inbound::clone(snapshot.inbound.as_ref().unwrap());
+            let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
             inbound.access_log = Some(form);
             snapshot.inbound = Some(Arc::new(inbound));
         });
@@ -314,7 +322,7 @@ impl Pair {
     /// Changes what holds for every port of the service.
     pub(crate) fn policy(&self, change: impl FnOnce(&mut InboundPort)) {
         self.server.change(|snapshot| {
-            let mut inbound = Inbound::clone(snapshot.inbound.as_ref().unwrap());
+            let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
             let mut port = InboundPort::clone(&inbound.default);
             change(&mut port);
             inbound.default = Arc::new(port);
@@ -324,10 +332,10 @@ impl Pair {
 }
 
 /// The service's mesh port, at a listener of the test's.
-pub(crate) fn mesh_address(listener: &TcpListener, form: MeshForm) -> MeshAddress {
+pub(crate) fn mesh_address(listener: &TcpListener, form: MeshProtocol) -> MeshAddress {
     MeshAddress {
         port: listener.local_addr().unwrap().port(),
-        form,
+        protocol: form,
         identity: SERVER.into(),
     }
 }
@@ -339,11 +347,11 @@ pub(crate) fn endpoint(address: SocketAddr, mesh_port: Option<u16>) -> Endpoint 
         workload: "api".into(),
         locality: Locality::default(),
         priority: 0,
-        health: Health::Healthy,
+        health: EndpointHealth::Healthy,
         weight: 1,
         mesh: mesh_port.map(|port| MeshAddress {
             port,
-            form: MeshForm::Native,
+            protocol: MeshProtocol::Native,
             identity: SERVER.into(),
         }),
     }
@@ -373,15 +381,15 @@ pub(crate) fn forward() -> Forward {
 }
 
 /// What the service's proxy is told.
-pub(crate) fn served(protocol: Protocol) -> Snapshot {
+pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
     let port = InboundPort {
         protocol,
-        mtls: Mtls::Strict,
+        mtls: MtlsMode::Strict,
         rules: Vec::new(),
         default_deny: false,
         audited_by: None,
     };
-    let inbound = Inbound {
+    let inbound = InboundResource {
         namespace: "demo".into(),
         workload: "api".into(),
         identity: SERVER.into(),
@@ -397,14 +405,22 @@ pub(crate) fn served(protocol: Protocol) -> Snapshot {
 }
 
 /// What the client's proxy is told.
-pub(crate) fn called(listen: SocketAddr, protocol: Protocol, endpoints: Vec<Endpoint>) -> Snapshot {
-    let inbound = Inbound {
+pub(crate) fn client_snapshot(
+    listen: SocketAddr,
+    protocol: Protocol,
+    endpoints: Vec<Endpoint>,
+) -> Snapshot {
+    let inbound = InboundResource {
         namespace: "demo".into(),
         workload: "web".into(),
         identity: CLIENT.into(),
         ports: HashMap::new(),
-        default: served(Protocol::Detect).inbound.unwrap().default.clone(),
-        upstreams: vec![Upstream {
+        default: server_snapshot(Protocol::Detect)
+            .inbound
+            .unwrap()
+            .default
+            .clone(),
+        upstreams: vec![ExplicitListener {
             listen,
             target: OUT.into(),
         }],
@@ -419,7 +435,7 @@ pub(crate) fn called(listen: SocketAddr, protocol: Protocol, endpoints: Vec<Endp
         protocol,
         routes: http.then(|| SERVICE.into()),
         opaque: (!protocol.is_http()).then(|| Arc::new(Backends::single(SERVICE))),
-        named: Vec::new(),
+        sni_routes: Vec::new(),
     };
     let cluster = Cluster {
         name: SERVICE.into(),
@@ -429,7 +445,7 @@ pub(crate) fn called(listen: SocketAddr, protocol: Protocol, endpoints: Vec<Endp
         connect_timeout: Duration::from_secs(5),
         balancing: Balancing::PeakEwma,
         outlier: None,
-        limits: Limits::default(),
+        limits: ClusterLimits::default(),
     };
     let routes = Routes {
         name: SERVICE.into(),
@@ -441,10 +457,10 @@ pub(crate) fn called(listen: SocketAddr, protocol: Protocol, endpoints: Vec<Endp
     };
     Snapshot {
         inbound: Some(Arc::new(inbound)),
-        listeners: Named::from_iter([(OUT.into(), Arc::new(listener))]),
-        routes: Named::from_iter([(SERVICE.into(), Arc::new(routes))]),
-        clusters: Named::from_iter([(SERVICE.into(), Arc::new(cluster))]),
-        endpoints: Named::from_iter([(SERVICE.into(), Arc::new(endpoints))]),
+        listeners: ResourceMap::from_iter([(OUT.into(), Arc::new(listener))]),
+        routes: ResourceMap::from_iter([(SERVICE.into(), Arc::new(routes))]),
+        clusters: ResourceMap::from_iter([(SERVICE.into(), Arc::new(cluster))]),
+        endpoints: ResourceMap::from_iter([(SERVICE.into(), Arc::new(endpoints))]),
         ..Snapshot::default()
     }
 }

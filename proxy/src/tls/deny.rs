@@ -1,14 +1,14 @@
 //! Who is refused though the chain of its certificate is good, and the connections that end when somebody comes to be.
 
 use super::TlsError;
-use super::socket::{Cut, Socket};
-use crate::snapshot::Revoked;
+use super::socket::{AbortSignal, AbortableSocket};
+use crate::snapshot::Revocations;
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// Connections that are looked through at least before those that have ended are forgotten.
-const FEW: usize = 64;
+const MIN_PRUNE_THRESHOLD: usize = 64;
 
 /// The deny list in force, and every connection that it may come to end. Outlives certificates: connections do, too.
 #[derive(Debug, Default)]
@@ -19,47 +19,49 @@ pub struct DenyList {
 #[derive(Debug, Default)]
 struct Inner {
     /// One a trust domain.
-    revoked: Vec<Arc<Revoked>>,
-    live: Vec<Live>,
+    revoked: Vec<Arc<Revocations>>,
+    connections: Vec<TrackedConnection>,
     /// When there are so many, those that have ended are forgotten.
-    full: usize,
+    prune_at: usize,
 }
 
 #[derive(Debug)]
-struct Live {
+struct TrackedConnection {
     certificate: [u8; 32],
     identity: Arc<str>,
-    thread: Weak<Cut>,
+    abort: Weak<AbortSignal>,
 }
 
 impl Inner {
-    fn refuses(&self, certificate: &[u8; 32], identity: &str) -> bool {
-        let mut all = self.revoked.iter();
-        all.any(|revoked| revoked.holds(certificate, identity))
+    fn denies(&self, certificate: &[u8; 32], identity: &str) -> bool {
+        let mut lists = self.revoked.iter();
+        lists.any(|revoked| revoked.contains(certificate, identity))
     }
 }
 
 impl DenyList {
     /// Puts another list in force and ends the connections of those who are in it. Gives back how many those are.
-    pub fn replace(&self, revoked: Vec<Arc<Revoked>>) -> usize {
+    pub fn replace(&self, revoked: Vec<Arc<Revocations>>) -> usize {
         let mut inner = self.inner();
         if inner.revoked == revoked {
             return 0;
         }
         inner.revoked = revoked;
-        let live = std::mem::take(&mut inner.live);
-        let (refused, kept): (Vec<Live>, Vec<Live>) = live
+        let connections = std::mem::take(&mut inner.connections);
+        let (denied, allowed): (Vec<TrackedConnection>, Vec<TrackedConnection>) = connections
             .into_iter()
-            .partition(|one| inner.refuses(&one.certificate, &one.identity));
-        inner.live = kept;
-        let threads = refused.iter().filter_map(|one| one.thread.upgrade());
-        threads.map(|thread| thread.cut()).count()
+            .partition(|connection| inner.denies(&connection.certificate, &connection.identity));
+        inner.connections = allowed;
+        let handles = denied
+            .iter()
+            .filter_map(|connection| connection.abort.upgrade());
+        handles.map(|handle| handle.abort()).count()
     }
 
     /// Whether a certificate is refused.
-    pub(super) fn refuses(&self, leaf: &CertificateDer<'_>, identity: &str) -> bool {
+    pub(super) fn denies(&self, leaf: &CertificateDer<'_>, identity: &str) -> bool {
         let inner = self.inner();
-        !inner.revoked.is_empty() && inner.refuses(&sha256(leaf), identity)
+        !inner.revoked.is_empty() && inner.denies(&sha256(leaf), identity)
     }
 
     /// Lets a peer in, for as long as it is not refused. Resumed sessions come here, too.
@@ -67,24 +69,26 @@ impl DenyList {
         &self,
         leaf: &CertificateDer<'_>,
         identity: &Arc<str>,
-        socket: &Socket,
+        socket: &AbortableSocket,
     ) -> Result<(), TlsError> {
         let certificate = sha256(leaf);
         // Under one lock with `replace`: a connection is either refused here or ended there.
         let mut inner = self.inner();
-        if inner.refuses(&certificate, identity) {
+        if inner.denies(&certificate, identity) {
             return Err(TlsError::Peer(format!(
                 "the certificate of {identity} is revoked"
             )));
         }
-        if inner.live.len() >= inner.full {
-            inner.live.retain(|one| one.thread.strong_count() > 0);
-            inner.full = FEW.max(2 * inner.live.len());
+        if inner.connections.len() >= inner.prune_at {
+            inner
+                .connections
+                .retain(|connection| connection.abort.strong_count() > 0);
+            inner.prune_at = MIN_PRUNE_THRESHOLD.max(2 * inner.connections.len());
         }
-        inner.live.push(Live {
+        inner.connections.push(TrackedConnection {
             certificate,
             identity: identity.clone(),
-            thread: Arc::downgrade(socket.thread()),
+            abort: Arc::downgrade(socket.abort_signal()),
         });
         Ok(())
     }

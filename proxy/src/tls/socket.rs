@@ -14,27 +14,27 @@ const READ_AHEAD: usize = 32 * 1024;
 
 /// A TCP connection. Reads and writes fail once it is cut.
 #[derive(Debug)]
-pub struct Socket {
+pub struct AbortableSocket {
     stream: BufReader<TcpStream>,
-    cut: Arc<Cut>,
+    signal: Arc<AbortSignal>,
 }
 
 /// The other end of the thread by which a connection hangs.
 #[derive(Debug, Default)]
-pub(super) struct Cut {
-    done: AtomicBool,
+pub(super) struct AbortSignal {
+    aborted: AtomicBool,
     reader: AtomicWaker,
 }
 
-impl Cut {
+impl AbortSignal {
     /// Ends the connection: whoever waits for its bytes gets an error, and lets it go.
-    pub(super) fn cut(&self) {
-        self.done.store(true, Ordering::Release);
+    pub(super) fn abort(&self) {
+        self.aborted.store(true, Ordering::Release);
         self.reader.wake();
     }
 
     fn check(&self) -> io::Result<()> {
-        match self.done.load(Ordering::Acquire) {
+        match self.aborted.load(Ordering::Acquire) {
             true => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "the peer's certificate was revoked",
@@ -44,16 +44,16 @@ impl Cut {
     }
 }
 
-impl Socket {
+impl AbortableSocket {
     pub(super) fn new(stream: TcpStream) -> Self {
         Self {
             stream: BufReader::with_capacity(READ_AHEAD, stream),
-            cut: Arc::default(),
+            signal: Arc::default(),
         }
     }
 
-    pub(super) fn thread(&self) -> &Arc<Cut> {
-        &self.cut
+    pub(super) fn abort_signal(&self) -> &Arc<AbortSignal> {
+        &self.signal
     }
 
     /// Returns the TCP connection.
@@ -62,30 +62,30 @@ impl Socket {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for AbortableSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.cut.check()?;
+        self.signal.check()?;
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_pending() {
-            self.cut.reader.register(context.waker());
+            self.signal.reader.register(context.waker());
             // It may have been cut before anybody could be woken.
-            self.cut.check()?;
+            self.signal.check()?;
         }
         read
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for AbortableSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.cut.check()?;
+        self.signal.check()?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -94,7 +94,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.cut.check()?;
+        self.signal.check()?;
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 

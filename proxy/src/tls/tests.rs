@@ -6,30 +6,30 @@ use crate::net;
 use crate::testing::Authority;
 
 async fn handshake(
-    server: &Mesh,
+    server: &TlsContext,
     client: Arc<ClientConfig>,
 ) -> (Result<PeerIdentity, TlsError>, Result<bool, TlsError>) {
     let listener = net::listen("127.0.0.1:0".parse().unwrap(), false).unwrap();
     let address = listener.local_addr().unwrap();
-    let limit = Duration::from_secs(5);
+    let timeout = Duration::from_secs(5);
     let accepting = async {
         let (stream, _) = net::accept(&listener).await;
-        let Accepted {
+        let AcceptedTls {
             mut tls,
             peer,
-            form,
+            alpn: form,
             port,
         } = server.accept(stream).await?;
-        assert_eq!((form, port), (Form::Native, Some(8080)));
+        assert_eq!((form, port), (Alpn::Native, Some(8080)));
         tokio::io::AsyncWriteExt::write_all(&mut tls, b"x")
             .await
             .unwrap();
         tokio::io::AsyncWriteExt::shutdown(&mut tls).await.unwrap();
         Ok(peer)
     };
-    let calling = async {
-        let stream = net::connect(address, limit).await.unwrap();
-        let mut tls = connect(&DenyList::default(), client, 8080, stream, limit).await?;
+    let connecting = async {
+        let stream = net::connect(address, timeout).await.unwrap();
+        let mut tls = connect(&DenyList::default(), client, 8080, stream, timeout).await?;
         let mut rest = Vec::new();
         // Also takes in the session tickets, and shows a refusal that comes after the handshake.
         tokio::io::AsyncReadExt::read_to_end(&mut tls, &mut rest)
@@ -37,14 +37,19 @@ async fn handshake(
             .map_err(|error| TlsError::Handshake(error.to_string()))?;
         Ok(resumed(tls.get_ref().1))
     };
-    tokio::join!(accepting, calling)
+    tokio::join!(accepting, connecting)
 }
 
 #[tokio::test]
-async fn both_sides_prove_who_they_are_and_the_second_time_is_resumed() {
+async fn peers_authenticate_each_other_and_resume_the_second_session() {
     let authority = Authority::new();
-    let (server, client) = (authority.mesh("demo", "api"), authority.mesh("demo", "web"));
-    let config = client.client(&server.identity().id, Form::Native).unwrap();
+    let (server, client) = (
+        authority.tls_context("demo", "api"),
+        authority.tls_context("demo", "web"),
+    );
+    let config = client
+        .client_config(&server.identity().id, Alpn::Native)
+        .unwrap();
     let (peer, resumed) = handshake(&server, config.clone()).await;
     assert_eq!(&*peer.unwrap().id, "spiffe://mesh.test/ns/demo/sa/web");
     assert!(!resumed.unwrap());
@@ -54,44 +59,49 @@ async fn both_sides_prove_who_they_are_and_the_second_time_is_resumed() {
 }
 
 #[tokio::test]
-async fn an_endpoint_with_another_identity_is_refused() {
+async fn an_endpoint_with_an_unexpected_identity_is_rejected() {
     let authority = Authority::new();
-    let (server, client) = (authority.mesh("demo", "api"), authority.mesh("demo", "web"));
+    let (server, client) = (
+        authority.tls_context("demo", "api"),
+        authority.tls_context("demo", "web"),
+    );
     let config = client
-        .client(&"spiffe://mesh.test/ns/demo/sa/db".into(), Form::Native)
+        .client_config(&"spiffe://mesh.test/ns/demo/sa/db".into(), Alpn::Native)
         .unwrap();
-    let (_, answer) = handshake(&server, config).await;
-    let text = answer.unwrap_err().to_string();
+    let (_, result) = handshake(&server, config).await;
+    let text = result.unwrap_err().to_string();
     assert!(text.contains("sa/api") && text.contains("sa/db"), "{text}");
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_authority_is_refused_on_both_sides() {
+async fn both_sides_reject_a_certificate_from_another_ca() {
     let (ours, theirs) = (Authority::new(), Authority::new());
-    let server = ours.mesh("demo", "api");
-    let stranger = theirs.mesh("demo", "web");
-    let (accepted, called) = handshake(
+    let server = ours.tls_context("demo", "api");
+    let foreign = theirs.tls_context("demo", "web");
+    let (accepted, connected) = handshake(
         &server,
-        stranger
-            .client(&server.identity().id, Form::Native)
+        foreign
+            .client_config(&server.identity().id, Alpn::Native)
             .unwrap(),
     )
     .await;
-    assert!(accepted.is_err() && called.is_err());
-    let lenient = theirs.mesh_trusting("demo", "web", &[&ours, &theirs]);
-    let (accepted, called) = handshake(
+    assert!(accepted.is_err() && connected.is_err());
+    let lenient = theirs.tls_context_trusting("demo", "web", &[&ours, &theirs]);
+    let (accepted, connected) = handshake(
         &server,
-        lenient.client(&server.identity().id, Form::Native).unwrap(),
+        lenient
+            .client_config(&server.identity().id, Alpn::Native)
+            .unwrap(),
     )
     .await;
     assert!(
-        accepted.is_err() && called.is_err(),
-        "{accepted:?} {called:?}"
+        accepted.is_err() && connected.is_err(),
+        "{accepted:?} {connected:?}"
     );
 }
 
 #[test]
-fn sni_names_the_target_port() {
+fn sni_carries_the_target_port() {
     for (name, port) in [
         ("8080.maille", Some(8080)),
         ("65535.maille", Some(65_535)),
@@ -101,6 +111,6 @@ fn sni_names_the_target_port() {
         ("8080.maille.org", None),
         (".maille", None),
     ] {
-        assert_eq!(target(name), port, "{name}");
+        assert_eq!(sni_port(name), port, "{name}");
     }
 }

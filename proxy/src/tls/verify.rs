@@ -18,17 +18,17 @@ use xds_api::spiffe::{SpiffeError, SpiffeId};
 
 /// What a certificate can be refused for beyond its chain.
 #[derive(Debug, thiserror::Error)]
-enum WrongIdentity {
+enum PeerIdentityError {
     #[error("the certificate does not contain exactly one workload SPIFFE ID")]
     NoSpiffeId,
     #[error("the certificate's URI SAN is not a valid SPIFFE ID: {0}")]
     NotSpiffe(SpiffeError),
-    #[error("the certificate's identity {found} is not in the trust domain {own}")]
-    ForeignDomain { found: Arc<str>, own: Arc<str> },
+    #[error("the certificate's identity {found} is not in the trust domain {local}")]
+    ForeignDomain { found: Arc<str>, local: Arc<str> },
 }
 
-impl From<WrongIdentity> for Error {
-    fn from(error: WrongIdentity) -> Self {
+impl From<PeerIdentityError> for Error {
+    fn from(error: PeerIdentityError) -> Self {
         let other = OtherError(Arc::new(error));
         Self::InvalidCertificate(CertificateError::Other(other))
     }
@@ -39,34 +39,34 @@ pub fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Error> {
     let certificate = parse(leaf)?;
     let mut names = certificate.valid_uri_names();
     let (Some(id), None) = (names.next(), names.next()) else {
-        return Err(WrongIdentity::NoSpiffeId.into());
+        return Err(PeerIdentityError::NoSpiffeId.into());
     };
-    let checked: SpiffeId = id.parse().map_err(WrongIdentity::NotSpiffe)?;
+    let spiffe_id: SpiffeId = id.parse().map_err(PeerIdentityError::NotSpiffe)?;
     // An administrator's certificate is nobody's in the mesh.
-    let namespace = checked.namespace().ok_or(WrongIdentity::NoSpiffeId)?;
+    let namespace = spiffe_id.namespace().ok_or(PeerIdentityError::NoSpiffeId)?;
     Ok(PeerIdentity {
         id: id.into(),
         namespace: namespace.into(),
-        trust_domain: checked.trust_domain().into(),
+        trust_domain: spiffe_id.trust_domain().into(),
     })
 }
 
 /// Whether the certificate has not ended. Only for sessions whose chain was verified when they began.
-pub(super) fn not_ended(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), String> {
-    match rest_of_life(leaf, now) {
+pub(super) fn check_not_expired(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), String> {
+    match remaining_validity(leaf, now) {
         Duration::ZERO => Err("the certificate has expired".to_owned()),
         _ => Ok(()),
     }
 }
 
 /// The time until the certificate ends; zero where it has, or cannot be read.
-pub(super) fn rest_of_life(leaf: &CertificateDer<'_>, now: UnixTime) -> Duration {
+pub(super) fn remaining_validity(leaf: &CertificateDer<'_>, now: UnixTime) -> Duration {
     use x509_parser::prelude::{FromDer, X509Certificate};
     let Ok((_, certificate)) = X509Certificate::from_der(leaf) else {
         return Duration::ZERO;
     };
-    let end = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
-    Duration::from_secs(end.saturating_sub(now.as_secs()))
+    let not_after = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+    Duration::from_secs(not_after.saturating_sub(now.as_secs()))
 }
 
 fn parse<'a>(leaf: &'a CertificateDer<'_>) -> Result<EndEntityCert<'a>, Error> {
@@ -74,14 +74,14 @@ fn parse<'a>(leaf: &'a CertificateDer<'_>) -> Result<EndEntityCert<'a>, Error> {
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))
 }
 
-fn refusal(error: webpki::Error) -> Error {
-    let known = match error {
+fn to_rustls_error(error: webpki::Error) -> Error {
+    let cause = match error {
         webpki::Error::CertExpired { .. } => CertificateError::Expired,
         webpki::Error::CertNotValidYet { .. } => CertificateError::NotValidYet,
         webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     };
-    Error::InvalidCertificate(known)
+    Error::InvalidCertificate(cause)
 }
 
 /// At the mesh port: any workload of our trust domain.
@@ -90,7 +90,7 @@ pub(super) struct ClientVerifier {
     roots: Arc<RootCertStore>,
     deny: Arc<DenyList>,
     algorithms: WebPkiSupportedAlgorithms,
-    own: Arc<str>,
+    local: Arc<str>,
 }
 
 impl ClientVerifier {
@@ -98,13 +98,13 @@ impl ClientVerifier {
         roots: Arc<RootCertStore>,
         deny: Arc<DenyList>,
         provider: &CryptoProvider,
-        own: &PeerIdentity,
+        local: &PeerIdentity,
     ) -> Self {
         Self {
             roots,
             deny,
             algorithms: provider.signature_verification_algorithms,
-            own: own.trust_domain.clone(),
+            local: local.trust_domain.clone(),
         }
     }
 }
@@ -132,14 +132,14 @@ impl ClientCertVerifier for ClientVerifier {
                 None,
                 None,
             )
-            .map_err(refusal)?;
+            .map_err(to_rustls_error)?;
         let found = peer_identity(leaf)?;
-        if found.trust_domain != self.own {
-            let (found, own) = (found.id, self.own.clone());
-            return Err(WrongIdentity::ForeignDomain { found, own }.into());
+        if found.trust_domain != self.local {
+            let (found, local) = (found.id, self.local.clone());
+            return Err(PeerIdentityError::ForeignDomain { found, local }.into());
         }
         // Asked again once the handshake is over, for those that are resumed; here the peer is told why.
-        if self.deny.refuses(leaf, &found.id) {
+        if self.deny.denies(leaf, &found.id) {
             return Err(Error::InvalidCertificate(CertificateError::Revoked));
         }
         Ok(ClientCertVerified::assertion())

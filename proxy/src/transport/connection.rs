@@ -1,13 +1,13 @@
 //! The client side of one HTTP/2 connection.
 
 use super::driver::Driver;
-use super::flow_control::{Following, Unread};
+use super::flow_control::{UnreadBytes, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::Activity;
-use super::receive::Receive;
+use super::receive::RecvBody;
 use super::{
-    CONNECTION_WINDOW, FRAME, IDLE, SEND_BUFFER, SMALL_FRAMES, STREAM_WINDOW, STREAMS,
-    max_header_list_size,
+    CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_FRAME_SIZE, MAX_STREAMS, SEND_BUFFER, SMALL_FRAME_BUDGET,
+    STREAM_WINDOW, max_header_list_size,
 };
 use crate::config::HttpLimits;
 use crate::supervise::Tasks;
@@ -23,11 +23,11 @@ use tokio::time::Instant;
 
 /// Streams that a server is sent before it has said how many it takes; it refuses what is beyond. Few take less than this (RFC 9113
 /// §6.5.2).
-const FIRST_STREAMS: usize = 100;
+const INITIAL_MAX_STREAMS: usize = 100;
 
 /// The kind of server on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Server {
+pub enum ServerKind {
     /// A sidecar.
     Proxy(Revision),
     /// An application, or an Envoy.
@@ -38,16 +38,16 @@ pub enum Server {
 #[derive(Debug)]
 pub struct Connection {
     send: SendRequest<Bytes>,
-    server: Server,
-    state: Mutex<State>,
-    unread: Arc<Unread>,
+    server: ServerKind,
+    state: Mutex<LoadState>,
+    unread: Arc<UnreadBytes>,
     reads: Arc<Reads>,
     /// Notified at each tick while the server is silent.
     silence: Notify,
 }
 
 #[derive(Debug)]
-struct State {
+struct LoadState {
     streams: u32,
     /// No further stream may be opened.
     closed: bool,
@@ -74,15 +74,15 @@ impl Connection {
     /// Begins HTTP/2 on `io`, and starts the task that drives it.
     pub async fn open<I>(
         io: I,
-        server: Server,
+        server: ServerKind,
         limits: &HttpLimits,
         tasks: &Tasks,
     ) -> Result<Arc<Self>, h2::Error>
     where
         I: AsyncRead + AsyncWrite + Unpin + std::marker::Send + 'static,
     {
-        let (unread, reads) = (Arc::<Unread>::default(), Arc::<Reads>::default());
-        let io = unread.counting(io, {
+        let (unread, reads) = (Arc::<UnreadBytes>::default(), Arc::<Reads>::default());
+        let io = unread.count_reads(io, {
             let reads = reads.clone();
             move |_| {
                 reads.received.store(true, Ordering::Relaxed);
@@ -90,26 +90,26 @@ impl Connection {
             }
         });
         let mut builder = h2::client::Builder::new();
-        if server == Server::Other {
-            builder.initial_max_send_streams(FIRST_STREAMS);
+        if server == ServerKind::Other {
+            builder.initial_max_send_streams(INITIAL_MAX_STREAMS);
         }
         let (send, http2) = builder
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_frame_size(FRAME)
-            .max_header_list_size(max_header_list_size(limits, server != Server::Other))
+            .max_frame_size(MAX_FRAME_SIZE)
+            .max_header_list_size(max_header_list_size(limits, server != ServerKind::Other))
             .max_send_buffer_size(SEND_BUFFER)
-            .data_frame_budget(SMALL_FRAMES)
+            .data_frame_budget(SMALL_FRAME_BUDGET)
             // They are counted over the whole life of a connection, and this one may live for months.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(io)
             .await?;
-        let following = Following::new(unread.clone());
+        let windows = WindowTuner::new(unread.clone());
         let connection = Arc::new(Self {
             send,
             server,
-            state: Mutex::new(State {
+            state: Mutex::new(LoadState {
                 streams: 0,
                 closed: false,
                 silent: false,
@@ -120,14 +120,14 @@ impl Connection {
             reads,
             silence: Notify::new(),
         });
-        tasks.spawn(Driver::new(http2, Arc::downgrade(&connection), server, following).run());
+        tasks.spawn(Driver::new(http2, Arc::downgrade(&connection), server, windows).run());
         Ok(connection)
     }
 
     /// Reserves a stream, unless the connection is full, closing or silent.
     pub fn lease(self: &Arc<Self>) -> Option<StreamLease> {
         let mut state = self.state();
-        let limit = usize::try_from(STREAMS)
+        let limit = usize::try_from(MAX_STREAMS)
             .unwrap_or(usize::MAX)
             .min(self.send.current_max_send_streams());
         let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
@@ -156,12 +156,12 @@ impl Connection {
     /// Closes the connection if it has had no stream for a while, and returns whether it did.
     pub(super) fn close_if_idle(&self) -> bool {
         let mut state = self.state();
-        let is_idle = state.streams == 0 && state.idle_since.elapsed() >= IDLE;
+        let is_idle = state.streams == 0 && state.idle_since.elapsed() >= IDLE_TIMEOUT;
         state.closed |= is_idle;
         is_idle
     }
 
-    pub(super) fn server(&self) -> Server {
+    pub(super) fn server(&self) -> ServerKind {
         self.server
     }
 
@@ -182,7 +182,7 @@ impl Connection {
         }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    fn state(&self) -> std::sync::MutexGuard<'_, LoadState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -194,12 +194,12 @@ impl StreamLease {
     }
 
     /// What comes on the stream that was opened.
-    pub fn receive(&self, stream: RecvStream) -> Receive {
-        Receive::new(stream, &self.connection.unread)
+    pub fn receive(&self, stream: RecvStream) -> RecvBody {
+        RecvBody::new(stream, &self.connection.unread)
     }
 
     /// Returns the kind of server.
-    pub fn server(&self) -> Server {
+    pub fn server(&self) -> ServerKind {
         self.connection.server
     }
 
@@ -241,21 +241,21 @@ mod tests {
     use tokio::io::{AsyncReadExt, DuplexStream, ReadBuf};
 
     /// A connection with a stream, and its server's end after the preface.
-    async fn opened(server: Server) -> (StreamLease, DuplexStream) {
-        let (near, mut far) = tokio::io::duplex(64 * 1024);
+    async fn connect(server: ServerKind) -> (StreamLease, DuplexStream) {
+        let (client_io, mut server_io) = tokio::io::duplex(64 * 1024);
         let (tasks, _) = supervise::tasks();
-        let connection = Connection::open(near, server, &HttpLimits::default(), &tasks)
+        let connection = Connection::open(client_io, server, &HttpLimits::default(), &tasks)
             .await
             .unwrap();
-        far.read_exact(&mut [0; 24]).await.unwrap();
-        (connection.lease().unwrap(), far)
+        server_io.read_exact(&mut [0; 24]).await.unwrap();
+        (connection.lease().unwrap(), server_io)
     }
 
     #[tokio::test]
-    async fn a_server_that_has_not_said_how_much_it_takes_gets_what_all_take() {
-        let (first, _application) = opened(Server::Other).await;
+    async fn streams_are_limited_until_the_server_sends_settings() {
+        let (first, _application) = connect(ServerKind::Other).await;
         let others = std::iter::from_fn(|| first.connection.lease());
-        assert_eq!(others.collect::<Vec<_>>().len(), FIRST_STREAMS - 1);
+        assert_eq!(others.collect::<Vec<_>>().len(), INITIAL_MAX_STREAMS - 1);
     }
 
     /// Panics where `h2` reads.
@@ -272,10 +272,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_whose_task_has_panicked_takes_no_further_stream() {
+    async fn a_connection_is_closed_after_its_task_panics() {
         let io = tokio::io::join(Panicking, tokio::io::sink());
         let (tasks, _) = supervise::tasks();
-        let connection = Connection::open(io, Server::Other, &HttpLimits::default(), &tasks)
+        let connection = Connection::open(io, ServerKind::Other, &HttpLimits::default(), &tasks)
             .await
             .unwrap();
         let closed = || connection.closed().then_some(());

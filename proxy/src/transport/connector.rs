@@ -1,11 +1,11 @@
 //! The way to a meshed endpoint: TCP to its mesh port, then mutual TLS in one form, the endpoint's identity demanded.
 
-use super::connection::Server;
+use super::connection::ServerKind;
 use super::pool::DialError;
 use crate::metrics::Metrics;
 use crate::net;
 use crate::snapshot::MeshAddress;
-use crate::tls::{self, Form, Mesh, Revision, Socket};
+use crate::tls::{self, AbortableSocket, Alpn, Revision, TlsContext};
 use rustls::{ClientConfig, CommonState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,37 +16,37 @@ use tokio_rustls::client::TlsStream;
 
 /// One endpoint in one form.
 #[derive(Debug)]
-pub struct Secured {
+pub struct MtlsConnector {
     address: SocketAddr,
     target_port: u16,
     expected: Arc<str>,
-    form: Form,
-    mesh: watch::Receiver<Option<Arc<Mesh>>>,
+    alpn: Alpn,
+    context: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
     /// Holds the endpoint's sessions as long as the certificate is the same.
-    client: Mutex<Option<(Arc<Mesh>, Arc<ClientConfig>)>>,
+    client: Mutex<Option<(Arc<TlsContext>, Arc<ClientConfig>)>>,
     /// Whether the log has said that there is no TLS, since there was some.
-    is_told: AtomicBool,
+    failure_logged: AtomicBool,
 }
 
-impl Secured {
+impl MtlsConnector {
     /// `target` is the application's address; the mesh port is dialled on the same host.
     pub fn new(
         target: SocketAddr,
         address: &MeshAddress,
-        form: Form,
-        mesh: watch::Receiver<Option<Arc<Mesh>>>,
+        alpn: Alpn,
+        context: watch::Receiver<Option<Arc<TlsContext>>>,
         metrics: Metrics,
     ) -> Self {
         Self {
             address: SocketAddr::new(target.ip(), address.port),
             target_port: target.port(),
             expected: address.identity.clone(),
-            form,
-            mesh,
+            alpn,
+            context,
             metrics,
             client: Mutex::default(),
-            is_told: AtomicBool::default(),
+            failure_logged: AtomicBool::default(),
         }
     }
 
@@ -56,43 +56,55 @@ impl Secured {
     }
 
     /// Returns the kind of HTTP/2 server on a connection with this TLS state.
-    pub fn server(&self, state: &CommonState) -> Server {
-        match self.form {
-            Form::Native => Server::Proxy(Revision::of(state)),
-            Form::Http2 | Form::Http1 | Form::Opaque => Server::Other,
+    pub fn server(&self, state: &CommonState) -> ServerKind {
+        match self.alpn {
+            Alpn::Native => ServerKind::Proxy(Revision::negotiated(state)),
+            Alpn::Http2 | Alpn::Http1 | Alpn::Opaque => ServerKind::Other,
         }
     }
 
     /// The certificate in force.
-    pub fn mesh(&self) -> Option<Arc<Mesh>> {
-        self.mesh.borrow().clone()
+    pub fn context(&self) -> Option<Arc<TlsContext>> {
+        self.context.borrow().clone()
     }
 
     /// A new connection, and the certificate that it was made with. `limit` is for TCP and for TLS, each.
-    pub async fn dial(&self, limit: Duration) -> Result<(TlsStream<Socket>, Arc<Mesh>), DialError> {
-        let opened = self.open(limit).await;
-        match &opened {
-            Ok(_) => self.is_told.store(false, Ordering::Relaxed),
+    pub async fn dial(
+        &self,
+        timeout: Duration,
+    ) -> Result<(TlsStream<AbortableSocket>, Arc<TlsContext>), DialError> {
+        let result = self.open(timeout).await;
+        match &result {
+            Ok(_) => self.failure_logged.store(false, Ordering::Relaxed),
             // Every request may find it anew.
             Err(error @ DialError::Tls { cause, .. }) => {
-                if !self.is_told.swap(true, Ordering::Relaxed) {
+                if !self.failure_logged.swap(true, Ordering::Relaxed) {
                     tracing::warn!(%error, %cause, "cannot establish mTLS");
                 }
             }
             Err(_) => {}
         }
-        opened
+        result
     }
 
-    async fn open(&self, limit: Duration) -> Result<(TlsStream<Socket>, Arc<Mesh>), DialError> {
-        let (mesh, client) = self.client()?;
-        let stream = net::connect(self.address, limit).await?;
+    async fn open(
+        &self,
+        timeout: Duration,
+    ) -> Result<(TlsStream<AbortableSocket>, Arc<TlsContext>), DialError> {
+        let (context, client) = self.client_config()?;
+        let stream = net::connect(self.address, timeout).await?;
         let handshake = async {
-            let mut tls =
-                tls::connect(mesh.deny_list(), client, self.target_port, stream, limit).await?;
+            let mut tls = tls::connect(
+                context.deny_list(),
+                client,
+                self.target_port,
+                stream,
+                timeout,
+            )
+            .await?;
             // Only a sidecar is known to send its SETTINGS before it has received anything.
-            if self.form == Form::Native {
-                tls::confirm(&mut tls, limit).await?;
+            if self.alpn == Alpn::Native {
+                tls::confirm(&mut tls, timeout).await?;
             }
             Ok(tls)
         };
@@ -107,24 +119,25 @@ impl Secured {
             address: self.address,
             cause,
         };
-        Ok((handshake.map_err(failed)?, mesh))
+        Ok((handshake.map_err(failed)?, context))
     }
 
-    fn client(&self) -> Result<(Arc<Mesh>, Arc<ClientConfig>), DialError> {
-        let mesh = self.mesh().ok_or(DialError::NoCertificate)?;
-        let mut kept = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((made_from, client)) =
-            kept.as_ref().filter(|(known, _)| Arc::ptr_eq(known, &mesh))
+    fn client_config(&self) -> Result<(Arc<TlsContext>, Arc<ClientConfig>), DialError> {
+        let context = self.context().ok_or(DialError::NoCertificate)?;
+        let mut cache = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((cached, client)) = cache
+            .as_ref()
+            .filter(|(cached, _)| Arc::ptr_eq(cached, &context))
         {
-            return Ok((made_from.clone(), client.clone()));
+            return Ok((cached.clone(), client.clone()));
         }
-        let client = mesh.client(&self.expected, self.form);
+        let client = context.client_config(&self.expected, self.alpn);
         let client = client.map_err(|cause| DialError::Tls {
             address: self.address,
             cause,
         })?;
-        *kept = Some((mesh.clone(), client.clone()));
-        Ok((mesh, client))
+        *cache = Some((context.clone(), client.clone()));
+        Ok((context, client))
     }
 }
 
@@ -132,32 +145,33 @@ impl Secured {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::snapshot::MeshForm;
-    use crate::testing::apps::LIMIT;
+    use crate::snapshot::MeshProtocol;
+    use crate::testing::apps::TEST_TIMEOUT;
     use crate::testing::pair::{SERVER, listener};
-    use crate::testing::{Authority, Log};
+    use crate::testing::{Authority, LogCapture};
     use tracing::Level;
 
     #[tokio::test]
-    async fn the_log_says_once_that_an_endpoint_is_somebody_else() {
-        let log = Log::new(Level::INFO);
+    async fn an_identity_mismatch_is_logged_once() {
+        let log = LogCapture::new(Level::INFO);
         let authority = Authority::new();
-        let (listener, server) = (listener(), authority.mesh("demo", "other"));
+        let (listener, server) = (listener(), authority.tls_context("demo", "other"));
         let mesh = MeshAddress {
             port: listener.local_addr().unwrap().port(),
-            form: MeshForm::Native,
+            protocol: MeshProtocol::Native,
             identity: SERVER.into(),
         };
-        let (_, certificate) = watch::channel(Some(Arc::new(authority.mesh("demo", "web"))));
+        let (_, certificate) = watch::channel(Some(Arc::new(authority.tls_context("demo", "web"))));
         let target = "127.0.0.1:8080".parse().unwrap();
-        let way = Secured::new(target, &mesh, Form::Native, certificate, Metrics::new());
+        let connector =
+            MtlsConnector::new(target, &mesh, Alpn::Native, certificate, Metrics::new());
         for _ in 0..3 {
             let accepting = async {
                 let (stream, _) = net::accept(&listener).await;
                 server.accept(stream).await.is_err()
             };
-            let (dialled, is_refused) = tokio::join!(way.dial(LIMIT), accepting);
-            assert!(dialled.is_err() && is_refused);
+            let (dialled, is_rejected) = tokio::join!(connector.dial(TEST_TIMEOUT), accepting);
+            assert!(dialled.is_err() && is_rejected);
         }
         let text = log.text();
         assert_eq!(text.matches("cannot establish mTLS").count(), 1, "{text}");

@@ -1,8 +1,8 @@
 //! The task that drives the client side of an HTTP/2 connection and checks its liveness.
 
-use super::connection::{Connection, Server};
-use super::flow_control::Following;
-use super::liveness::{Action, Liveness, TICK};
+use super::connection::{Connection, ServerKind};
+use super::flow_control::WindowTuner;
+use super::liveness::{Liveness, LivenessAction, TICK};
 use crate::tls::Revision;
 use bytes::Bytes;
 use h2::{Ping, PingPong};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 pub(super) struct Driver<I> {
     http2: h2::client::Connection<I, Bytes>,
     connection: CloseOnDrop,
-    following: Following,
+    windows: WindowTuner,
     liveness: Liveness,
     /// Present if the server is a sidecar that passes a PING on to its application.
     pings: Option<PingPong>,
@@ -39,16 +39,16 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
     pub(super) fn new(
         mut http2: h2::client::Connection<I, Bytes>,
         connection: Weak<Connection>,
-        server: Server,
-        following: Following,
+        server: ServerKind,
+        windows: WindowTuner,
     ) -> Self {
-        let forwards_pings = server == Server::Proxy(Revision::Current);
+        let forwards_pings = server == ServerKind::Proxy(Revision::Current);
         Self {
             pings: http2.ping_pong().filter(|_| forwards_pings),
             is_ping_outstanding: false,
             http2,
             connection: CloseOnDrop(connection),
-            following,
+            windows,
             liveness: Liveness::default(),
         }
     }
@@ -57,18 +57,18 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         let mut ticks = tokio::time::interval_at(Instant::now() + TICK, TICK);
         // If this process was paused, that is not the server's silence.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let ended = poll_fn(|context| {
+        let result = poll_fn(|context| {
             while ticks.poll_tick(context).is_ready() {
                 if let Some(reason) = self.tick(context) {
                     tracing::debug!(reason, "closing HTTP/2 connection");
                     return Poll::Ready(Ok(()));
                 }
             }
-            let ended = Pin::new(&mut self.http2).poll(context);
-            self.following.look(&mut self.http2, context);
-            ended
+            let result = Pin::new(&mut self.http2).poll(context);
+            self.windows.adjust(&mut self.http2, context);
+            result
         });
-        if let Err(error) = ended.await {
+        if let Err(error) = result.await {
             tracing::debug!(%error, "HTTP/2 connection closed");
         }
     }
@@ -80,11 +80,13 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         if connection.close_if_idle() {
             return Some("idle");
         }
-        let is_sidecar = connection.server() != Server::Other;
+        let is_sidecar = connection.server() != ServerKind::Other;
         match self.liveness.tick(connection.take_activity(), is_sidecar) {
-            Some(Action::Close) => return Some("a client's keepalive ping timed out"),
-            Some(Action::Ping) if self.pings.is_some() => self.ping(context),
-            Some(Action::Ping | Action::Probe) => self.following.resend_settings(&mut self.http2),
+            Some(LivenessAction::Close) => return Some("a client's keepalive ping timed out"),
+            Some(LivenessAction::Ping) if self.pings.is_some() => self.ping(context),
+            Some(LivenessAction::Ping | LivenessAction::Probe) => {
+                self.windows.resend_settings(&mut self.http2)
+            }
             None => {}
         }
         connection.set_silent(self.liveness.is_silent());

@@ -1,7 +1,7 @@
 //! What lies unread on a connection. Its window grows by that: else a few streams whose readers have stopped would use it up, and
 //! all others on the connection would wait for them.
 
-use super::{CONNECTION_WINDOW, NARROW_WINDOW, STREAM_WINDOW, UNREAD};
+use super::{CONNECTION_WINDOW, REDUCED_WINDOW, STREAM_WINDOW, WINDOW_BUDGET};
 use bytes::Buf;
 use h2::{FlowControl, StreamId};
 use std::collections::HashMap;
@@ -14,24 +14,24 @@ use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
 /// A connection is looked at each time when so much has come: well before its window is used up.
-const STEP: usize = CONNECTION_WINDOW as usize / 4;
+const CHECK_BYTES: usize = CONNECTION_WINDOW as usize / 4;
 /// Where something lay unread it is looked at again after this: readers have gone on meanwhile, or other connections have given back.
-const AGAIN: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What all connections of the process may still add to their windows.
-static ROOM: Room = Room(AtomicU32::new(UNREAD));
+static BUDGET: WindowBudget = WindowBudget(AtomicU32::new(WINDOW_BUDGET));
 
 /// The streams of one connection on which more may come than has been taken.
 #[derive(Debug, Default)]
-pub struct Unread {
+pub struct UnreadBytes {
     streams: Mutex<HashMap<StreamId, FlowControl>>,
     /// What the connection has read since it was looked at.
-    come: AtomicUsize,
+    received: AtomicUsize,
 }
 
-impl Unread {
+impl UnreadBytes {
     /// Counts the bytes that are read from a connection, and shows them to `inspect`.
-    pub(super) fn counting<I, F>(
+    pub(super) fn count_reads<I, F>(
         self: &Arc<Self>,
         io: I,
         mut inspect: F,
@@ -42,18 +42,18 @@ impl Unread {
     {
         let unread = self.clone();
         InspectReader::new(io, move |read: &[u8]| {
-            unread.come.fetch_add(read.len(), Ordering::Relaxed);
+            unread.received.fetch_add(read.len(), Ordering::Relaxed);
             inspect(read);
         })
     }
 
-    pub(super) fn watch(&self, stream: FlowControl) {
+    pub(super) fn track(&self, stream: FlowControl) {
         self.streams().insert(stream.stream_id(), stream);
     }
 
-    pub(super) fn forget(&self, stream: StreamId) {
-        let forgotten = self.streams().remove(&stream);
-        drop(forgotten);
+    pub(super) fn untrack(&self, stream: StreamId) {
+        let removed = self.streams().remove(&stream);
+        drop(removed);
     }
 
     /// Bytes that have come and that nobody has taken.
@@ -68,7 +68,7 @@ impl Unread {
 
     /// Tells the sender of what was taken before the streams' windows were changed. `h2` looks whether that is due only when something is
     /// taken, and a smaller window may have stopped the sender for good by then.
-    fn tell(&self) {
+    fn flush_window_updates(&self) {
         for stream in self.streams().values_mut() {
             stream.release_capacity(0).ok();
         }
@@ -81,9 +81,9 @@ impl Unread {
 
 /// Bytes that may be taken by whoever comes first.
 #[derive(Debug)]
-struct Room(AtomicU32);
+struct WindowBudget(AtomicU32);
 
-impl Room {
+impl WindowBudget {
     /// As much of `wanted` as there is.
     fn take(&self, wanted: u32) -> u32 {
         let take = |left: u32| left.saturating_sub(wanted);
@@ -91,102 +91,102 @@ impl Room {
         left.min(wanted)
     }
 
-    fn give_back(&self, bytes: u32) {
+    fn release(&self, bytes: u32) {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
 /// Either side of an HTTP/2 connection, as far as its windows go.
-pub(super) trait Windows {
+pub(super) trait WindowControl {
     /// Of the connection.
-    fn set_connection(&mut self, size: u32);
+    fn set_connection_window(&mut self, size: u32);
     /// Of each stream. An error: the peer has not yet answered to the last change.
-    fn set_streams(&mut self, size: u32) -> Result<(), h2::Error>;
+    fn set_stream_window(&mut self, size: u32) -> Result<(), h2::Error>;
 }
 
-impl<I, B> Windows for h2::client::Connection<I, B>
+impl<I, B> WindowControl for h2::client::Connection<I, B>
 where
     I: AsyncRead + AsyncWrite + Unpin,
     B: Buf,
 {
-    fn set_connection(&mut self, size: u32) {
+    fn set_connection_window(&mut self, size: u32) {
         self.set_target_window_size(size);
     }
 
-    fn set_streams(&mut self, size: u32) -> Result<(), h2::Error> {
+    fn set_stream_window(&mut self, size: u32) -> Result<(), h2::Error> {
         self.set_initial_window_size(size)
     }
 }
 
-impl<I, B> Windows for h2::server::Connection<I, B>
+impl<I, B> WindowControl for h2::server::Connection<I, B>
 where
     I: AsyncRead + AsyncWrite + Unpin,
     B: Buf,
 {
-    fn set_connection(&mut self, size: u32) {
+    fn set_connection_window(&mut self, size: u32) {
         self.set_target_window_size(size);
     }
 
-    fn set_streams(&mut self, size: u32) -> Result<(), h2::Error> {
+    fn set_stream_window(&mut self, size: u32) -> Result<(), h2::Error> {
         self.set_initial_window_size(size)
     }
 }
 
 /// Makes a connection's windows follow what lies unread on it.
 #[derive(Debug)]
-pub(super) struct Following {
-    unread: Arc<Unread>,
+pub(super) struct WindowTuner {
+    unread: Arc<UnreadBytes>,
     /// When it was last looked at, and what lay there.
-    looked: Instant,
-    found: u32,
+    checked_at: Instant,
+    backlog: u32,
     /// Taken from the process's room.
     added: u32,
-    narrow: bool,
+    reduced: bool,
     /// The peer has not yet answered to the last change of its streams' windows.
-    changing: bool,
+    awaiting_ack: bool,
 }
 
-impl Following {
-    pub(super) fn new(unread: Arc<Unread>) -> Self {
+impl WindowTuner {
+    pub(super) fn new(unread: Arc<UnreadBytes>) -> Self {
         Self {
             unread,
-            looked: Instant::now(),
-            found: 0,
+            checked_at: Instant::now(),
+            backlog: 0,
             added: 0,
-            narrow: false,
-            changing: false,
+            reduced: false,
+            awaiting_ack: false,
         }
     }
 
     /// To be called whenever the connection has been polled.
-    pub(super) fn look(&mut self, connection: &mut impl Windows, context: &Context<'_>) {
+    pub(super) fn adjust(&mut self, connection: &mut impl WindowControl, context: &Context<'_>) {
         // The same again is taken only once the change is in force.
-        if self.changing && connection.set_streams(self.streams()).is_ok() {
-            self.changing = false;
-            self.unread.tell();
+        if self.awaiting_ack && connection.set_stream_window(self.stream_window()).is_ok() {
+            self.awaiting_ack = false;
+            self.unread.flush_window_updates();
             context.waker().wake_by_ref();
         }
-        let much = self.unread.come.load(Ordering::Relaxed) >= STEP;
-        if !much && (self.found == 0 || self.looked.elapsed() < AGAIN) {
+        let is_due = self.unread.received.load(Ordering::Relaxed) >= CHECK_BYTES;
+        if !is_due && (self.backlog == 0 || self.checked_at.elapsed() < RECHECK_INTERVAL) {
             return;
         }
-        self.unread.come.store(0, Ordering::Relaxed);
-        self.looked = Instant::now();
-        self.found = self.unread.bytes();
-        if self.reserve(self.found) {
-            connection.set_connection(CONNECTION_WINDOW + self.added);
+        self.unread.received.store(0, Ordering::Relaxed);
+        self.checked_at = Instant::now();
+        self.backlog = self.unread.bytes();
+        if self.reserve(self.backlog) {
+            connection.set_connection_window(CONNECTION_WINDOW + self.added);
         }
         // Not to and fro where it is about as much as the window.
-        let most = CONNECTION_WINDOW / if self.narrow { 2 } else { 1 };
-        let before = self.narrow;
-        self.narrow = self.found > most;
-        if self.narrow == before {
+        let threshold = CONNECTION_WINDOW / if self.reduced { 2 } else { 1 };
+        let before = self.reduced;
+        self.reduced = self.backlog > threshold;
+        if self.reduced == before {
             return;
         }
-        if connection.set_streams(self.streams()).is_err() {
-            self.narrow = before;
+        if connection.set_stream_window(self.stream_window()).is_err() {
+            self.reduced = before;
         } else {
-            self.changing = true;
+            self.awaiting_ack = true;
             // It is sent when the connection is polled next.
             context.waker().wake_by_ref();
         }
@@ -194,15 +194,15 @@ impl Following {
 
     /// Repeats the current SETTINGS, which the peer must acknowledge. Unlike PING, this probe
     /// is not punished by gRPC servers (`too_many_pings`).
-    pub(super) fn resend_settings(&self, connection: &mut impl Windows) {
+    pub(super) fn resend_settings(&self, connection: &mut impl WindowControl) {
         // An error means that the last SETTINGS are still unacknowledged, and serve as the probe.
-        connection.set_streams(self.streams()).ok();
+        connection.set_stream_window(self.stream_window()).ok();
     }
 
     /// The window of each stream.
-    fn streams(&self) -> u32 {
-        if self.narrow {
-            NARROW_WINDOW
+    fn stream_window(&self) -> u32 {
+        if self.reduced {
+            REDUCED_WINDOW
         } else {
             STREAM_WINDOW
         }
@@ -212,18 +212,18 @@ impl Following {
     fn reserve(&mut self, wanted: u32) -> bool {
         let before = self.added;
         if wanted > before {
-            self.added += ROOM.take(wanted - before);
+            self.added += BUDGET.take(wanted - before);
         } else {
             self.added = wanted;
-            ROOM.give_back(before - wanted);
+            BUDGET.release(before - wanted);
         }
         self.added != before
     }
 }
 
-impl Drop for Following {
+impl Drop for WindowTuner {
     fn drop(&mut self) {
-        ROOM.give_back(self.added);
+        BUDGET.release(self.added);
     }
 }
 
@@ -232,10 +232,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_takes_more_than_there_is() {
-        let room = Room(AtomicU32::new(10));
-        assert_eq!((room.take(7), room.take(7), room.take(7)), (7, 3, 0));
-        room.give_back(3);
-        assert_eq!(room.take(2), 2);
+    fn the_budget_cannot_be_overdrawn() {
+        let budget = WindowBudget(AtomicU32::new(10));
+        assert_eq!((budget.take(7), budget.take(7), budget.take(7)), (7, 3, 0));
+        budget.release(3);
+        assert_eq!(budget.take(2), 2);
     }
 }

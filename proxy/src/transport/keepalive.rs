@@ -3,7 +3,7 @@
 //! `h2` acknowledges a PING by itself, so the client cannot tell whether its server still responds.
 //! The connections that carry the client's streams therefore probe the server when it pings.
 
-use super::server::Client;
+use super::server::ClientKind;
 use crate::tls::Revision;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,7 +20,7 @@ const PING: u8 = 0x6;
 const ACK: u8 = 0x1;
 /// A ping is a keepalive only if the client has been sent nothing for this long. gRPC also pings
 /// when data arrives, to measure bandwidth.
-const QUIET: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 /// Finds the PING frames in the bytes that a client sends.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl ClientPings {
     pub(super) fn observe<I>(
         &self,
         io: I,
-        client: Client,
+        client: ClientKind,
     ) -> impl AsyncRead + AsyncWrite + Unpin + use<I>
     where
         I: AsyncRead + AsyncWrite + Unpin,
@@ -80,7 +80,7 @@ impl ClientPings {
         let last_write = Arc::new(Mutex::new(Instant::now()));
         let written = last_write.clone();
         let io = InspectWriter::new(io, move |_| {
-            if !matches!(client, Client::Proxy(_)) {
+            if !matches!(client, ClientKind::Proxy(_)) {
                 *written.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
             }
         });
@@ -88,10 +88,10 @@ impl ClientPings {
         InspectReader::new(io, move |bytes| {
             let is_keepalive = || match client {
                 // A sidecar of the first release pings on its own behalf.
-                Client::Proxy(revision) => revision == Revision::Current,
-                Client::Workload | Client::Unknown => {
+                ClientKind::Proxy(revision) => revision == Revision::Current,
+                ClientKind::Workload | ClientKind::Unknown => {
                     let last_write = last_write.lock().unwrap_or_else(PoisonError::into_inner);
-                    last_write.elapsed() >= QUIET
+                    last_write.elapsed() >= QUIET_PERIOD
                 }
             };
             if scanner.scan(bytes) > 0 && is_keepalive() {
@@ -114,12 +114,12 @@ impl PingWatch {
     /// Returns whether a client has pinged since the last call, and evicts disconnected clients.
     pub(super) fn take_pinged(&mut self) -> bool {
         let mut pinged = false;
-        self.0.retain(|_, (client, known)| {
+        self.0.retain(|_, (client, last_count)| {
             let Some(client) = client.upgrade() else {
                 return false;
             };
             let count = client.load(Ordering::Relaxed);
-            pinged |= std::mem::replace(known, count) != count;
+            pinged |= std::mem::replace(last_count, count) != count;
             true
         });
         pinged
@@ -137,12 +137,16 @@ mod tests {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let (mut client, server) = tokio::io::duplex(1024);
         let pings = ClientPings::default();
-        let mut server = pings.observe(server, Client::Workload);
+        let mut server = pings.observe(server, ClientKind::Workload);
         client.write_all(PREFACE).await.unwrap();
         for (is_quiet, expected) in [(false, 0), (true, 1)] {
             server.write_all(b"data").await.unwrap();
             if is_quiet {
-                assert!(tokio::time::timeout(QUIET, server.read_u8()).await.is_err());
+                assert!(
+                    tokio::time::timeout(QUIET_PERIOD, server.read_u8())
+                        .await
+                        .is_err()
+                );
             }
             client.write_all(&frame(PING, 0, 0, &[0; 8])).await.unwrap();
             assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);

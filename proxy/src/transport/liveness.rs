@@ -28,7 +28,7 @@ pub(super) struct Activity {
 
 /// What to do after a tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum LivenessAction {
     /// Send a frame that the server must acknowledge.
     Probe,
     /// Forward a client's keepalive ping.
@@ -48,7 +48,7 @@ pub(super) struct Liveness {
 impl Liveness {
     /// Advances by one [`TICK`]. Only a sidecar is probed without cause: some servers close a
     /// connection on which they receive nothing but probes.
-    pub(super) fn tick(&mut self, activity: Activity, is_sidecar: bool) -> Option<Action> {
+    pub(super) fn tick(&mut self, activity: Activity, is_sidecar: bool) -> Option<LivenessAction> {
         if activity.received {
             *self = Self::default();
             return None;
@@ -62,17 +62,17 @@ impl Liveness {
             *ticks = ticks.saturating_add(1);
         }
         if self.pinged >= Some(KEEPALIVE_TIMEOUT) {
-            return Some(Action::Close);
+            return Some(LivenessAction::Close);
         }
         if activity.client_pinged && self.pinged.is_none() {
             self.pinged = Some(0);
             self.probed.get_or_insert(0);
-            return Some(Action::Ping);
+            return Some(LivenessAction::Ping);
         }
         let is_due = activity.awaits_server || (is_sidecar && self.quiet >= PROBE_AFTER);
         if is_due && self.probed.is_none() {
             self.probed = Some(0);
-            return Some(Action::Probe);
+            return Some(LivenessAction::Probe);
         }
         None
     }
@@ -91,13 +91,13 @@ mod tests {
     fn run(
         is_sidecar: bool,
         activity: impl Fn(u32) -> Activity,
-    ) -> (Vec<(u32, Action)>, Option<u32>) {
+    ) -> (Vec<(u32, LivenessAction)>, Option<u32>) {
         let (mut liveness, mut actions, mut silent) = (Liveness::default(), Vec::new(), None);
         for tick in 1..=3600 {
             let action = liveness.tick(activity(tick), is_sidecar);
             actions.extend(action.map(|action| (tick, action)));
             silent = silent.or(liveness.is_silent().then_some(tick));
-            if action == Some(Action::Close) {
+            if action == Some(LivenessAction::Close) {
                 break;
             }
         }
@@ -107,7 +107,10 @@ mod tests {
     #[test]
     fn a_silent_server_gets_no_new_streams_and_keeps_its_connection() {
         let idle = |_| Activity::default();
-        assert_eq!(run(true, idle), (vec![(10, Action::Probe)], Some(14)));
+        assert_eq!(
+            run(true, idle),
+            (vec![(10, LivenessAction::Probe)], Some(14))
+        );
         let waiting = |_| Activity {
             awaits_server: true,
             ..Activity::default()
@@ -115,7 +118,7 @@ mod tests {
         for is_sidecar in [true, false] {
             assert_eq!(
                 run(is_sidecar, waiting),
-                (vec![(1, Action::Probe)], Some(5))
+                (vec![(1, LivenessAction::Probe)], Some(5))
             );
         }
     }
@@ -134,8 +137,8 @@ mod tests {
                 ..Activity::default()
             }
         };
-        let ping = (30, Action::Ping);
-        assert_eq!(run(false, pings(0)).0, [ping, (50, Action::Close)]);
+        let ping = (30, LivenessAction::Ping);
+        assert_eq!(run(false, pings(0)).0, [ping, (50, LivenessAction::Close)]);
         assert_eq!(run(false, pings(49)).0, [ping]);
         assert_eq!(run(false, pings(30)).0, []);
     }

@@ -1,11 +1,11 @@
 //! One address that speaks HTTP/2: its connections, opened as they are needed and shared by all streams.
 
-use super::connection::{Connection, Server, StreamLease};
-use super::connector::Secured;
+use super::connection::{Connection, ServerKind, StreamLease};
+use super::connector::MtlsConnector;
 use crate::config::HttpLimits;
 use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
-use crate::tls::{Mesh, TlsError};
+use crate::tls::{TlsContext, TlsError};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Connections to one address that take streams, each with 256: more WebSockets than a worker can carry.
-const CONNECTIONS: usize = 1_024;
+const MAX_CONNECTIONS: usize = 1_024;
 /// Why a stream cannot be opened.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DialError {
@@ -42,52 +42,52 @@ pub enum DialError {
         reason: String,
     },
     /// All connections are full.
-    #[error("all {CONNECTIONS} connections to this endpoint have reached their stream limit")]
+    #[error("all {MAX_CONNECTIONS} connections to this endpoint have reached their stream limit")]
     Full,
 }
 
 /// One address.
 #[derive(Debug)]
-pub struct Peer {
-    dial: Dial,
+pub struct Http2Pool {
+    connector: Connector,
     limits: HttpLimits,
     tasks: Tasks,
-    connections: Mutex<Vec<Open>>,
+    connections: Mutex<Vec<PoolEntry>>,
     /// Whoever holds it opens a connection; the others wait and look again. Inside: when the last attempt ended how.
-    opening: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
+    connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct PoolEntry {
     connection: Arc<Connection>,
     /// The certificate it was opened with: a renewed one moves new streams to a new connection.
-    mesh: Option<Arc<Mesh>>,
+    context: Option<Arc<TlsContext>>,
 }
 
 #[derive(Debug)]
-enum Dial {
+enum Connector {
     Plain(Dialer),
-    Secured(Secured),
+    Mtls(MtlsConnector),
 }
 
-impl Peer {
+impl Http2Pool {
     /// A meshed endpoint.
-    pub fn secured(way: Secured, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
-        Self::new(Dial::Secured(way), limits, tasks)
+    pub fn mtls(mtls: MtlsConnector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Connector::Mtls(mtls), limits, tasks)
     }
 
     /// An application, or an endpoint outside the mesh.
     pub fn plain(dialer: Dialer, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
-        Self::new(Dial::Plain(dialer), limits, tasks)
+        Self::new(Connector::Plain(dialer), limits, tasks)
     }
 
-    fn new(dial: Dial, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+    fn new(connector: Connector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
-            dial,
+            connector,
             limits,
             tasks,
             connections: Mutex::default(),
-            opening: Arc::default(),
+            connect_lock: Arc::default(),
         })
     }
 
@@ -97,42 +97,42 @@ impl Peer {
     }
 
     /// The right to one stream, on a connection that is there or a new one. `limit` is for TCP and for TLS, each.
-    pub async fn lease(self: &Arc<Self>, limit: Duration) -> Result<StreamLease, DialError> {
-        match self.ready() {
+    pub async fn lease(self: &Arc<Self>, timeout: Duration) -> Result<StreamLease, DialError> {
+        match self.try_lease() {
             Some(lease) => Ok(lease),
             // Boxed: what waiting needs would be a part of every request's state.
-            None => Box::pin(self.wait(limit)).await,
+            None => Box::pin(self.lease_slow(timeout)).await,
         }
     }
 
-    async fn wait(self: &Arc<Self>, limit: Duration) -> Result<StreamLease, DialError> {
-        let asked = Instant::now();
-        let mut last = self.opening.clone().lock_owned().await;
-        if let Some(lease) = self.ready() {
+    async fn lease_slow(self: &Arc<Self>, timeout: Duration) -> Result<StreamLease, DialError> {
+        let started = Instant::now();
+        let mut last_failure = self.connect_lock.clone().lock_owned().await;
+        if let Some(lease) = self.try_lease() {
             return Ok(lease);
         }
         // Whoever waited while an attempt failed gets its error, else a dead address would be dialled once for each.
-        if let Some((_, error)) = last.as_ref().filter(|(at, _)| *at >= asked) {
+        if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at >= started) {
             return Err(error.clone());
         }
-        let (tell, told) = oneshot::channel();
-        let peer = self.clone();
+        let (sender, receiver) = oneshot::channel();
+        let pool = self.clone();
         // It goes on without its caller: where requests have less time than a handshake takes, none would ever get a connection.
         self.tasks.spawn(async move {
-            let opened = peer.open(limit).await;
+            let opened = pool.open(timeout).await;
             let error = opened.as_ref().err();
-            *last = error.map(|error| (Instant::now(), error.clone()));
-            tell.send(opened).ok();
+            *last_failure = error.map(|error| (Instant::now(), error.clone()));
+            sender.send(opened).ok();
         });
-        let gone = ConnectError::Gone(io::ErrorKind::Interrupted);
-        told.await.unwrap_or_else(|_| Err(gone.into()))
+        let gone = ConnectError::Closed(io::ErrorKind::Interrupted);
+        receiver.await.unwrap_or_else(|_| Err(gone.into()))
     }
 
     /// The right to one stream on a connection that is there.
-    pub fn ready(&self) -> Option<StreamLease> {
-        let now = self.dial.mesh_now();
-        let same = |mesh: &Option<Arc<Mesh>>| match (mesh, &now) {
-            (Some(mesh), Some(now)) => Arc::ptr_eq(mesh, now),
+    pub fn try_lease(&self) -> Option<StreamLease> {
+        let current = self.connector.tls_context();
+        let is_current = |context: &Option<Arc<TlsContext>>| match (context, &current) {
+            (Some(context), Some(current)) => Arc::ptr_eq(context, current),
             (None, None) => true,
             // The certificate cannot be seen now; what was opened with one stays good.
             (Some(_), None) => true,
@@ -140,54 +140,62 @@ impl Peer {
         };
         let mut connections = self.connections();
         // Those of an earlier certificate take no further streams. The ones that they have hold them.
-        connections.retain(|open| !open.connection.closed() && same(&open.mesh));
-        connections.iter().find_map(|open| open.connection.lease())
+        connections.retain(|entry| !entry.connection.closed() && is_current(&entry.context));
+        connections
+            .iter()
+            .find_map(|entry| entry.connection.lease())
     }
 
-    fn connections(&self) -> std::sync::MutexGuard<'_, Vec<Open>> {
+    fn connections(&self) -> std::sync::MutexGuard<'_, Vec<PoolEntry>> {
         self.connections
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn open(&self, limit: Duration) -> Result<StreamLease, DialError> {
-        if self.connections().len() >= CONNECTIONS {
+    async fn open(&self, timeout: Duration) -> Result<StreamLease, DialError> {
+        if self.connections().len() >= MAX_CONNECTIONS {
             return Err(DialError::Full);
         }
-        let broken = |address: SocketAddr| {
+        let handshake_error = |address: SocketAddr| {
             move |error: h2::Error| DialError::Http2 {
                 address,
                 reason: error.to_string(),
             }
         };
-        let (connection, mesh) = match &self.dial {
-            Dial::Plain(dialer) => {
-                let stream = dialer.connect(limit).await?;
+        let (connection, context) = match &self.connector {
+            Connector::Plain(dialer) => {
+                let stream = dialer.connect(timeout).await?;
                 let address = stream
                     .peer_addr()
-                    .map_err(|error| ConnectError::Gone(error.kind()))?;
+                    .map_err(|error| ConnectError::Closed(error.kind()))?;
                 let opened =
-                    Connection::open(stream, Server::Other, &self.limits, &self.tasks).await;
-                (opened.map_err(broken(address))?, None)
+                    Connection::open(stream, ServerKind::Other, &self.limits, &self.tasks).await;
+                (opened.map_err(handshake_error(address))?, None)
             }
-            Dial::Secured(way) => {
-                let (tls, mesh) = way.dial(limit).await?;
-                let server = way.server(tls.get_ref().1);
+            Connector::Mtls(mtls) => {
+                let (tls, context) = mtls.dial(timeout).await?;
+                let server = mtls.server(tls.get_ref().1);
                 let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
-                (opened.map_err(broken(way.address()))?, Some(mesh))
+                (
+                    opened.map_err(handshake_error(mtls.address()))?,
+                    Some(context),
+                )
             }
         };
         let lease = connection.lease().ok_or(DialError::Full)?;
-        self.connections().push(Open { connection, mesh });
+        self.connections().push(PoolEntry {
+            connection,
+            context,
+        });
         Ok(lease)
     }
 }
 
-impl Dial {
-    fn mesh_now(&self) -> Option<Arc<Mesh>> {
+impl Connector {
+    fn tls_context(&self) -> Option<Arc<TlsContext>> {
         match self {
             Self::Plain(_) => None,
-            Self::Secured(way) => way.mesh(),
+            Self::Mtls(mtls) => mtls.context(),
         }
     }
 }
@@ -198,17 +206,17 @@ mod tests {
     use super::*;
     use crate::metrics::Metrics;
     use crate::net;
-    use crate::snapshot::MeshForm;
+    use crate::snapshot::MeshProtocol;
     use crate::supervise;
     use crate::testing::Authority;
-    use crate::testing::apps::LIMIT;
+    use crate::testing::apps::TEST_TIMEOUT;
     use crate::testing::frames::{SETTINGS, frame};
     use crate::testing::pair::{listener, mesh_address};
-    use crate::tls::Form;
+    use crate::tls::Alpn;
     use tokio::io::AsyncWriteExt;
     use tokio::sync::watch;
 
-    async fn accept(server: &Mesh, stream: tokio::net::TcpStream) -> crate::tls::Accepted {
+    async fn accept(server: &TlsContext, stream: tokio::net::TcpStream) -> crate::tls::AcceptedTls {
         let mut accepted = server.accept(stream).await.unwrap();
         let settings = frame(SETTINGS, 0, 0, &[]);
         accepted.tls.write_all(&settings).await.unwrap();
@@ -216,10 +224,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streams_that_outlive_their_certificate_leave_room_for_others() {
+    async fn connections_with_an_old_certificate_leave_the_pool() {
         let authority = Authority::new();
-        let (listener, server) = (listener(), authority.mesh("demo", "api"));
-        let mesh = mesh_address(&listener, MeshForm::Native);
+        let (listener, server) = (listener(), authority.tls_context("demo", "api"));
+        let mesh = mesh_address(&listener, MeshProtocol::Native);
         tokio::spawn(async move {
             let mut accepted = Vec::new();
             loop {
@@ -227,58 +235,58 @@ mod tests {
                 accepted.push(accept(&server, stream).await);
             }
         });
-        let current = || Some(Arc::new(authority.mesh("demo", "web")));
+        let current = || Some(Arc::new(authority.tls_context("demo", "web")));
         let (renewed, certificate) = watch::channel(current());
         let target = "127.0.0.1:8080".parse().unwrap();
         let metrics = Metrics::new();
-        let way = Secured::new(target, &mesh, Form::Native, certificate, metrics);
-        let peer = Peer::secured(way, HttpLimits::default(), supervise::tasks().0);
+        let mtls = MtlsConnector::new(target, &mesh, Alpn::Native, certificate, metrics);
+        let pool = Http2Pool::mtls(mtls, HttpLimits::default(), supervise::tasks().0);
         let mut streams = Vec::new();
         for _ in 0..3 {
-            streams.push(peer.lease(LIMIT).await.unwrap());
-            assert_eq!(peer.connections().len(), 1);
+            streams.push(pool.lease(TEST_TIMEOUT).await.unwrap());
+            assert_eq!(pool.connections().len(), 1);
             renewed.send_replace(current());
         }
     }
 
     #[tokio::test]
-    async fn a_connection_serves_the_next_where_its_caller_has_not_waited() {
+    async fn a_connection_attempt_survives_its_cancelled_caller() {
         let authority = Authority::new();
-        let (listener, server) = (listener(), authority.mesh("demo", "api"));
-        let mesh = mesh_address(&listener, MeshForm::Native);
-        let (called, calling) = oneshot::channel();
-        let (left, leaving) = oneshot::channel();
+        let (listener, server) = (listener(), authority.tls_context("demo", "api"));
+        let mesh = mesh_address(&listener, MeshProtocol::Native);
+        let (connected, connecting) = oneshot::channel();
+        let (cancel, cancelled) = oneshot::channel();
         tokio::spawn(async move {
             let (stream, _) = net::accept(&listener).await;
-            called.send(()).unwrap();
-            leaving.await.unwrap();
+            connected.send(()).unwrap();
+            cancelled.await.unwrap();
             let _open = accept(&server, stream).await;
             std::future::pending::<()>().await;
         });
-        let (_, certificate) = watch::channel(Some(Arc::new(authority.mesh("demo", "web"))));
+        let (_, certificate) = watch::channel(Some(Arc::new(authority.tls_context("demo", "web"))));
         let target = "127.0.0.1:8080".parse().unwrap();
-        let way = Secured::new(target, &mesh, Form::Native, certificate, Metrics::new());
-        let peer = Peer::secured(way, HttpLimits::default(), supervise::tasks().0);
+        let mtls = MtlsConnector::new(target, &mesh, Alpn::Native, certificate, Metrics::new());
+        let pool = Http2Pool::mtls(mtls, HttpLimits::default(), supervise::tasks().0);
         tokio::select! {
-            _ = peer.lease(LIMIT) => panic!("nobody has answered"),
-            called = calling => called.unwrap(),
+            _ = pool.lease(TEST_TIMEOUT) => panic!("nobody has answered"),
+            connected = connecting => connected.unwrap(),
         }
-        left.send(()).unwrap();
-        peer.lease(LIMIT).await.unwrap();
+        cancel.send(()).unwrap();
+        pool.lease(TEST_TIMEOUT).await.unwrap();
     }
 
     #[tokio::test]
-    async fn an_endpoint_has_room_for_thousands_of_streams() {
+    async fn a_pool_supports_thousands_of_streams() {
         let listener = listener();
         let address = listener.local_addr().unwrap();
-        let peer = Peer::plain(
+        let pool = Http2Pool::plain(
             Dialer::new(vec![address]),
             HttpLimits::default(),
             supervise::tasks().0,
         );
         let mut streams = Vec::new();
         for _ in 0..5_000 {
-            streams.push(peer.lease(LIMIT).await.unwrap());
+            streams.push(pool.lease(TEST_TIMEOUT).await.unwrap());
         }
     }
 }

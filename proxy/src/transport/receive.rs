@@ -1,6 +1,6 @@
 //! The receiving half of a stream as an HTTP body: what is taken gives the sender its window back.
 
-use super::flow_control::Unread;
+use super::flow_control::UnreadBytes;
 use bytes::Bytes;
 use h2::RecvStream;
 use http_body::{Body, Frame, SizeHint};
@@ -10,22 +10,22 @@ use std::task::{Context, Poll, ready};
 
 /// Data, then trailers.
 #[derive(Debug)]
-pub struct Receive {
+pub struct RecvBody {
     stream: RecvStream,
     data_ended: bool,
     /// Where it is counted what lies in it.
-    unread: Arc<Unread>,
-    watched: bool,
+    unread: Arc<UnreadBytes>,
+    is_tracked: bool,
 }
 
-impl Receive {
+impl RecvBody {
     /// Of a stream; `unread` is its connection's.
-    pub fn new(stream: RecvStream, unread: &Arc<Unread>) -> Self {
+    pub fn new(stream: RecvStream, unread: &Arc<UnreadBytes>) -> Self {
         Self {
             stream,
             data_ended: false,
             unread: unread.clone(),
-            watched: false,
+            is_tracked: false,
         }
     }
 
@@ -40,23 +40,23 @@ impl Receive {
         let data = data?;
         self.stream.flow_control().release_capacity(data.len())?;
         // Most bodies are one frame, of which nothing can lie anywhere.
-        if !self.watched && !self.stream.is_end_stream() {
-            self.watched = true;
-            self.unread.watch(self.stream.flow_control().clone());
+        if !self.is_tracked && !self.stream.is_end_stream() {
+            self.is_tracked = true;
+            self.unread.track(self.stream.flow_control().clone());
         }
         Poll::Ready(Some(Ok(data)))
     }
 }
 
-impl Drop for Receive {
+impl Drop for RecvBody {
     fn drop(&mut self) {
-        if self.watched {
-            self.unread.forget(self.stream.stream_id());
+        if self.is_tracked {
+            self.unread.untrack(self.stream.stream_id());
         }
     }
 }
 
-impl Body for Receive {
+impl Body for RecvBody {
     type Data = Bytes;
     type Error = h2::Error;
 
@@ -97,42 +97,43 @@ mod tests {
     use crate::config::HttpLimits;
     use crate::drain::Drain;
     use crate::supervise;
-    use crate::testing::apps::{LIMIT, eventually};
-    use crate::transport::{Client, Connection, Server, serve};
+    use crate::testing::apps::{TEST_TIMEOUT, eventually};
+    use crate::transport::{ClientKind, Connection, ServerKind, serve};
     use http::{Request, Response};
 
     #[tokio::test]
-    async fn thousands_of_small_messages_may_lie_unread() {
-        let (near, far) = tokio::io::duplex(64 * 1024);
+    async fn thousands_of_small_messages_can_stay_unconsumed() {
+        let (client_io, server_io) = tokio::io::duplex(64 * 1024);
         let (tasks, _) = supervise::tasks();
         let drain = Drain::default();
         let message = Bytes::from_static(b"a small message");
-        let all = 20_000 * message.len();
+        let total = 20_000 * message.len();
         let never = std::future::pending();
         let serving = serve(
-            far,
-            Client::Workload,
+            server_io,
+            ClientKind::Workload,
             HttpLimits::default(),
-            drain.work(),
+            drain.guard(),
             never,
             move |stream| async move {
                 let (mut receive, mut respond) = (stream.request.into_body(), stream.respond);
-                let come = || receive.stream.flow_control().used_capacity() == all;
-                eventually("all messages", come).await;
+                let all_received = || receive.stream.flow_control().used_capacity() == total;
+                eventually("all messages", all_received).await;
                 respond.send_response(Response::new(()), true).unwrap();
             },
         );
         tokio::spawn(serving);
-        let connection = Connection::open(near, Server::Other, &HttpLimits::default(), &tasks)
-            .await
-            .unwrap();
+        let connection =
+            Connection::open(client_io, ServerKind::Other, &HttpLimits::default(), &tasks)
+                .await
+                .unwrap();
         let lease = connection.lease().unwrap();
         let request = Request::post("http://a/").body(()).unwrap();
         let (response, mut send) = lease.send().send_request(request, false).unwrap();
         for _ in 0..20_000 {
             send.send_data(message.clone(), false).unwrap();
         }
-        let answered = tokio::time::timeout(LIMIT, response).await;
-        assert_eq!(answered.unwrap().unwrap().status(), 200);
+        let result = tokio::time::timeout(TEST_TIMEOUT, response).await;
+        assert_eq!(result.unwrap().unwrap().status(), 200);
     }
 }

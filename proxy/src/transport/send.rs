@@ -11,11 +11,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 /// A first frame up to this size is queued at once, because it fits the window of a new stream.
-const AT_ONCE: usize = 16 * 1024;
+const MAX_EAGER_FRAME: usize = 16 * 1024;
 
 /// The reason why a body was not sent completely.
 #[derive(Debug, thiserror::Error)]
-pub enum SendError {
+pub enum SendBodyError {
     /// The peer does not want the rest.
     #[error("the stream was reset: {0}")]
     Reset(Reason),
@@ -28,15 +28,15 @@ pub enum SendError {
 }
 
 /// A body that is being sent. It can move to another task between polls.
-pub struct Send<B> {
+pub struct SendBody<B> {
     sender: Sender,
     body: B,
     /// The reason of the reset if the body fails for a reason other than a reset.
-    broken: Reason,
+    default_reason: Reason,
     /// Waits for flow control.
     rest: Bytes,
     last: bool,
-    fresh: bool,
+    is_first: bool,
     done: bool,
     failure: Option<Box<BodyFailure>>,
 }
@@ -48,27 +48,27 @@ struct BodyFailure {
     message: String,
 }
 
-impl<B> std::fmt::Debug for Send<B> {
+impl<B> std::fmt::Debug for SendBody<B> {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_tuple("Send").field(&self.sender).finish()
     }
 }
 
-impl<B> Send<B>
+impl<B> SendBody<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Error + 'static,
 {
     /// Sends all of `body`. If the body fails, the stream is reset for the same reason as the
     /// body's own stream, or else for the reason `broken`.
-    pub fn new(stream: SendStream<Bytes>, body: B, broken: Reason) -> Self {
+    pub fn new(stream: SendStream<Bytes>, body: B, default_reason: Reason) -> Self {
         Self {
             sender: Sender::new(stream),
             body,
-            broken,
+            default_reason,
             rest: Bytes::new(),
             last: false,
-            fresh: true,
+            is_first: true,
             done: false,
             failure: None,
         }
@@ -93,7 +93,7 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn take(&mut self, frame: Frame<Bytes>) -> Result<(), h2::Error> {
+    fn send_frame(&mut self, frame: Frame<Bytes>) -> Result<(), h2::Error> {
         let data = match frame.into_trailers() {
             Ok(trailers) => {
                 self.done = true;
@@ -102,7 +102,7 @@ where
             Err(frame) => frame.into_data().unwrap_or_default(),
         };
         let last = self.body.is_end_stream();
-        let fits = std::mem::take(&mut self.fresh) && data.len() <= AT_ONCE;
+        let fits = std::mem::take(&mut self.is_first) && data.len() <= MAX_EAGER_FRAME;
         if fits || (data.is_empty() && last) {
             return self.send_data(data, last);
         }
@@ -113,18 +113,18 @@ where
     fn fail(&mut self, error: &B::Error) {
         self.failure = Some(Box::new(BodyFailure {
             sent: Box::pin(self.sender.sent()),
-            reason: reset_reason(error).unwrap_or(self.broken),
+            reason: reset_reason(error).unwrap_or(self.default_reason),
             message: error.to_string(),
         }));
     }
 }
 
-impl<B> Future for Send<B>
+impl<B> Future for SendBody<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Error + 'static,
 {
-    type Output = Result<(), SendError>;
+    type Output = Result<(), SendBodyError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
@@ -132,20 +132,22 @@ where
             if let Some(failure) = &mut this.failure {
                 ready!(failure.sent.as_mut().poll(context));
                 this.sender.stream.send_reset(failure.reason);
-                return Poll::Ready(Err(SendError::Body(std::mem::take(&mut failure.message))));
+                return Poll::Ready(Err(SendBodyError::Body(std::mem::take(
+                    &mut failure.message,
+                ))));
             }
             ready!(this.poll_rest(context))?;
             if this.done {
                 return Poll::Ready(Ok(()));
             }
             match Pin::new(&mut this.body).poll_frame(context) {
-                Poll::Ready(Some(Ok(frame))) => this.take(frame)?,
+                Poll::Ready(Some(Ok(frame))) => this.send_frame(frame)?,
                 Poll::Ready(Some(Err(error))) => this.fail(&error),
                 Poll::Ready(None) => this.send_data(Bytes::new(), true)?,
                 Poll::Pending => {
                     // A peer that cancels must not have to wait until the body continues.
                     let reason = ready!(this.sender.stream.poll_reset(context))?;
-                    return Poll::Ready(Err(SendError::Reset(reason)));
+                    return Poll::Ready(Err(SendBodyError::Reset(reason)));
                 }
             }
         }

@@ -1,15 +1,15 @@
 //! The accepting side of one HTTP/2 connection. Its streams are served inside its own task: what they write in one turn
 //! leaves in one flush, and they end with the connection.
 
-use super::flow_control::{Following, Unread};
+use super::flow_control::{UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
-use super::receive::Receive;
+use super::receive::RecvBody;
 use super::{
-    CONNECTION_WINDOW, FRAME, GIVEN_UP, PEER_STREAMS, SEND_BUFFER, SMALL_FRAMES, STREAM_WINDOW,
-    STREAMS, max_header_list_size,
+    CONNECTION_WINDOW, MAX_FRAME_SIZE, MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS,
+    SEND_BUFFER, SMALL_FRAME_BUDGET, STREAM_WINDOW, max_header_list_size,
 };
 use crate::config::HttpLimits;
-use crate::drain::Work;
+use crate::drain::DrainGuard;
 use crate::tls::Revision;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -24,13 +24,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 /// How soon a client's first request comes on a new connection.
-const FIRST_REQUEST: Duration = Duration::from_secs(1);
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 /// One stream: what was asked, and where to answer.
 #[derive(Debug)]
-pub struct Stream {
+pub struct ServerStream {
     /// What was asked.
-    pub request: Request<Receive>,
+    pub request: Request<RecvBody>,
     /// Where to answer.
     pub respond: SendResponse<Bytes>,
     /// The keepalive pings on its connection.
@@ -39,7 +39,7 @@ pub struct Stream {
 
 /// The kind of client on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Client {
+pub enum ClientKind {
     /// A sidecar.
     Proxy(Revision),
     /// The local application, or a verified Envoy or gRPC application. Like a sidecar, it sends
@@ -53,38 +53,38 @@ pub enum Client {
 /// way is finished.
 pub async fn serve<I, H, F>(
     io: I,
-    client: Client,
+    client: ClientKind,
     limits: HttpLimits,
-    mut work: Work,
-    ending: impl Future<Output = ()>,
+    mut work: DrainGuard,
+    closing: impl Future<Output = ()>,
     handler: H,
 ) -> Result<(), h2::Error>
 where
     I: AsyncRead + AsyncWrite + Unpin,
-    H: Fn(Stream) -> F,
+    H: Fn(ServerStream) -> F,
     F: Future<Output = ()>,
 {
     let mut builder = h2::server::Builder::new();
-    let is_sidecar = matches!(client, Client::Proxy(_));
+    let is_sidecar = matches!(client, ClientKind::Proxy(_));
     match client {
-        Client::Proxy(_) => builder
-            .max_concurrent_streams(PEER_STREAMS)
-            .max_frame_size(FRAME),
-        Client::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
-        Client::Unknown => {
-            builder.max_concurrent_streams(limits.max_concurrent_streams.min(STREAMS))
+        ClientKind::Proxy(_) => builder
+            .max_concurrent_streams(MAX_PEER_STREAMS)
+            .max_frame_size(MAX_FRAME_SIZE),
+        ClientKind::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
+        ClientKind::Unknown => {
+            builder.max_concurrent_streams(limits.max_concurrent_streams.min(MAX_STREAMS))
         }
     };
-    if client != Client::Unknown {
+    if client != ClientKind::Unknown {
         builder
-            .max_pending_accept_reset_streams(GIVEN_UP)
+            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_local_error_reset_streams(None)
-            .data_frame_budget(SMALL_FRAMES);
+            .data_frame_budget(SMALL_FRAME_BUDGET);
     }
-    let unread = Arc::new(Unread::default());
-    let mut following = Following::new(unread.clone());
+    let unread = Arc::new(UnreadBytes::default());
+    let mut windows = WindowTuner::new(unread.clone());
     let pings = ClientPings::default();
-    let io = unread.counting(pings.observe(io, client), |_| ());
+    let io = unread.count_reads(pings.observe(io, client), |_| ());
     let mut connection = builder
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -95,19 +95,19 @@ where
         .await?;
     let mut streams = FuturesUnordered::new();
     let opened = Instant::now();
-    let mut end = pin!(async move {
+    let mut shutdown = pin!(async move {
         tokio::select! {
-            () = work.drained() => {}
-            () = ending => {}
+            () = work.signalled() => {}
+            () = closing => {}
         }
         // A client that waits for the settings must get to ask.
-        tokio::time::sleep_until(opened + FIRST_REQUEST).await;
+        tokio::time::sleep_until(opened + FIRST_REQUEST_GRACE).await;
     });
-    let mut ending = false;
+    let mut closing = false;
     loop {
         let accepting = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
-            following.look(&mut connection, context);
+            windows.adjust(&mut connection, context);
             accepted
         });
         tokio::select! {
@@ -115,14 +115,14 @@ where
             Some(()) = streams.next() => {}
             accepted = accepting => match accepted {
                 Some(Ok((request, respond))) => {
-                    let request = request.map(|stream| Receive::new(stream, &unread));
-                    streams.push(handler(Stream { request, respond, pings: pings.clone() }));
+                    let request = request.map(|stream| RecvBody::new(stream, &unread));
+                    streams.push(handler(ServerStream { request, respond, pings: pings.clone() }));
                 }
                 Some(Err(error)) => return Err(error),
                 None => return Ok(()),
             },
-            () = &mut end, if !ending => {
-                ending = true;
+            () = &mut shutdown, if !closing => {
+                closing = true;
                 connection.graceful_shutdown();
             }
         }

@@ -1,7 +1,7 @@
 //! A CONNECT stream as a byte stream.
 
 use super::connection::StreamLease;
-use super::receive::Receive;
+use super::receive::RecvBody;
 use super::sender::Sender;
 use bytes::Bytes;
 use h2::{Reason, SendStream};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub struct Tunnel {
     sender: Sender,
     is_finished: bool,
-    receiver: Receive,
+    receiver: RecvBody,
     /// Received, but not read yet.
     unread: Bytes,
     _lease: Option<StreamLease>,
@@ -23,7 +23,7 @@ pub struct Tunnel {
 
 impl Tunnel {
     /// Joins the halves of a stream. `lease` counts a stream that this proxy opened.
-    pub fn new(send: SendStream<Bytes>, receiver: Receive, lease: Option<StreamLease>) -> Self {
+    pub fn new(send: SendStream<Bytes>, receiver: RecvBody, lease: Option<StreamLease>) -> Self {
         Self {
             sender: Sender::new(send),
             is_finished: false,

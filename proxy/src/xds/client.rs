@@ -1,18 +1,18 @@
 //! The task that keeps a stream to one of the controllers and publishes what it tells.
 
-use super::deferred_ack::Owed;
-use super::disk::Disk;
-use super::persist::{SAVE_DELAY, SAVE_INDEX_DELAY, Saving};
-use super::resolver::{Status, Xds};
-use super::state::State;
-use super::stream::{End, SILENCE_LIMIT, heard, open, send};
-use super::workload::Workload;
+use super::deferred_ack::DeferredAck;
+use super::disk::ConfigCache;
+use super::persist::{Persister, SAVE_DELAY, SAVE_INDEX_DELAY};
+use super::resolver::{XdsHandle, XdsStatus};
+use super::state::XdsState;
+use super::stream::{IDLE_TIMEOUT, XdsStreamError, open, recv, send};
+use super::workload::WorkloadInfo;
 use crate::config::HostPort;
 use crate::control_plane::{Backoff, Controllers, connect};
 use crate::identity::{Credentials, Identity, now};
-use crate::snapshot::{Directory, Snapshot};
+use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
-use crate::telemetry::{Pace, describe};
+use crate::telemetry::{LogThrottle, describe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,27 +27,27 @@ use xds_api::type_url::TypeUrl;
 
 /// Between rounds over all controllers. The first is short: after the death of one the others are there. The last is, too: after an
 /// outage of all, changes are to be known within two seconds.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(1_500));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(1_500));
 /// Requests that wait to be sent: a stream's opening ones and some acknowledgements.
-const OUTGOING: usize = 16;
+const REQUEST_BUFFER: usize = 16;
 /// From a question that somebody waits for to its answer: it is answered in milliseconds, and the next controller is there in as many.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the disk, between two streams.
-const SAVE_LIMIT: Duration = Duration::from_millis(100);
+const SAVE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The server takes back what nothing uses only while no listener is under way. Whoever has names come and go without a
 /// pause, beyond their limit, would hold more and more: past this many nothing more is asked for, until it has.
-const SUPERFLUOUS: usize = 1_024;
+const MAX_UNUSED: usize = 1_024;
 /// It takes milliseconds. After so long the names matter more.
-const TAKE_BACK_LIMIT: Duration = Duration::from_millis(500);
+const REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the client needs to know.
 #[derive(Debug)]
-pub struct Settings {
+pub struct XdsSettings {
     /// Whom to ask.
     pub controllers: Controllers,
     /// Who asks.
-    pub workload: Workload,
+    pub workload: WorkloadInfo,
     /// Where the last good configuration is kept; must exist.
     pub directory: PathBuf,
 }
@@ -55,27 +55,29 @@ pub struct Settings {
 /// Starts the client. It waits for the first certificate by itself. What an earlier life of the process has stored is in
 /// force when this returns, if a stored certificate is. Snapshots go to `publish`.
 pub fn start(
-    settings: Settings,
+    settings: XdsSettings,
     identity: Identity,
     publish: watch::Sender<Arc<Snapshot>>,
     tasks: &Tasks,
-) -> Xds {
-    let disk = Disk::new(&settings.directory);
+) -> XdsHandle {
+    let disk = ConfigCache::new(&settings.directory);
     let restored = identity.current().map(|credentials| {
-        let mut state = fresh(&settings, &credentials);
+        let mut state = new_state(&settings, &credentials);
         restore(&mut state, &disk, &credentials);
         state
     });
     if let Some(state) = &restored {
         publish.send_replace(state.snapshot());
     }
-    let xds = Xds::new(publish);
+    let xds = XdsHandle::new(publish);
     if let Some(state) = &restored {
-        let own = |name: &&Arc<str>| !name.starts_with("in/");
-        let listeners = state.held().of(TypeUrl::Listener).keys();
-        xds.shared.names.restore(listeners.filter(own).cloned());
+        let is_on_demand = |name: &&Arc<str>| !name.starts_with("in/");
+        let listeners = state.store().by_type(TypeUrl::Listener).keys();
+        xds.shared
+            .subscriptions
+            .restore(listeners.filter(is_on_demand).cloned());
     }
-    let conversation = converse(
+    let task = run_client(
         settings,
         identity,
         disk,
@@ -83,24 +85,24 @@ pub fn start(
         xds.clone(),
         tasks.stopping(),
     );
-    tasks.vital("xds", conversation);
+    tasks.spawn_vital("xds", task);
     xds
 }
 
-fn fresh(settings: &Settings, credentials: &Credentials) -> State {
+fn new_state(settings: &XdsSettings, credentials: &Credentials) -> XdsState {
     let inbound = format!(
         "in/{}/{}",
         settings.workload.namespace, settings.workload.name
     );
     let roots = format!("roots/{}", credentials.trust_domain);
-    State::new(
+    XdsState::new(
         Arc::clone(&credentials.identity),
         inbound.into(),
         roots.into(),
     )
 }
 
-fn restore(state: &mut State, disk: &Disk, credentials: &Credentials) {
+fn restore(state: &mut XdsState, disk: &ConfigCache, credentials: &Credentials) {
     match disk.load(&credentials.identity, now()) {
         Ok(Some(saved)) => {
             let resources = saved.resources.len();
@@ -118,70 +120,70 @@ fn restore(state: &mut State, disk: &Disk, credentials: &Credentials) {
     }
 }
 
-async fn converse(
-    settings: Settings,
+async fn run_client(
+    settings: XdsSettings,
     mut identity: Identity,
-    disk: Disk,
-    restored: Option<State>,
-    xds: Xds,
+    disk: ConfigCache,
+    restored: Option<XdsState>,
+    xds: XdsHandle,
     stopping: CancellationToken,
 ) {
     let credentials = tokio::select! {
         () = stopping.cancelled() => return,
-        credentials = identity.first() => credentials,
+        credentials = identity.wait_for_credentials() => credentials,
     };
-    let mut conversation = Conversation {
-        state: restored.unwrap_or_else(|| fresh(&settings, &credentials)),
+    let mut task = ClientTask {
+        state: restored.unwrap_or_else(|| new_state(&settings, &credentials)),
         credentials: identity.credentials(),
         settings,
         xds,
-        saving: Saving::new(disk),
-        held_back: None,
-        answer_by: None,
-        owed: Owed::Nothing,
-        unreached: Pace::default(),
+        persister: Persister::new(disk),
+        paused_until: None,
+        response_deadline: None,
+        deferred_ack: DeferredAck::Nothing,
+        failure_log: LogThrottle::default(),
     };
     tokio::select! {
         () = stopping.cancelled() => {}
-        () = conversation.talk() => {}
+        () = task.run_forever() => {}
     }
-    conversation.save().await;
+    task.save().await;
 }
 
-struct Conversation {
-    state: State,
+struct ClientTask {
+    state: XdsState,
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
-    settings: Settings,
-    xds: Xds,
-    saving: Saving,
+    settings: XdsSettings,
+    xds: XdsHandle,
+    persister: Persister,
     /// Until when nothing is asked for.
-    held_back: Option<Instant>,
+    paused_until: Option<Instant>,
     /// Until when something must have been heard, as an answer is due.
-    answer_by: Option<Instant>,
-    owed: Owed,
+    response_deadline: Option<Instant>,
+    deferred_ack: DeferredAck,
     /// Controllers that give no stream, and why: each is tried every second or so.
-    unreached: Pace<String>,
+    failure_log: LogThrottle<String>,
 }
 
-impl Conversation {
+impl ClientTask {
     /// One stream after the other, for as long as the process lives.
-    async fn talk(&mut self) {
+    async fn run_forever(&mut self) {
         self.pin_upstreams();
-        let mut backoff = Backoff::new(PAUSE.0, PAUSE.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let mut last = None;
         loop {
             let order = self.settings.controllers.shuffled_after(last.as_ref());
             for controller in order.await {
-                let heard = self.stream(&controller).await;
+                let progressed = self.stream(&controller).await;
                 // What takes longer goes on beside the next stream.
-                timeout(SAVE_LIMIT, self.save()).await.ok();
-                if heard {
+                timeout(SAVE_TIMEOUT, self.save()).await.ok();
+                if progressed {
                     last = Some(controller);
                     backoff.reset();
                     break;
                 }
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -189,24 +191,24 @@ impl Conversation {
     async fn stream(&mut self, controller: &HostPort) -> bool {
         // What is stored is good for as long as the certificate that it was stored with, and there may be another since the last stream.
         if self.credentials.has_changed().unwrap_or_default() {
-            self.saving.later(SAVE_DELAY);
+            self.persister.schedule(SAVE_DELAY);
         }
         let Some(credentials) = self.credentials.borrow_and_update().clone() else {
             return false;
         };
         let before = self.xds.shared.status.borrow().accepted;
-        let end = self.run(controller, &credentials).await;
+        let reason = self.run_stream(controller, &credentials).await;
         self.state.disconnect();
-        self.xds.shared.names.set_connected(false);
-        let error = describe(&end);
-        let had_one = self.xds.shared.status.borrow().controller.is_some();
-        let is_news = || {
+        self.xds.shared.subscriptions.set_connected(false);
+        let error = describe(&reason);
+        let was_connected = self.xds.shared.status.borrow().controller.is_some();
+        let should_log = || {
             let failure = format!("{controller} {error}");
-            had_one || self.unreached.due(failure, Instant::now())
+            was_connected || self.failure_log.should_log(failure, Instant::now())
         };
-        match end {
-            End::Renewed => info!(%controller, "{error}"),
-            _ if is_news() => warn!(%controller, error, "xDS stream to controller failed"),
+        match reason {
+            XdsStreamError::Renewed => info!(%controller, "{error}"),
+            _ if should_log() => warn!(%controller, error, "xDS stream to controller failed"),
             _ => debug!(%controller, error, "xDS stream to controller failed"),
         }
         self.xds.shared.status.send_modify(|status| {
@@ -217,83 +219,87 @@ impl Conversation {
         self.xds.shared.status.borrow().accepted > before
     }
 
-    async fn run(&mut self, controller: &HostPort, credentials: &Arc<Credentials>) -> End {
-        let channel = match connect(controller, credentials.controller()).await {
+    async fn run_stream(
+        &mut self,
+        controller: &HostPort,
+        credentials: &Arc<Credentials>,
+    ) -> XdsStreamError {
+        let channel = match connect(controller, credentials.controller_tls()).await {
             Ok(channel) => channel,
             Err(error) => return error.into(),
         };
-        let (requests, outgoing) = mpsc::channel(OUTGOING);
+        let (requests, outgoing) = mpsc::channel(REQUEST_BUFFER);
         // Names that were asked for meanwhile go with the opening requests.
-        let changes = self.xds.shared.names.changes();
-        self.state.forget(&changes.dropped);
-        self.state.want(&changes.wanted);
+        let changes = self.xds.shared.subscriptions.take_changes();
+        self.state.unsubscribe(&changes.removed);
+        self.state.subscribe(&changes.added);
         for request in self
             .state
             .connect(self.settings.workload.claim(credentials))
         {
             if requests.try_send(request).is_err() {
-                return End::Closed;
+                return XdsStreamError::Closed;
             }
         }
         let responses = match open(channel, outgoing).await {
             Ok(responses) => responses,
-            Err(end) => return end,
+            Err(reason) => return reason,
         };
         info!(%controller, "connected to controller");
-        self.xds.shared.names.set_connected(true);
-        self.answer_by = None;
-        self.owed = Owed::Nothing;
+        self.xds.shared.subscriptions.set_connected(true);
+        self.response_deadline = None;
+        self.deferred_ack = DeferredAck::Nothing;
         // What the last controller owed is asked of this one.
-        self.xds.shared.asked.notify_one();
+        self.xds.shared.wakeup.notify_one();
         self.xds.shared.status.send_modify(|status| {
             status.controller = Some(controller.to_string());
         });
-        match self.listen(credentials, &requests, responses).await {
+        match self.event_loop(credentials, &requests, responses).await {
             Ok(never) => match never {},
-            Err(end) => end,
+            Err(reason) => reason,
         }
     }
 
-    async fn listen(
+    async fn event_loop(
         &mut self,
         credentials: &Arc<Credentials>,
         requests: &mpsc::Sender<DeltaDiscoveryRequest>,
         mut responses: Streaming<DeltaDiscoveryResponse>,
-    ) -> Result<std::convert::Infallible, End> {
+    ) -> Result<std::convert::Infallible, XdsStreamError> {
         let xds = self.xds.clone();
-        let mut silent_by = Instant::now() + SILENCE_LIMIT;
+        let mut idle_deadline = Instant::now() + IDLE_TIMEOUT;
         loop {
             tokio::select! {
-                response = heard(responses.message(), silent_by) => {
+                response = recv(responses.message(), idle_deadline) => {
                     let response = response?;
-                    silent_by = Instant::now() + SILENCE_LIMIT;
+                    idle_deadline = Instant::now() + IDLE_TIMEOUT;
                     // Who is cut off from the others cannot know whether this is the newest.
                     if response.control_plane.is_none() {
-                        self.xds.shared.heard.store(now(), Ordering::Relaxed);
+                        self.xds.shared.last_response.store(now(), Ordering::Relaxed);
                     }
-                    self.welcome(&response);
-                    self.ask(requests).await?;
-                    if let Some(request) = self.respond(response)? {
+                    self.adopt_pushed(&response);
+                    self.sync_subscriptions(requests).await?;
+                    if let Some(request) = self.handle_response(response)? {
                         send(requests, request).await?;
                     }
-                    if self.held_back.is_some() {
-                        self.ask(requests).await?;
+                    if self.paused_until.is_some() {
+                        self.sync_subscriptions(requests).await?;
                     }
-                    self.answer_by = None;
-                    self.expect_answer();
+                    self.response_deadline = None;
+                    self.arm_response_deadline();
                 }
-                () = xds.shared.asked.notified() => self.ask(requests).await?,
-                () = until(self.held_back) => self.ask(requests).await?,
-                shut = self.owed.due(&xds) => self.settle(shut, requests).await?,
-                () = until(self.answer_by) => return Err(End::Silence(ANSWER_LIMIT)),
-                () = until(self.saving.due()) => self.begin_save(),
-                outcome = self.saving.ended() => self.saving.note(outcome),
+                () = xds.shared.wakeup.notified() => self.sync_subscriptions(requests).await?,
+                () = sleep_until(self.paused_until) => self.sync_subscriptions(requests).await?,
+                bind_error = self.deferred_ack.due(&xds) => self.send_deferred_ack(bind_error, requests).await?,
+                () = sleep_until(self.response_deadline) => return Err(XdsStreamError::Timeout(RESPONSE_TIMEOUT)),
+                () = sleep_until(self.persister.deadline()) => self.begin_save(),
+                outcome = self.persister.join() => self.persister.handle_result(outcome),
                 _ = self.credentials.changed() => {
                     let current = self.credentials.borrow_and_update().clone();
-                    self.saving.later(SAVE_DELAY);
+                    self.persister.schedule(SAVE_DELAY);
                     // New roots alone need no new stream.
                     if current.is_some_and(|current| current.chain != credentials.chain) {
-                        return Err(End::Renewed);
+                        return Err(XdsStreamError::Renewed);
                     }
                 }
             }
@@ -302,72 +308,76 @@ impl Conversation {
 
     /// The ports of a host come with it, without having been asked for: whoever looks a name up is about to call it. They
     /// are held from now on like any other name.
-    fn welcome(&self, response: &DeltaDiscoveryResponse) {
+    fn adopt_pushed(&self, response: &DeltaDiscoveryResponse) {
         if response.type_url != TypeUrl::Listener.as_str() {
             return;
         }
-        let names = response.resources.iter().map(|one| one.name.as_str());
+        let names = response.resources.iter().map(|entry| entry.name.as_str());
         for name in names.filter(|name| name.starts_with("out/")) {
             // Where there is no room it is left out, and asked for when it is called.
-            self.xds.shared.names.ask(name);
+            self.xds.shared.subscriptions.subscribe(name);
         }
     }
 
     /// Takes a response in and publishes; the ACK or NACK to send now.
-    fn respond(
+    fn handle_response(
         &mut self,
         mut response: DeltaDiscoveryResponse,
-    ) -> Result<Option<DeltaDiscoveryRequest>, End> {
+    ) -> Result<Option<DeltaDiscoveryRequest>, XdsStreamError> {
         let before = self.state.version();
-        let cut_off = response.control_plane.take().map(|one| one.identifier);
+        let partition = response.control_plane.take().map(|entry| entry.identifier);
         let outcome = self.state.receive(response)?;
         let shared = &self.xds.shared;
         let now = Instant::now();
-        shared.names.told(&outcome.found, false, now);
-        shared.names.told(&outcome.missing, true, now);
+        shared
+            .subscriptions
+            .record_response(&outcome.found, false, now);
+        shared
+            .subscriptions
+            .record_response(&outcome.missing, true, now);
         shared.snapshots.send_replace(self.state.snapshot());
         shared
-            .answers
+            .responses
             .send_modify(|count| *count = count.wrapping_add(1));
-        if let Some(refusal) = &outcome.refusal {
+        if let Some(refusal) = &outcome.rejection {
             warn!(
                 refusal,
                 "rejected a config update from the controller (NACK)"
             );
         }
         shared.status.send_modify(|status| {
-            status.cut_off = cut_off;
-            count(status, outcome.refusal);
+            status.cut_off = partition;
+            record_outcome(status, outcome.rejection);
         });
         if outcome.changed {
-            self.saving.later(SAVE_DELAY);
+            self.persister.schedule(SAVE_DELAY);
             self.pin_upstreams();
         } else if self.state.version() != before {
-            self.saving.later(SAVE_INDEX_DELAY);
+            self.persister.schedule(SAVE_INDEX_DELAY);
         }
-        if outcome.is_own {
-            self.owed.keep(outcome.request);
+        if outcome.has_inbound {
+            self.deferred_ack.defer(outcome.request);
             return Ok(None);
         }
         Ok(Some(outcome.request))
     }
 
     /// Says what is owed of the own listener: all that it tells is open, or some is `shut`.
-    async fn settle(
+    async fn send_deferred_ack(
         &mut self,
-        shut: Option<String>,
+        bind_error: Option<String>,
         requests: &mpsc::Sender<DeltaDiscoveryRequest>,
-    ) -> Result<(), End> {
-        let request = match (std::mem::take(&mut self.owed), shut) {
-            (Owed::Answer(acknowledgement, _), None) => Some(*acknowledgement),
-            (Owed::Answer(acknowledgement, _), Some(reason)) => {
-                self.owed = Owed::Opening;
+    ) -> Result<(), XdsStreamError> {
+        let request = match (std::mem::take(&mut self.deferred_ack), bind_error) {
+            (DeferredAck::Pending(ack, _), None) => Some(*ack),
+            (DeferredAck::Pending(ack, _), Some(reason)) => {
+                self.deferred_ack = DeferredAck::Rejected;
                 let status = &self.xds.shared.status;
-                status.send_modify(|status| count(status, Some(reason.clone())));
-                Some(self.state.refuse_own(*acknowledgement, reason))
+                status.send_modify(|status| record_outcome(status, Some(reason.clone())));
+                Some(self.state.reject_inbound(*ack, reason))
             }
             // Sent again, it is acknowledged.
-            (Owed::Opening | Owed::Nothing, _) => self.state.want_own(),
+            (DeferredAck::Rejected | DeferredAck::Nothing, _) => self.state.resubscribe_inbound(),
         };
         match request {
             Some(request) => send(requests, request).await,
@@ -376,28 +386,31 @@ impl Conversation {
     }
 
     /// Asks for what has become wanted, and lets go of what is not any more.
-    async fn ask(&mut self, requests: &mpsc::Sender<DeltaDiscoveryRequest>) -> Result<(), End> {
+    async fn sync_subscriptions(
+        &mut self,
+        requests: &mpsc::Sender<DeltaDiscoveryRequest>,
+    ) -> Result<(), XdsStreamError> {
         let now = Instant::now();
-        if self.state.superfluous() > SUPERFLUOUS
-            && now < *self.held_back.get_or_insert(now + TAKE_BACK_LIMIT)
+        if self.state.unused_count() > MAX_UNUSED
+            && now < *self.paused_until.get_or_insert(now + REMOVAL_TIMEOUT)
         {
             return Ok(());
         }
-        self.held_back = None;
-        let changes = self.xds.shared.names.changes();
-        let dropped = self.state.forget(&changes.dropped);
-        let wanted = self.state.want(&changes.wanted);
+        self.paused_until = None;
+        let changes = self.xds.shared.subscriptions.take_changes();
+        let dropped = self.state.unsubscribe(&changes.removed);
+        let wanted = self.state.subscribe(&changes.added);
         for request in dropped.into_iter().chain(wanted) {
             send(requests, request).await?;
         }
-        self.expect_answer();
+        self.arm_response_deadline();
         Ok(())
     }
 
     /// Whoever was asked again is heard soon, or is left.
-    fn expect_answer(&mut self) {
-        if self.answer_by.is_none() && self.xds.shared.names.are_doubted() {
-            self.answer_by = Some(Instant::now() + ANSWER_LIMIT);
+    fn arm_response_deadline(&mut self) {
+        if self.response_deadline.is_none() && self.xds.shared.subscriptions.any_revalidating() {
+            self.response_deadline = Some(Instant::now() + RESPONSE_TIMEOUT);
         }
     }
 
@@ -407,36 +420,36 @@ impl Conversation {
         let inbound = snapshot.inbound.iter();
         let targets = inbound.flat_map(|inbound| &inbound.upstreams);
         let targets = targets.map(|upstream| Arc::clone(&upstream.target));
-        self.xds.shared.names.pin(targets);
-        self.xds.shared.asked.notify_one();
+        self.xds.shared.subscriptions.pin(targets);
+        self.xds.shared.wakeup.notify_one();
     }
 
     /// Stores what is held, if it has changed, and waits for the disk.
     async fn save(&mut self) {
-        self.saving.finish().await;
+        self.persister.finish().await;
         self.begin_save();
-        self.saving.finish().await;
+        self.persister.finish().await;
     }
 
     fn begin_save(&mut self) {
         let credentials = self.credentials.borrow().clone();
-        self.saving.begin(&self.state, credentials.as_deref());
+        self.persister.begin(&self.state, credentials.as_deref());
     }
 }
 
-fn count(status: &mut Status, refusal: Option<String>) {
-    match refusal {
+fn record_outcome(status: &mut XdsStatus, rejection: Option<String>) {
+    match rejection {
         None => status.accepted += 1,
-        Some(refusal) => {
+        Some(rejection) => {
             status.refused += 1;
-            status.last_refusal = Some(refusal);
+            status.last_refusal = Some(rejection);
         }
     }
 }
 
-async fn until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }

@@ -1,6 +1,6 @@
 //! The last good configuration on disk: the resources as they came, good for as long as the certificate is.
 
-use crate::files::{self, FileError, Format};
+use crate::files::{self, FileError, FileFormat};
 use bytes::Bytes;
 use prost::Message;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,9 @@ use std::sync::Arc;
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
 
-use super::state::Held;
+use super::state::ResourceStore;
 
-const FORMAT: Format = Format {
+const FORMAT: FileFormat = FileFormat {
     magic: *b"MAILLESN",
     version: 1,
 };
@@ -43,7 +43,7 @@ struct Resource {
 
 /// What was stored cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DiskError {
+pub(super) enum ConfigCacheError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("cannot decode the config in {path}")]
@@ -51,11 +51,11 @@ pub(super) enum DiskError {
         path: PathBuf,
         source: prost::DecodeError,
     },
-    #[error("{path} belongs to {found}, but this proxy is {wanted}; ignoring it")]
+    #[error("{path} belongs to {found}, but this proxy is {expected}; ignoring it")]
     Identity {
         path: PathBuf,
         found: String,
-        wanted: String,
+        expected: String,
     },
     #[error("{path} expired together with its certificate; ignoring it")]
     Expired { path: PathBuf },
@@ -63,7 +63,7 @@ pub(super) enum DiskError {
 
 /// Whose the configuration is and until when it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Owner {
+pub(super) struct CacheOwner {
     pub(super) identity: Arc<str>,
     /// Seconds since the epoch.
     pub(super) not_after: i64,
@@ -71,18 +71,18 @@ pub(super) struct Owner {
 
 /// What was stored.
 #[derive(Debug)]
-pub(super) struct Saved {
+pub(super) struct CachedConfig {
     pub(super) version: MeshVersion,
     pub(super) resources: Vec<(TypeUrl, Arc<str>, String, Bytes)>,
 }
 
 /// The file.
 #[derive(Debug, Clone)]
-pub(super) struct Disk {
+pub(super) struct ConfigCache {
     path: PathBuf,
 }
 
-impl Disk {
+impl ConfigCache {
     pub(super) fn new(directory: &Path) -> Self {
         Self {
             path: directory.join("configuration"),
@@ -90,49 +90,62 @@ impl Disk {
     }
 
     /// What was stored for this identity, if it still holds at `now` (seconds since the epoch).
-    pub(super) fn load(&self, identity: &str, now: i64) -> Result<Option<Saved>, DiskError> {
+    pub(super) fn load(
+        &self,
+        identity: &str,
+        now: i64,
+    ) -> Result<Option<CachedConfig>, ConfigCacheError> {
         let Some(body) = files::read(&self.path, FORMAT)? else {
             return Ok(None);
         };
         let path = self.path.clone();
         let record = match Record::decode(Bytes::from(body)) {
             Ok(record) => record,
-            Err(source) => return Err(DiskError::Content { path, source }),
+            Err(source) => return Err(ConfigCacheError::Content { path, source }),
         };
         if record.identity != identity {
-            return Err(DiskError::Identity {
+            return Err(ConfigCacheError::Identity {
                 path,
                 found: record.identity,
-                wanted: identity.to_owned(),
+                expected: identity.to_owned(),
             });
         }
         if now >= record.not_after {
-            return Err(DiskError::Expired { path });
+            return Err(ConfigCacheError::Expired { path });
         }
         let version = MeshVersion {
             incarnation: record.incarnation,
             index: record.index,
         };
         // A type that this version does not know is asked for by nobody.
-        let known = |one: Resource| {
-            let kind = TypeUrl::parse(&one.type_url)?;
-            Some((kind, Arc::from(one.name), one.version, one.body))
+        let parse = |resource: Resource| {
+            let kind = TypeUrl::parse(&resource.type_url)?;
+            Some((
+                kind,
+                Arc::from(resource.name),
+                resource.version,
+                resource.body,
+            ))
         };
-        let resources = record.resources.into_iter().filter_map(known).collect();
-        Ok(Some(Saved { version, resources }))
+        let resources = record.resources.into_iter().filter_map(parse).collect();
+        Ok(Some(CachedConfig { version, resources }))
     }
 
     /// The bytes to store.
-    pub(super) fn encode(owner: &Owner, version: MeshVersion, held: &Held) -> Vec<u8> {
+    pub(super) fn encode(
+        owner: &CacheOwner,
+        version: MeshVersion,
+        store: &ResourceStore,
+    ) -> Vec<u8> {
         let mut resources = Vec::new();
         for kind in TypeUrl::ALL {
-            let mut names: Vec<_> = held.of(kind).iter().collect();
+            let mut names: Vec<_> = store.by_type(kind).iter().collect();
             names.sort_by_key(|(name, _)| Arc::clone(name));
-            resources.extend(names.into_iter().map(|(name, one)| Resource {
+            resources.extend(names.into_iter().map(|(name, resource)| Resource {
                 type_url: kind.to_string(),
                 name: name.to_string(),
-                version: one.version.clone(),
-                body: one.body.clone(),
+                version: resource.version.clone(),
+                body: resource.body.clone(),
             }));
         }
         let record = Record {
@@ -155,25 +168,25 @@ impl Disk {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::identity::Stored;
+    use crate::identity::IdentityStore;
     use crate::testing::released_data_directory;
-    use crate::xds::state::State;
+    use crate::xds::state::XdsState;
 
     #[test]
-    fn the_identity_and_configuration_that_the_release_stored_open_whole() {
+    fn loads_the_identity_and_config_stored_by_the_last_release() {
         let directory = released_data_directory();
-        let credentials = Stored::new(directory).load().unwrap().unwrap();
+        let credentials = IdentityStore::new(directory).load().unwrap().unwrap();
         let identity = credentials.identity.clone();
         assert_eq!(&*identity, "spiffe://mesh.test/ns/shop/sa/web");
 
         let while_valid = credentials.not_before;
-        let saved = Disk::new(directory).load(&identity, while_valid);
+        let saved = ConfigCache::new(directory).load(&identity, while_valid);
         let saved = saved.unwrap().unwrap();
         let stored = saved.resources.len();
-        let mut state = State::new(identity, "in/shop/web".into(), "roots/mesh.test".into());
+        let mut state = XdsState::new(identity, "in/shop/web".into(), "roots/mesh.test".into());
         state.restore(saved.version, saved.resources);
         // `restore` skips a resource that it cannot read.
-        let restored = TypeUrl::ALL.map(|kind| state.held().of(kind).len());
+        let restored = TypeUrl::ALL.map(|kind| state.store().by_type(kind).len());
         assert_eq!(restored.iter().sum::<usize>(), stored);
         let snapshot = state.snapshot();
         assert!(snapshot.inbound.is_some());

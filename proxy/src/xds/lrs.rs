@@ -1,10 +1,10 @@
 //! Load reports: tells a controller what was counted, on a connection of its own, so that no stream of resources waits for it.
 
-use super::workload::Workload;
+use super::workload::WorkloadInfo;
 use crate::config::HostPort;
-use crate::control_plane::{Backoff, ConnectError, Controllers, connect};
+use crate::control_plane::{Backoff, ChannelError, Controllers, connect};
 use crate::identity::{Credentials, Identity};
-use crate::metrics::{ClusterCounts, Counts, Loads};
+use crate::metrics::{ClusterCounts, LoadStats, LocalityCounts};
 use crate::snapshot::{Locality, Snapshot};
 use crate::supervise::Tasks;
 use crate::telemetry::describe;
@@ -26,43 +26,43 @@ use xds_api::google::protobuf;
 use xds_api::load_metrics::{ANSWER_SECONDS, SENDS_ALL};
 
 /// Between rounds over all controllers. Nothing is lost meanwhile: what was counted stays until it is reported.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// Reports that wait to be sent: one, and the first.
-const OUTGOING: usize = 2;
+const REQUEST_BUFFER: usize = 2;
 /// From the first request to the answer that says what is asked for.
-const OPEN_LIMIT: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a report to be taken by the connection.
-const SEND_LIMIT: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A controller's wish is honoured between these.
-const INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+const INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// An answer says some names at most.
-const RESPONSE_LIMIT: usize = 4 << 20;
+const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 /// Starts to report. It waits by itself for the first certificate, and until there is something in `told`: nothing is called before, and whoever starts after
 /// the sidecar is not to wait for another connection.
-pub fn report(
+pub fn start_load_reports(
     controllers: Controllers,
-    workload: Workload,
+    workload: WorkloadInfo,
     mut identity: Identity,
-    mut told: watch::Receiver<Arc<Snapshot>>,
-    loads: Loads,
+    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    loads: LoadStats,
     tasks: &Tasks,
 ) {
     let stopping = tasks.stopping();
     let reporting = async move {
-        identity.first().await;
+        identity.wait_for_credentials().await;
         // An error means that the client is gone, and with it the process.
-        told.wait_for(|snapshot| snapshot.index > 0).await.ok();
-        let mut reporter = Reporter {
+        snapshots.wait_for(|snapshot| snapshot.index > 0).await.ok();
+        let mut reporter = LoadReporter {
             controllers,
             workload,
             credentials: identity.credentials(),
             loads,
-            taken: Instant::now(),
+            last_report: Instant::now(),
         };
-        reporter.talk().await;
+        reporter.run().await;
     };
-    tasks.vital("load reports", async move {
+    tasks.spawn_vital("load reports", async move {
         tokio::select! {
             () = stopping.cancelled() => {}
             () = reporting => {}
@@ -72,40 +72,40 @@ pub fn report(
 
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum LrsError {
     #[error(transparent)]
-    Connect(#[from] ConnectError),
+    Connect(#[from] ChannelError),
     #[error("the controller closed the stream: {} ({:?})", .0.message(), .0.code())]
-    Refused(Status),
+    Status(Status),
     #[error("the controller closed the stream")]
     Closed,
     #[error("the controller has not read any load report for {0:?}")]
-    Silence(Duration),
+    Timeout(Duration),
     #[error("certificate renewed; reopening the stream")]
     Renewed,
 }
 
-struct Reporter {
+struct LoadReporter {
     controllers: Controllers,
-    workload: Workload,
+    workload: WorkloadInfo,
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
-    loads: Loads,
+    loads: LoadStats,
     /// When counts were last taken.
-    taken: Instant,
+    last_report: Instant,
 }
 
 /// What a controller asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Asked {
-    every: Duration,
+struct LrsConfig {
+    interval: Duration,
     /// `None`: all.
     clusters: Option<Vec<String>>,
 }
 
-impl Reporter {
+impl LoadReporter {
     /// One stream after the other, for as long as the process lives.
-    async fn talk(&mut self) {
-        let mut backoff = Backoff::new(PAUSE.0, PAUSE.1);
+    async fn run(&mut self) {
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let mut last = None;
         loop {
             for controller in self.controllers.shuffled_after(last.as_ref()).await {
@@ -115,7 +115,7 @@ impl Reporter {
                     break;
                 }
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -125,19 +125,22 @@ impl Reporter {
             return false;
         };
         let mut opened = false;
-        let end = match self.open(controller, &credentials).await {
-            Err(end) => end,
-            Ok((reports, answers, asked)) => {
+        let error = match self.open(controller, &credentials).await {
+            Err(error) => error,
+            Ok((reports, responses, config)) => {
                 opened = true;
-                info!(%controller, every = ?asked.every, "sending load reports");
-                match self.keep_on(&credentials, &reports, answers, asked).await {
+                info!(%controller, every = ?config.interval, "sending load reports");
+                match self
+                    .report_loop(&credentials, &reports, responses, config)
+                    .await
+                {
                     Ok(never) => match never {},
-                    Err(end) => end,
+                    Err(error) => error,
                 }
             }
         };
         // The stream of resources, to the same controllers, says it aloud.
-        debug!(%controller, error = describe(&end), "load reporting stream failed");
+        debug!(%controller, error = describe(&error), "load reporting stream failed");
         opened
     }
 
@@ -149,57 +152,57 @@ impl Reporter {
         (
             mpsc::Sender<LoadStatsRequest>,
             Streaming<LoadStatsResponse>,
-            Asked,
+            LrsConfig,
         ),
-        End,
+        LrsError,
     > {
-        let channel = connect(controller, credentials.controller()).await?;
-        let (reports, outgoing) = mpsc::channel(OUTGOING);
+        let channel = connect(controller, credentials.controller_tls()).await?;
+        let (reports, outgoing) = mpsc::channel(REQUEST_BUFFER);
         let mut node = self.workload.claim(credentials).message();
         node.client_features.push(SENDS_ALL.to_owned());
         let first = LoadStatsRequest {
             node: Some(node),
             cluster_stats: Vec::new(),
         };
-        reports.try_send(first).map_err(|_| End::Closed)?;
+        reports.try_send(first).map_err(|_| LrsError::Closed)?;
         let mut client =
-            LoadReportingServiceClient::new(channel).max_decoding_message_size(RESPONSE_LIMIT);
+            LoadReportingServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
         let opening = async {
-            let answers = client
+            let responses = client
                 .stream_load_stats(ReceiverStream::new(outgoing))
                 .await;
-            let mut answers = answers.map_err(End::Refused)?.into_inner();
-            let first = heard(answers.message().await)?;
-            Ok::<_, End>((answers, first))
+            let mut responses = responses.map_err(LrsError::Status)?.into_inner();
+            let first = expect_response(responses.message().await)?;
+            Ok::<_, LrsError>((responses, first))
         };
-        let opened = timeout(OPEN_LIMIT, opening).await;
-        let (answers, first) = opened.map_err(|_| End::Silence(OPEN_LIMIT))??;
-        Ok((reports, answers, asked(first)))
+        let opened = timeout(OPEN_TIMEOUT, opening).await;
+        let (responses, first) = opened.map_err(|_| LrsError::Timeout(OPEN_TIMEOUT))??;
+        Ok((reports, responses, parse_config(first)))
     }
 
-    async fn keep_on(
+    async fn report_loop(
         &mut self,
         credentials: &Arc<Credentials>,
         reports: &mpsc::Sender<LoadStatsRequest>,
-        mut answers: Streaming<LoadStatsResponse>,
-        mut asked: Asked,
-    ) -> Result<Infallible, End> {
-        let mut due = Instant::now() + asked.every;
+        mut responses: Streaming<LoadStatsResponse>,
+        mut config: LrsConfig,
+    ) -> Result<Infallible, LrsError> {
+        let mut due = Instant::now() + config.interval;
         loop {
             tokio::select! {
-                answer = answers.message() => {
-                    asked = self::asked(heard(answer)?);
-                    due = due.min(Instant::now() + asked.every);
+                response = responses.message() => {
+                    config = self::parse_config(expect_response(response)?);
+                    due = due.min(Instant::now() + config.interval);
                 }
                 () = tokio::time::sleep_until(due) => {
-                    send(reports, self.take(&asked)).await?;
-                    due = Instant::now() + asked.every;
+                    send(reports, self.next_report(&config)).await?;
+                    due = Instant::now() + config.interval;
                 }
                 _ = self.credentials.changed() => {
                     let current = self.credentials.borrow_and_update().clone();
                     // New roots alone need no new stream.
                     if current.is_some_and(|current| current.chain != credentials.chain) {
-                        return Err(End::Renewed);
+                        return Err(LrsError::Renewed);
                     }
                 }
             }
@@ -207,49 +210,53 @@ impl Reporter {
     }
 
     /// The next report. An empty one is sent, too: so it is known that nothing was called.
-    fn take(&mut self, asked: &Asked) -> LoadStatsRequest {
+    fn next_report(&mut self, config: &LrsConfig) -> LoadStatsRequest {
         let now = Instant::now();
-        let covers = now.saturating_duration_since(self.taken);
-        self.taken = now;
-        let wanted = |counts: &ClusterCounts| match &asked.clusters {
+        let elapsed = now.saturating_duration_since(self.last_report);
+        self.last_report = now;
+        let is_requested = |counts: &ClusterCounts| match &config.clusters {
             None => true,
             Some(names) => names.iter().any(|name| **name == *counts.name),
         };
-        let counts = self.loads.take().into_iter().filter(wanted);
+        let counts = self.loads.take().into_iter().filter(is_requested);
         LoadStatsRequest {
             node: None,
-            cluster_stats: counts.map(|one| cluster_stats(one, covers)).collect(),
+            cluster_stats: counts
+                .map(|cluster| cluster_stats(cluster, elapsed))
+                .collect(),
         }
     }
 }
 
-fn asked(answer: LoadStatsResponse) -> Asked {
-    let every = answer.load_reporting_interval.unwrap_or_default();
-    let seconds = u64::try_from(every.seconds).unwrap_or_default();
-    let nanos = u32::try_from(every.nanos).unwrap_or_default();
-    let every = Duration::from_secs(seconds).saturating_add(Duration::from_nanos(nanos.into()));
-    Asked {
-        every: every.clamp(INTERVALS.0, INTERVALS.1),
-        clusters: (!answer.send_all_clusters).then_some(answer.clusters),
+fn parse_config(response: LoadStatsResponse) -> LrsConfig {
+    let interval = response.load_reporting_interval.unwrap_or_default();
+    let seconds = u64::try_from(interval.seconds).unwrap_or_default();
+    let nanos = u32::try_from(interval.nanos).unwrap_or_default();
+    let interval = Duration::from_secs(seconds).saturating_add(Duration::from_nanos(nanos.into()));
+    LrsConfig {
+        interval: interval.clamp(INTERVAL_BOUNDS.0, INTERVAL_BOUNDS.1),
+        clusters: (!response.send_all_clusters).then_some(response.clusters),
     }
 }
 
-fn heard(answer: Result<Option<LoadStatsResponse>, Status>) -> Result<LoadStatsResponse, End> {
-    answer.map_err(End::Refused)?.ok_or(End::Closed)
+fn expect_response(
+    response: Result<Option<LoadStatsResponse>, Status>,
+) -> Result<LoadStatsResponse, LrsError> {
+    response.map_err(LrsError::Status)?.ok_or(LrsError::Closed)
 }
 
 async fn send(
     reports: &mpsc::Sender<LoadStatsRequest>,
     report: LoadStatsRequest,
-) -> Result<(), End> {
-    match timeout(SEND_LIMIT, reports.send(report)).await {
+) -> Result<(), LrsError> {
+    match timeout(SEND_TIMEOUT, reports.send(report)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(End::Closed),
-        Err(_) => Err(End::Silence(SEND_LIMIT)),
+        Ok(Err(_)) => Err(LrsError::Closed),
+        Err(_) => Err(LrsError::Timeout(SEND_TIMEOUT)),
     }
 }
 
-fn cluster_stats(counts: ClusterCounts, covers: Duration) -> ClusterStats {
+fn cluster_stats(counts: ClusterCounts, elapsed: Duration) -> ClusterStats {
     let localities = counts.localities.into_iter();
     ClusterStats {
         cluster_name: counts.name.to_string(),
@@ -259,17 +266,17 @@ fn cluster_stats(counts: ClusterCounts, covers: Duration) -> ClusterStats {
             .collect(),
         total_dropped_requests: counts.dropped,
         load_report_interval: Some(protobuf::Duration {
-            seconds: i64::try_from(covers.as_secs()).unwrap_or(i64::MAX),
-            nanos: i32::try_from(covers.subsec_nanos()).unwrap_or_default(),
+            seconds: i64::try_from(elapsed.as_secs()).unwrap_or(i64::MAX),
+            nanos: i32::try_from(elapsed.subsec_nanos()).unwrap_or_default(),
         }),
     }
 }
 
-fn locality_stats(locality: &Locality, counts: &Counts) -> UpstreamLocalityStats {
+fn locality_stats(locality: &Locality, counts: &LocalityCounts) -> UpstreamLocalityStats {
     let timed = EndpointLoadMetricStats {
         metric_name: ANSWER_SECONDS.to_owned(),
-        num_requests_finished_with_metric: counts.timed,
-        total_metric_value: counts.time.as_secs_f64(),
+        num_requests_finished_with_metric: counts.responses,
+        total_metric_value: counts.response_time.as_secs_f64(),
     };
     UpstreamLocalityStats {
         locality: Some(core::Locality {
@@ -283,8 +290,11 @@ fn locality_stats(locality: &Locality, counts: &Counts) -> UpstreamLocalityStats
         total_issued_requests: counts.issued,
         total_active_connections: counts.open,
         total_new_connections: counts.opened,
-        total_fail_connections: counts.unopened,
-        load_metric_stats: (counts.timed > 0).then_some(timed).into_iter().collect(),
+        total_fail_connections: counts.connect_failures,
+        load_metric_stats: (counts.responses > 0)
+            .then_some(timed)
+            .into_iter()
+            .collect(),
         priority: 0,
     }
 }
@@ -293,27 +303,27 @@ fn locality_stats(locality: &Locality, counts: &Counts) -> UpstreamLocalityStats
 mod tests {
     use super::*;
 
-    fn check(answer: LoadStatsResponse, every: Duration, clusters: Option<&[&str]>) {
+    fn check(response: LoadStatsResponse, interval: Duration, clusters: Option<&[&str]>) {
         let clusters = clusters.map(|names| names.iter().map(ToString::to_string).collect());
-        assert_eq!(asked(answer), Asked { every, clusters });
+        assert_eq!(parse_config(response), LrsConfig { interval, clusters });
     }
 
     #[test]
-    fn a_controllers_wish_is_honoured_within_bounds() {
-        let every = |seconds, nanos| Some(protobuf::Duration { seconds, nanos });
+    fn the_requested_interval_is_clamped() {
+        let interval = |seconds, nanos| Some(protobuf::Duration { seconds, nanos });
         let all = LoadStatsResponse {
             send_all_clusters: true,
-            load_reporting_interval: every(2, 500_000_000),
+            load_reporting_interval: interval(2, 500_000_000),
             ..LoadStatsResponse::default()
         };
         check(all.clone(), Duration::from_millis(2_500), None);
         for (seconds, expected) in [(0, 1), (-5, 1), (i64::MAX, 3600)] {
-            let load_reporting_interval = every(seconds, 0);
-            let answer = LoadStatsResponse {
+            let load_reporting_interval = interval(seconds, 0);
+            let response = LoadStatsResponse {
                 load_reporting_interval,
                 ..all.clone()
             };
-            check(answer, Duration::from_secs(expected), None);
+            check(response, Duration::from_secs(expected), None);
         }
         let some = LoadStatsResponse {
             clusters: vec!["demo/web:80".to_owned()],

@@ -3,8 +3,8 @@
 //! Only what a change concerns is looked at: with two thousand names a look at all of them at each response would take the
 //! proxy's whole time.
 
-use super::state::Held;
-use super::translate::Value;
+use super::state::ResourceStore;
+use super::translate::ResourceValue;
 use crate::snapshot::{Backends, Listener, RouteAction, Routes, Snapshot};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -15,50 +15,50 @@ use xds_api::type_url::TypeUrl;
 pub(super) type Key = (TypeUrl, Arc<str>);
 
 /// What a snapshot is made of.
-pub(super) struct Source<'a> {
-    pub(super) held: &'a Held,
+pub(super) struct SnapshotBuilder<'a> {
+    pub(super) store: &'a ResourceStore,
     /// Clusters and routes that came and could not be used: what reaches them is not complete.
-    pub(super) refused: &'a HashSet<Key>,
+    pub(super) rejected: &'a HashSet<Key>,
     pub(super) version: MeshVersion,
 }
 
 /// Who uses what: listeners use routes and clusters, routes use clusters. Both ways, to find whom a change concerns.
 #[derive(Debug, Default)]
-pub(super) struct Users {
-    used: HashMap<Key, Vec<Key>>,
-    users: HashMap<Key, HashSet<Key>>,
+pub(super) struct DependencyGraph {
+    dependencies: HashMap<Key, Vec<Key>>,
+    dependents: HashMap<Key, HashSet<Key>>,
 }
 
-impl Users {
-    fn set(&mut self, user: &Key, used: Vec<Key>) {
-        for before in self.used.remove(user).unwrap_or_default() {
-            let Some(users) = self.users.get_mut(&before) else {
+impl DependencyGraph {
+    fn set(&mut self, dependent: &Key, used: Vec<Key>) {
+        for old in self.dependencies.remove(dependent).unwrap_or_default() {
+            let Some(dependents) = self.dependents.get_mut(&old) else {
                 continue;
             };
-            users.remove(user);
-            if users.is_empty() {
-                self.users.remove(&before);
+            dependents.remove(dependent);
+            if dependents.is_empty() {
+                self.dependents.remove(&old);
             }
         }
-        for one in &used {
-            let users = self.users.entry(one.clone()).or_default();
-            users.insert(user.clone());
+        for key in &used {
+            let dependents = self.dependents.entry(key.clone()).or_default();
+            dependents.insert(dependent.clone());
         }
         if !used.is_empty() {
-            self.used.insert(user.clone(), used);
+            self.dependencies.insert(dependent.clone(), used);
         }
     }
 
     /// How many resources are used.
     pub(super) fn count(&self) -> usize {
-        self.users.len()
+        self.dependents.len()
     }
 
     /// The listeners among these, and those that reach any of them.
-    fn listeners(&self, changed: &[Key]) -> HashSet<Arc<str>> {
+    fn affected_listeners(&self, changed: &[Key]) -> HashSet<Arc<str>> {
         let mut found = HashSet::new();
-        let mut open: Vec<Key> = changed.to_vec();
-        while let Some((kind, name)) = open.pop() {
+        let mut stack: Vec<Key> = changed.to_vec();
+        while let Some((kind, name)) = stack.pop() {
             if kind == TypeUrl::Listener {
                 found.insert(name);
                 continue;
@@ -67,19 +67,25 @@ impl Users {
                 TypeUrl::Endpoints => TypeUrl::Cluster,
                 other => other,
             };
-            open.extend(self.users.get(&(kind, name)).into_iter().flatten().cloned());
+            stack.extend(
+                self.dependents
+                    .get(&(kind, name))
+                    .into_iter()
+                    .flatten()
+                    .cloned(),
+            );
         }
         found
     }
 }
 
-impl Source<'_> {
+impl SnapshotBuilder<'_> {
     /// The snapshot after `changed` came, went or was refused.
     pub(super) fn snapshot(
         &self,
         previous: &Snapshot,
         changed: &[Key],
-        users: &mut Users,
+        graph: &mut DependencyGraph,
     ) -> Snapshot {
         let mut next = Snapshot {
             incarnation: self.version.incarnation,
@@ -88,39 +94,42 @@ impl Source<'_> {
         };
         for key in changed {
             self.update(&mut next, key);
-            if let Some(Value::Routes(routes)) = self.value(key) {
-                users.set(key, clusters_of(routes).map(cluster).collect());
+            if let Some(ResourceValue::Routes(routes)) = self.value(key) {
+                graph.set(key, clusters_of(routes).map(cluster_key).collect());
             } else if key.0 == TypeUrl::Route {
-                users.set(key, Vec::new());
+                graph.set(key, Vec::new());
             }
         }
-        for name in users.listeners(changed) {
-            self.listener(&mut next, name, users);
+        for name in graph.affected_listeners(changed) {
+            self.update_listener(&mut next, name, graph);
         }
         next
     }
 
-    fn value(&self, (kind, name): &Key) -> Option<&Value> {
-        self.held.of(*kind).get(name).map(|one| &one.value)
+    fn value(&self, (kind, name): &Key) -> Option<&ResourceValue> {
+        self.store
+            .by_type(*kind)
+            .get(name)
+            .map(|resource| &resource.value)
     }
 
     fn update(&self, next: &mut Snapshot, key: &Key) {
         let name = &key.1;
         match (self.value(key), key.0) {
-            (Some(Value::Inbound(value)), _) => next.inbound = Some(Arc::clone(value)),
-            (Some(Value::Host(value)), _) => {
+            (Some(ResourceValue::Inbound(value)), _) => next.inbound = Some(Arc::clone(value)),
+            (Some(ResourceValue::Host(value)), _) => {
                 drop(next.hosts.insert(Arc::clone(name), Arc::clone(value)));
             }
-            (Some(Value::Routes(value)), _) => {
+            (Some(ResourceValue::Routes(value)), _) => {
                 drop(next.routes.insert(Arc::clone(name), Arc::clone(value)));
             }
-            (Some(Value::Cluster(value)), _) => {
+            (Some(ResourceValue::Cluster(value)), _) => {
                 drop(next.clusters.insert(Arc::clone(name), Arc::clone(value)));
             }
-            (Some(Value::Endpoints(value)), _) => {
+            (Some(ResourceValue::Endpoints(value)), _) => {
                 drop(next.endpoints.insert(Arc::clone(name), Arc::clone(value)));
             }
-            (Some(Value::Roots(value)), _) => {
+            (Some(ResourceValue::Roots(value)), _) => {
                 let domain = Arc::clone(&value.trust_domain);
                 drop(next.roots.insert(domain, Arc::clone(value)));
             }
@@ -129,51 +138,52 @@ impl Source<'_> {
             (None, TypeUrl::Cluster) => drop(next.clusters.remove(name)),
             (None, TypeUrl::Endpoints) => drop(next.endpoints.remove(name)),
             // Listeners follow once everything else is in its place; roots are never let go.
-            (Some(Value::Listener(_)), _) | (None, TypeUrl::Secret | TypeUrl::Extension) => {}
+            (Some(ResourceValue::Listener(_)), _)
+            | (None, TypeUrl::Secret | TypeUrl::Extension) => {}
         }
     }
 
     /// A listener whose new form is not complete yet keeps the form that it had. So does one that reaches a cluster which comes only now: its endpoints
     /// may be a while, and the other backends serve.
-    fn listener(&self, next: &mut Snapshot, name: Arc<str>, users: &mut Users) {
+    fn update_listener(&self, next: &mut Snapshot, name: Arc<str>, graph: &mut DependencyGraph) {
         let key = (TypeUrl::Listener, name);
-        let Some(Value::Listener(held)) = self.value(&key) else {
+        let Some(ResourceValue::Listener(latest)) = self.value(&key) else {
             next.listeners.remove(&key.1);
-            return users.set(&key, Vec::new());
+            return graph.set(&key, Vec::new());
         };
         let old = next.listeners.remove(&key.1);
-        let mut used: Vec<Key> = used_by(held).collect();
-        let mut candidates = std::iter::once(Arc::clone(held)).chain(old.clone());
-        let complete = candidates.find(|one| self.complete(one, next));
+        let mut used: Vec<Key> = dependencies_of(latest).collect();
+        let mut candidates = std::iter::once(Arc::clone(latest)).chain(old.clone());
+        let complete = candidates.find(|candidate| self.is_complete(candidate, next));
         let is_routed = |name: &Arc<str>| next.routes.contains_key(name);
-        let kept = old.filter(|old| old.routes.iter().all(is_routed));
-        if let Some(usable) = complete.or(kept) {
-            if !Arc::ptr_eq(&usable, held) {
-                used.extend(used_by(&usable));
+        let fallback = old.filter(|old| old.routes.iter().all(is_routed));
+        if let Some(usable) = complete.or(fallback) {
+            if !Arc::ptr_eq(&usable, latest) {
+                used.extend(dependencies_of(&usable));
             }
             next.listeners.insert(Arc::clone(&key.1), usable);
         }
-        users.set(&key, used);
+        graph.set(&key, used);
     }
 
-    fn complete(&self, listener: &Listener, next: &Snapshot) -> bool {
+    fn is_complete(&self, listener: &Listener, next: &Snapshot) -> bool {
         let routed = match &listener.routes {
             None => true,
             Some(name) => next.routes.get(name).is_some_and(|routes| {
-                clusters_of(routes).all(|cluster| self.reachable(cluster, next))
+                clusters_of(routes).all(|cluster| self.is_resolved(cluster, next))
             }),
         };
-        let mut opaque = listener.opaque_backends().flat_map(names);
-        routed && opaque.all(|cluster| self.reachable(cluster, next))
+        let mut opaque = listener.opaque_backends().flat_map(cluster_names);
+        routed && opaque.all(|cluster| self.is_resolved(cluster, next))
     }
 
     /// A cluster that nobody sent does not exist, which the data path answers by itself: whatever exists comes before the
     /// listeners and routes that name it.
-    fn reachable(&self, cluster: &Arc<str>, next: &Snapshot) -> bool {
-        let refused = |kind| self.refused.contains(&(kind, Arc::clone(cluster)));
+    fn is_resolved(&self, cluster: &Arc<str>, next: &Snapshot) -> bool {
+        let rejected = |kind| self.rejected.contains(&(kind, Arc::clone(cluster)));
         match next.clusters.contains_key(cluster) {
             true => next.endpoints.contains_key(cluster),
-            false => !refused(TypeUrl::Cluster),
+            false => !rejected(TypeUrl::Cluster),
         }
     }
 }
@@ -188,20 +198,23 @@ fn clusters_of(routes: &Routes) -> impl Iterator<Item = &Arc<str>> {
         });
     forwards.flat_map(|forward| {
         let mirrors = forward.mirrors.iter().map(|mirror| &mirror.cluster);
-        names(&forward.backends).chain(mirrors)
+        cluster_names(&forward.backends).chain(mirrors)
     })
 }
 
-fn names(backends: &Backends) -> impl Iterator<Item = &Arc<str>> {
+fn cluster_names(backends: &Backends) -> impl Iterator<Item = &Arc<str>> {
     backends.backends.iter().map(|backend| &backend.cluster)
 }
 
-fn cluster(name: &Arc<str>) -> Key {
+fn cluster_key(name: &Arc<str>) -> Key {
     (TypeUrl::Cluster, Arc::clone(name))
 }
 
-fn used_by(listener: &Listener) -> impl Iterator<Item = Key> {
+fn dependencies_of(listener: &Listener) -> impl Iterator<Item = Key> {
     let routes = listener.routes.iter().cloned();
-    let clusters = listener.opaque_backends().flat_map(names).map(cluster);
+    let clusters = listener
+        .opaque_backends()
+        .flat_map(cluster_names)
+        .map(cluster_key);
     routes.map(|name| (TypeUrl::Route, name)).chain(clusters)
 }

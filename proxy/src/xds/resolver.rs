@@ -1,8 +1,9 @@
 //! How the rest of the proxy asks: what holds now, what a name leads to, and how the control plane is.
 
-use super::subscriptions::{Asked, Names};
+use super::subscriptions::{SubscriptionState, Subscriptions};
 use crate::snapshot::{
-    Directory, Host, InUse, Resolution, ResolveFuture, SettleFuture, Snapshot, Upstreams,
+    DestinationResolver, Host, InUse, Resolution, ResolveFuture, RevalidateFuture, Snapshot,
+    Upstreams,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,12 +13,12 @@ use tokio::time::Instant;
 
 /// How long after the last controller was lost another one is waited for with a doubt. Later every request to a service that is
 /// down would wait in vain.
-const SWITCH_LIMIT: Duration = Duration::from_secs(5);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How the conversation with the control plane stands.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Status {
+pub struct XdsStatus {
     /// The controller that serves us. None: there is no stream.
     pub controller: Option<String>,
     /// That it is cut off from the other controllers, in its words: they may know more than we are told.
@@ -34,7 +35,7 @@ pub struct Status {
 
 /// What is known of a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer<T> {
+pub enum XdsLookup<T> {
     /// It exists.
     Found(T),
     /// The control plane says that it does not.
@@ -45,39 +46,39 @@ pub enum Answer<T> {
 
 /// What is shared between those who ask and the task that talks to the control plane.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct XdsShared {
     pub(super) snapshots: watch::Sender<Arc<Snapshot>>,
-    pub(super) status: watch::Sender<Status>,
-    pub(super) names: Names,
+    pub(super) status: watch::Sender<XdsStatus>,
+    pub(super) subscriptions: Subscriptions,
     /// Wakes the task when names have changed.
-    pub(super) asked: Notify,
+    pub(super) wakeup: Notify,
     /// Counts responses; wakes those who wait for one.
-    pub(super) answers: watch::Sender<u64>,
+    pub(super) responses: watch::Sender<u64>,
     /// When the last response came from a controller that is not cut off from the others, in seconds since the epoch.
-    pub(super) heard: AtomicI64,
+    pub(super) last_response: AtomicI64,
     upstreams: Upstreams,
 }
 
 /// Everything that the control plane tells. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Xds {
-    pub(super) shared: Arc<Shared>,
+pub struct XdsHandle {
+    pub(super) shared: Arc<XdsShared>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
 }
 
-impl Xds {
+impl XdsHandle {
     pub(super) fn new(publish: watch::Sender<Arc<Snapshot>>) -> Self {
         let snapshots = publish.subscribe();
-        let names = Names::default();
+        let subscriptions = Subscriptions::default();
         // There may never be a stream, as without a certificate.
-        names.set_connected(false);
-        let shared = Shared {
+        subscriptions.set_connected(false);
+        let shared = XdsShared {
             snapshots: publish,
             status: watch::Sender::default(),
-            names,
-            asked: Notify::new(),
-            answers: watch::Sender::default(),
-            heard: AtomicI64::default(),
+            subscriptions,
+            wakeup: Notify::new(),
+            responses: watch::Sender::default(),
+            last_response: AtomicI64::default(),
             upstreams: Upstreams::default(),
         };
         Self {
@@ -87,58 +88,58 @@ impl Xds {
     }
 
     /// How the conversation stands, as it changes.
-    pub fn status(&self) -> watch::Receiver<Status> {
+    pub fn status(&self) -> watch::Receiver<XdsStatus> {
         self.shared.status.subscribe()
     }
 
     /// When a controller was heard last that is not cut off from the others, in seconds since the epoch: as old is what is known. 0: not in this life of the process.
-    pub fn heard_at(&self) -> i64 {
-        self.shared.heard.load(Ordering::Relaxed)
+    pub fn last_response_at(&self) -> i64 {
+        self.shared.last_response.load(Ordering::Relaxed)
     }
 
     /// How many on-demand names are held.
-    pub fn names(&self) -> usize {
-        self.shared.names.count()
+    pub fn subscription_count(&self) -> usize {
+        self.shared.subscriptions.count()
     }
 
     /// What DNS answers about `<service>.<namespace>`.
-    pub async fn host(&self, name: &str, deadline: Instant) -> Answer<Arc<Host>> {
+    pub async fn host(&self, name: &str, deadline: Instant) -> XdsLookup<Arc<Host>> {
         let name = format!("host/{name}");
-        self.ask(&name, deadline, |snapshot| {
+        self.lookup(&name, deadline, |snapshot| {
             snapshot.hosts.get(name.as_str()).cloned()
         })
         .await
     }
 
     /// Looks into the snapshot, asks for the name if it is not there, and waits for the answer.
-    async fn ask<T>(
+    async fn lookup<T>(
         &self,
         name: &str,
         deadline: Instant,
         find: impl Fn(&Snapshot) -> Option<T>,
-    ) -> Answer<T> {
+    ) -> XdsLookup<T> {
         // Before the first look, so that no answer can come unseen between look and wait.
-        let mut answers = self.shared.answers.subscribe();
+        let mut responses = self.shared.responses.subscribe();
         loop {
             if let Some(found) = find(&self.snapshots.borrow()) {
-                self.shared.names.touch(name);
-                return Answer::Found(found);
+                self.shared.subscriptions.touch(name);
+                return XdsLookup::Found(found);
             }
-            match self.shared.names.ask(name) {
-                Asked::Now => self.shared.asked.notify_one(),
-                Asked::Before => {}
-                Asked::Missing => return Answer::Missing,
-                Asked::Full => return Answer::Unavailable,
+            match self.shared.subscriptions.subscribe(name) {
+                SubscriptionState::New => self.shared.wakeup.notify_one(),
+                SubscriptionState::Pending => {}
+                SubscriptionState::Missing => return XdsLookup::Missing,
+                SubscriptionState::Full => return XdsLookup::Unavailable,
             }
-            let answer = tokio::time::timeout_at(deadline, answers.changed()).await;
-            if !matches!(answer, Ok(Ok(()))) {
-                return Answer::Unavailable;
+            let changed = tokio::time::timeout_at(deadline, responses.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) {
+                return XdsLookup::Unavailable;
             }
         }
     }
 }
 
-impl Directory for Xds {
+impl DestinationResolver for XdsHandle {
     fn snapshots(&self) -> &watch::Receiver<Arc<Snapshot>> {
         &self.snapshots
     }
@@ -146,37 +147,37 @@ impl Directory for Xds {
     fn resolve<'a>(&'a self, name: &'a str, deadline: Instant) -> ResolveFuture<'a> {
         Box::pin(async move {
             let find = |snapshot: &Snapshot| snapshot.listeners.get(name).cloned();
-            match self.ask(name, deadline, find).await {
-                Answer::Found(listener) => Resolution::Found(listener),
-                Answer::Missing => Resolution::Missing,
-                Answer::Unavailable => Resolution::Unavailable,
+            match self.lookup(name, deadline, find).await {
+                XdsLookup::Found(listener) => Resolution::Found(listener),
+                XdsLookup::Missing => Resolution::Missing,
+                XdsLookup::Unavailable => Resolution::Unavailable,
             }
         })
     }
 
     fn hold(&self, name: &str) -> InUse {
-        self.shared.names.hold(name)
+        self.shared.subscriptions.hold(name)
     }
 
-    fn is_alone(&self) -> bool {
-        let lost = self.shared.names.lost_since();
-        lost.is_some_and(|lost| lost.elapsed() > SWITCH_LIMIT)
+    fn is_disconnected(&self) -> bool {
+        let lost = self.shared.subscriptions.disconnected_since();
+        lost.is_some_and(|lost| lost.elapsed() > FAILOVER_TIMEOUT)
     }
 
-    fn doubt(&self, name: &str) {
-        if self.shared.names.doubt(name, Instant::now()) {
-            self.shared.asked.notify_one();
+    fn revalidate(&self, name: &str) {
+        if self.shared.subscriptions.revalidate(name, Instant::now()) {
+            self.shared.wakeup.notify_one();
         }
     }
 
-    fn settled<'a>(&'a self, name: &'a str, deadline: Instant) -> SettleFuture<'a> {
-        let mut answers = self.shared.answers.subscribe();
+    fn revalidated<'a>(&'a self, name: &'a str, deadline: Instant) -> RevalidateFuture<'a> {
+        let mut responses = self.shared.responses.subscribe();
         Box::pin(async move {
-            let lost = self.shared.names.lost_since();
-            let deadline = lost.map_or(deadline, |lost| deadline.min(lost + SWITCH_LIMIT));
-            while self.shared.names.is_doubted(name) {
-                let answer = tokio::time::timeout_at(deadline, answers.changed()).await;
-                if !matches!(answer, Ok(Ok(()))) {
+            let lost = self.shared.subscriptions.disconnected_since();
+            let deadline = lost.map_or(deadline, |lost| deadline.min(lost + FAILOVER_TIMEOUT));
+            while self.shared.subscriptions.is_revalidating(name) {
+                let changed = tokio::time::timeout_at(deadline, responses.changed()).await;
+                if !matches!(changed, Ok(Ok(()))) {
                     return;
                 }
             }

@@ -1,7 +1,7 @@
 //! What the control plane has told, and the conversation about it. Pure: no clock, no IO.
 
-use super::publish::{Key, Source, Users};
-use super::translate::{Value, translate};
+use super::publish::{DependencyGraph, Key, SnapshotBuilder};
+use super::translate::{ResourceValue, translate};
 use crate::snapshot::Snapshot;
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
@@ -14,24 +14,24 @@ use xds_api::type_url::TypeUrl;
 
 /// One resource: what came, and what it means.
 #[derive(Debug, Clone)]
-pub(super) struct One {
+pub(super) struct StoredResource {
     pub(super) version: String,
     pub(super) body: Bytes,
-    pub(super) value: Value,
+    pub(super) value: ResourceValue,
 }
 
 /// Everything that is held, by type and name.
 #[derive(Debug, Default)]
-pub(super) struct Held {
-    types: [HashMap<Arc<str>, One>; TypeUrl::ALL.len()],
+pub(super) struct ResourceStore {
+    types: [HashMap<Arc<str>, StoredResource>; TypeUrl::ALL.len()],
 }
 
-impl Held {
-    pub(super) fn of(&self, kind: TypeUrl) -> &HashMap<Arc<str>, One> {
+impl ResourceStore {
+    pub(super) fn by_type(&self, kind: TypeUrl) -> &HashMap<Arc<str>, StoredResource> {
         &self.types[kind.index()]
     }
 
-    fn of_mut(&mut self, kind: TypeUrl) -> &mut HashMap<Arc<str>, One> {
+    fn by_type_mut(&mut self, kind: TypeUrl) -> &mut HashMap<Arc<str>, StoredResource> {
         &mut self.types[kind.index()]
     }
 }
@@ -41,22 +41,22 @@ impl Held {
 #[error(
     "the controller is at version {theirs}, behind version {ours} that this proxy has already seen"
 )]
-pub(super) struct Behind {
+pub(super) struct StaleController {
     theirs: MeshVersion,
     ours: MeshVersion,
 }
 
 /// What a response led to.
 #[derive(Debug)]
-pub(super) struct Outcome {
+pub(super) struct ResponseOutcome {
     /// The ACK or NACK.
     pub(super) request: DeltaDiscoveryRequest,
     /// What was wrong. The rest of the response was taken.
-    pub(super) refusal: Option<String>,
+    pub(super) rejection: Option<String>,
     /// Whether a resource has changed, beside the index.
     pub(super) changed: bool,
     /// Whether the own listener came, and all was taken.
-    pub(super) is_own: bool,
+    pub(super) has_inbound: bool,
     /// Listeners that came, whether they are of use or not, and those that do not exist.
     pub(super) found: Vec<Arc<str>>,
     pub(super) missing: Vec<Arc<str>>,
@@ -64,22 +64,22 @@ pub(super) struct Outcome {
 
 /// The client's whole memory.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct XdsState {
     client: Client,
-    held: Held,
-    refused: HashSet<Key>,
-    users: Users,
+    store: ResourceStore,
+    rejected: HashSet<Key>,
+    graph: DependencyGraph,
     /// The newest that was seen.
     version: Option<MeshVersion>,
     /// The newest when the stream began: responses of one stream may cross, a stream must not go back.
-    floor: Option<MeshVersion>,
+    min_version: Option<MeshVersion>,
     identity: Arc<str>,
     /// The name of the workload's own listener.
     inbound: Arc<str>,
     snapshot: Arc<Snapshot>,
 }
 
-impl State {
+impl XdsState {
     /// Subscribed to what every proxy needs: its own listener, the roots, and whatever they reach.
     pub(super) fn new(identity: Arc<str>, inbound: Arc<str>, roots: Arc<str>) -> Self {
         let mut client = Client::new();
@@ -90,11 +90,11 @@ impl State {
         }
         Self {
             client,
-            held: Held::default(),
-            refused: HashSet::new(),
-            users: Users::default(),
+            store: ResourceStore::default(),
+            rejected: HashSet::new(),
+            graph: DependencyGraph::default(),
             version: None,
-            floor: None,
+            min_version: None,
             identity,
             inbound,
             snapshot: Arc::default(),
@@ -112,7 +112,7 @@ impl State {
             if name.starts_with("in/") && name != self.inbound {
                 continue;
             }
-            let Ok(value) = self.read(kind, &name, &body) else {
+            let Ok(value) = self.decode(kind, &name, &body) else {
                 continue;
             };
             if kind == TypeUrl::Listener {
@@ -120,16 +120,16 @@ impl State {
             }
             self.client
                 .restore(kind, Arc::clone(&name), version.clone());
-            let one = One {
+            let resource = StoredResource {
                 version,
                 body,
                 value,
             };
-            self.held.of_mut(kind).insert(name, one);
+            self.store.by_type_mut(kind).insert(name, resource);
         }
         self.version = Some(version);
         let all = TypeUrl::ALL.into_iter().flat_map(|kind| {
-            let names = self.held.of(kind).keys();
+            let names = self.store.by_type(kind).keys();
             names.map(move |name| (kind, Arc::clone(name)))
         });
         self.publish(&all.collect::<Vec<_>>());
@@ -140,8 +140,8 @@ impl State {
         Arc::clone(&self.snapshot)
     }
 
-    pub(super) fn held(&self) -> &Held {
-        &self.held
+    pub(super) fn store(&self) -> &ResourceStore {
+        &self.store
     }
 
     pub(super) fn version(&self) -> Option<MeshVersion> {
@@ -150,7 +150,7 @@ impl State {
 
     /// Begins a stream. The claim's view is filled in here.
     pub(super) fn connect(&mut self, mut claim: Claim) -> Vec<DeltaDiscoveryRequest> {
-        self.floor = self.version;
+        self.min_version = self.version;
         claim.view = self.version;
         self.client.connect(claim.message())
     }
@@ -161,14 +161,14 @@ impl State {
 
     /// About how many routes and clusters are held that nothing uses any more: those that the server has not taken back yet.
     /// A cluster's endpoints go last.
-    pub(super) fn superfluous(&self) -> usize {
-        let held = |kind| self.held.of(kind).len();
-        let clusters = held(TypeUrl::Cluster).max(held(TypeUrl::Endpoints));
-        (held(TypeUrl::Route) + clusters).saturating_sub(self.users.count())
+    pub(super) fn unused_count(&self) -> usize {
+        let count = |kind| self.store.by_type(kind).len();
+        let clusters = count(TypeUrl::Cluster).max(count(TypeUrl::Endpoints));
+        (count(TypeUrl::Route) + clusters).saturating_sub(self.graph.count())
     }
 
     /// Asks for listeners.
-    pub(super) fn want(&mut self, names: &[Arc<str>]) -> Option<DeltaDiscoveryRequest> {
+    pub(super) fn subscribe(&mut self, names: &[Arc<str>]) -> Option<DeltaDiscoveryRequest> {
         if names.is_empty() {
             return None;
         }
@@ -176,46 +176,48 @@ impl State {
     }
 
     /// Asks for the own listener again: what was refused of it would be taken now.
-    pub(super) fn want_own(&mut self) -> Option<DeltaDiscoveryRequest> {
-        self.want(&[Arc::clone(&self.inbound)])
+    pub(super) fn resubscribe_inbound(&mut self) -> Option<DeltaDiscoveryRequest> {
+        self.subscribe(&[Arc::clone(&self.inbound)])
     }
 
     /// Refuses the own listener after all, though it is in force: this goes in place of the acknowledgement.
-    pub(super) fn refuse_own(
+    pub(super) fn reject_inbound(
         &mut self,
-        acknowledgement: DeltaDiscoveryRequest,
+        ack: DeltaDiscoveryRequest,
         reason: String,
     ) -> DeltaDiscoveryRequest {
         let kind = TypeUrl::Listener;
-        self.client
-            .take_back(kind, &self.inbound, acknowledgement, reason)
+        self.client.take_back(kind, &self.inbound, ack, reason)
     }
 
     /// Lets go of listeners.
-    pub(super) fn forget(&mut self, names: &[Arc<str>]) -> Option<DeltaDiscoveryRequest> {
+    pub(super) fn unsubscribe(&mut self, names: &[Arc<str>]) -> Option<DeltaDiscoveryRequest> {
         if names.is_empty() {
             return None;
         }
         for name in names {
-            self.held.of_mut(TypeUrl::Listener).remove(name);
-            self.refused.remove(&(TypeUrl::Listener, Arc::clone(name)));
+            self.store.by_type_mut(TypeUrl::Listener).remove(name);
+            self.rejected.remove(&(TypeUrl::Listener, Arc::clone(name)));
         }
-        let gone = names.iter().cloned();
-        let gone: Vec<_> = gone.map(|name| (TypeUrl::Listener, name)).collect();
-        self.publish(&gone);
+        let removed = names.iter().cloned();
+        let removed: Vec<_> = removed.map(|name| (TypeUrl::Listener, name)).collect();
+        self.publish(&removed);
         self.client.unsubscribe(TypeUrl::Listener, names)
     }
 
     /// Takes a response in, as far as it can be used.
-    pub(super) fn receive(&mut self, response: DeltaDiscoveryResponse) -> Result<Outcome, Behind> {
+    pub(super) fn receive(
+        &mut self,
+        response: DeltaDiscoveryResponse,
+    ) -> Result<ResponseOutcome, StaleController> {
         let received = match self.client.receive(response) {
             Ok(received) => received,
             Err(rejected) => {
-                return Ok(Outcome {
+                return Ok(ResponseOutcome {
                     request: *rejected.request,
-                    refusal: Some(rejected.reason),
+                    rejection: Some(rejected.reason),
                     changed: false,
-                    is_own: false,
+                    has_inbound: false,
                     found: Vec::new(),
                     missing: Vec::new(),
                 });
@@ -225,93 +227,112 @@ impl State {
             Ok(theirs) => self.advance(theirs)?,
             Err(error) => return Ok(self.reject(received, &[], error.to_string())),
         }
-        let came = received.resources.iter().map(|one| &one.name);
-        let touched = came.chain(&received.removed).cloned();
+        let updated = received.resources.iter().map(|resource| &resource.name);
+        let touched = updated.chain(&received.removed).cloned();
         let touched: Vec<Key> = touched.map(|name| (received.kind, name)).collect();
-        let mut taken = Vec::new();
-        let mut problems = Vec::new();
-        for one in &received.resources {
-            match self.take(received.kind, one) {
-                Ok(()) => taken.push(Arc::clone(&one.name)),
-                Err(problem) => problems.push(problem),
+        let mut accepted = Vec::new();
+        let mut errors = Vec::new();
+        for resource in &received.resources {
+            match self.apply(received.kind, resource) {
+                Ok(()) => accepted.push(Arc::clone(&resource.name)),
+                Err(error) => errors.push(error),
             }
         }
         for name in &received.removed {
             self.remove(received.kind, name);
         }
-        let outcome = match problems.is_empty() {
+        let outcome = match errors.is_empty() {
             true => self.accept(received),
-            false => self.reject(received, &taken, problems.join("; ")),
+            false => self.reject(received, &accepted, errors.join("; ")),
         };
         self.publish(&touched);
         Ok(outcome)
     }
 
-    fn advance(&mut self, theirs: MeshVersion) -> Result<(), Behind> {
-        let same_life = |ours: &MeshVersion| ours.incarnation == theirs.incarnation;
-        if let Some(ours) = self.floor.filter(same_life).filter(|ours| theirs < *ours) {
-            return Err(Behind { theirs, ours });
+    fn advance(&mut self, theirs: MeshVersion) -> Result<(), StaleController> {
+        let same_incarnation = |ours: &MeshVersion| ours.incarnation == theirs.incarnation;
+        if let Some(ours) = self
+            .min_version
+            .filter(same_incarnation)
+            .filter(|ours| theirs < *ours)
+        {
+            return Err(StaleController { theirs, ours });
         }
-        let newest = self.version.filter(same_life).map(|ours| ours.max(theirs));
+        let newest = self
+            .version
+            .filter(same_incarnation)
+            .map(|ours| ours.max(theirs));
         self.version = Some(newest.unwrap_or(theirs));
         Ok(())
     }
 
-    fn accept(&mut self, received: Received) -> Outcome {
+    fn accept(&mut self, received: Received) -> ResponseOutcome {
         let changed = !received.resources.is_empty() || !received.removed.is_empty();
         let (found, missing) = listeners(&received);
-        Outcome {
+        ResponseOutcome {
             request: self.client.accept(received),
-            refusal: None,
+            rejection: None,
             changed,
-            is_own: found.contains(&self.inbound),
+            has_inbound: found.contains(&self.inbound),
             found,
             missing,
         }
     }
 
-    fn reject(&mut self, received: Received, taken: &[Arc<str>], reason: String) -> Outcome {
-        let changed = !taken.is_empty() || !received.removed.is_empty();
+    fn reject(
+        &mut self,
+        received: Received,
+        accepted: &[Arc<str>],
+        reason: String,
+    ) -> ResponseOutcome {
+        let changed = !accepted.is_empty() || !received.removed.is_empty();
         let (found, missing) = listeners(&received);
-        Outcome {
-            request: self.client.reject(received, taken, reason.clone()),
-            refusal: Some(reason),
+        ResponseOutcome {
+            request: self.client.reject(received, accepted, reason.clone()),
+            rejection: Some(reason),
             changed,
-            is_own: false,
+            has_inbound: false,
             found,
             missing,
         }
     }
 
-    fn take(&mut self, kind: TypeUrl, arrived: &Arrived) -> Result<(), String> {
+    fn apply(&mut self, kind: TypeUrl, arrived: &Arrived) -> Result<(), String> {
         let Arrived {
             name,
             version,
             body,
         } = arrived;
         let key = (kind, Arc::clone(name));
-        match self.read(kind, name, body) {
+        match self.decode(kind, name, body) {
             Ok(value) => {
-                self.refused.remove(&key);
-                let one = One {
+                self.rejected.remove(&key);
+                let resource = StoredResource {
                     version: version.clone(),
                     body: body.clone(),
                     value,
                 };
-                self.held.of_mut(kind).insert(Arc::clone(name), one);
+                self.store
+                    .by_type_mut(kind)
+                    .insert(Arc::clone(name), resource);
                 Ok(())
             }
-            Err(problem) => {
-                self.refused.insert(key);
-                Err(format!("{} {name:?}: {problem}", kind.short()))
+            Err(error) => {
+                self.rejected.insert(key);
+                Err(format!("{} {name:?}: {error}", kind.short()))
             }
         }
     }
 
-    fn read(&self, kind: TypeUrl, name: &Arc<str>, body: &Bytes) -> Result<Value, String> {
+    fn decode(
+        &self,
+        kind: TypeUrl,
+        name: &Arc<str>,
+        body: &Bytes,
+    ) -> Result<ResourceValue, String> {
         let value = translate(kind, name, body).map_err(|invalid| invalid.to_string())?;
         match &value {
-            Value::Inbound(inbound) if inbound.identity != self.identity => Err(format!(
+            ResourceValue::Inbound(inbound) if inbound.identity != self.identity => Err(format!(
                 "identity: the resource is for {}, but this proxy is {}",
                 inbound.identity, self.identity
             )),
@@ -320,22 +341,22 @@ impl State {
     }
 
     fn remove(&mut self, kind: TypeUrl, name: &Arc<str>) {
-        self.refused.remove(&(kind, Arc::clone(name)));
+        self.rejected.remove(&(kind, Arc::clone(name)));
         // A workload that is withdrawn drains under the policy that it was told last, and nobody stops trusting everybody.
-        let kept = kind == TypeUrl::Secret || name.starts_with("in/");
-        if !kept {
-            self.held.of_mut(kind).remove(name);
+        let retain = kind == TypeUrl::Secret || name.starts_with("in/");
+        if !retain {
+            self.store.by_type_mut(kind).remove(name);
         }
     }
 
     /// Brings the snapshot up to date after these came, went or were refused.
     fn publish(&mut self, touched: &[Key]) {
-        let source = Source {
-            held: &self.held,
-            refused: &self.refused,
+        let source = SnapshotBuilder {
+            store: &self.store,
+            rejected: &self.rejected,
             version: self.version.unwrap_or_default(),
         };
-        let next = source.snapshot(&self.snapshot, touched, &mut self.users);
+        let next = source.snapshot(&self.snapshot, touched, &mut self.graph);
         self.snapshot = Arc::new(next);
     }
 }
@@ -345,6 +366,9 @@ fn listeners(received: &Received) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
     if received.kind != TypeUrl::Listener {
         return (Vec::new(), Vec::new());
     }
-    let came = received.resources.iter().map(|one| Arc::clone(&one.name));
-    (came.collect(), received.removed.clone())
+    let updated = received
+        .resources
+        .iter()
+        .map(|resource| Arc::clone(&resource.name));
+    (updated.collect(), received.removed.clone())
 }

@@ -8,21 +8,21 @@ use tokio::time::Instant;
 
 /// On-demand names that one proxy holds (the dialect's limit). A workload that calls more destinations than this in turn
 /// asks again for those that it has not called for longest.
-pub(super) const LIMIT: usize = 2_048;
+pub(super) const MAX_SUBSCRIPTIONS: usize = 2_048;
 /// So many of them may be of what does not exist. Every address outside the mesh is asked for, too, and every pod's own by whoever calls it so: in weeks that would
 /// be thousands, each a subscription that a controller remembers, and they would drive out what the workload calls once a day.
-const MISSING: usize = 256;
+const MAX_MISSING: usize = 256;
 /// What the control plane has just said again is not doubted: a service whose endpoints are all dead would have it repeat itself
 /// with every request.
-const CERTAIN: Duration = Duration::from_millis(250);
+const REVALIDATE_COOLDOWN: Duration = Duration::from_millis(250);
 
 /// What is known of a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum SubscriptionState {
     /// It was not asked for before; whoever talks to the control plane must be woken.
-    Now,
+    New,
     /// It was asked for and there is no answer yet.
-    Before,
+    Pending,
     /// The control plane said that it does not exist.
     Missing,
     /// There is no room, and nothing is let go while nobody could bring it back.
@@ -31,35 +31,35 @@ pub(super) enum Asked {
 
 /// Whether what was told of a name fits what its callers see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Word {
-    Good,
+enum Freshness {
+    Fresh,
     /// It does not, and was asked for again.
-    Doubted,
+    Revalidating,
     /// It was said again at that time.
-    Repeated(Instant),
+    Revalidated(Instant),
 }
 
 #[derive(Debug)]
 struct Entry {
-    used: u64,
+    last_used: u64,
     /// Shared with whoever has a connection to it.
-    held: InUse,
+    in_use: InUse,
     missing: bool,
-    word: Word,
+    freshness: Freshness,
 }
 
 impl Entry {
     /// Less is let go sooner.
-    fn age(&self) -> (bool, u64) {
-        (Arc::strong_count(&self.held) > 1, self.used)
+    fn eviction_order(&self) -> (bool, u64) {
+        (Arc::strong_count(&self.in_use) > 1, self.last_used)
     }
 
-    fn new(used: u64) -> Self {
+    fn new(last_used: u64) -> Self {
         Self {
-            used,
-            held: InUse::default(),
+            last_used,
+            in_use: InUse::default(),
             missing: false,
-            word: Word::Good,
+            freshness: Freshness::Fresh,
         }
     }
 }
@@ -73,25 +73,25 @@ struct Inner {
     clock: u64,
     connected: bool,
     /// When the last stream ended, or the process began. None: there is one.
-    lost: Option<Instant>,
-    wanted: Vec<Arc<str>>,
-    dropped: Vec<Arc<str>>,
+    disconnected_at: Option<Instant>,
+    added: Vec<Arc<str>>,
+    removed: Vec<Arc<str>>,
 }
 
 /// What is to be asked and what is not any more.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Changes {
-    pub(super) wanted: Vec<Arc<str>>,
-    pub(super) dropped: Vec<Arc<str>>,
+pub(super) struct SubscriptionChanges {
+    pub(super) added: Vec<Arc<str>>,
+    pub(super) removed: Vec<Arc<str>>,
 }
 
 /// The names, shared by whoever asks and the task that talks to the control plane.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct Subscriptions {
     inner: Mutex<Inner>,
 }
 
-impl Names {
+impl Subscriptions {
     fn locked(&self) -> MutexGuard<'_, Inner> {
         self.inner
             .lock()
@@ -102,9 +102,9 @@ impl Names {
     pub(super) fn touch(&self, name: &str) {
         let mut inner = self.locked();
         inner.clock += 1;
-        let used = inner.clock;
+        let last_used = inner.clock;
         if let Some(entry) = inner.entries.get_mut(name) {
-            entry.used = used;
+            entry.last_used = last_used;
         }
     }
 
@@ -112,32 +112,32 @@ impl Names {
     pub(super) fn hold(&self, name: &str) -> InUse {
         let inner = self.locked();
         let entry = inner.entries.get(name);
-        entry.map(|entry| entry.held.clone()).unwrap_or_default()
+        entry.map(|entry| entry.in_use.clone()).unwrap_or_default()
     }
 
     /// Asks for a name, if it was not asked for yet.
-    pub(super) fn ask(&self, name: &str) -> Asked {
+    pub(super) fn subscribe(&self, name: &str) -> SubscriptionState {
         let mut inner = self.locked();
         inner.clock += 1;
-        let used = inner.clock;
+        let last_used = inner.clock;
         if let Some(entry) = inner.entries.get_mut(name) {
-            entry.used = used;
+            entry.last_used = last_used;
             return match entry.missing {
-                true => Asked::Missing,
-                false => Asked::Before,
+                true => SubscriptionState::Missing,
+                false => SubscriptionState::Pending,
             };
         }
-        if inner.entries.len() >= LIMIT && !inner.drop_one() {
-            return Asked::Full;
+        if inner.entries.len() >= MAX_SUBSCRIPTIONS && !inner.evict_one() {
+            return SubscriptionState::Full;
         }
-        inner.insert(name.into(), used);
-        Asked::Now
+        inner.insert(name.into(), last_used);
+        SubscriptionState::New
     }
 
     /// Names that an earlier life of the process held. They are asked for with the first request, not by `changes`.
     pub(super) fn restore(&self, names: impl IntoIterator<Item = Arc<str>>) {
         let mut inner = self.locked();
-        for name in names.into_iter().take(LIMIT) {
+        for name in names.into_iter().take(MAX_SUBSCRIPTIONS) {
             inner.entries.insert(name, Entry::new(0));
         }
     }
@@ -145,66 +145,66 @@ impl Names {
     /// These are held from now on whether they are used or not; those pinned before may go again.
     pub(super) fn pin(&self, names: impl IntoIterator<Item = Arc<str>>) {
         let mut inner = self.locked();
-        inner.pinned = names.into_iter().take(LIMIT).collect();
+        inner.pinned = names.into_iter().take(MAX_SUBSCRIPTIONS).collect();
         let missing = |name: &&Arc<str>| !inner.entries.contains_key(*name);
-        let fresh: Vec<_> = inner.pinned.iter().filter(missing).cloned().collect();
-        for name in fresh {
+        let new_names: Vec<_> = inner.pinned.iter().filter(missing).cloned().collect();
+        for name in new_names {
             inner.clock += 1;
-            let used = inner.clock;
-            inner.insert(name, used);
+            let last_used = inner.clock;
+            inner.insert(name, last_used);
         }
     }
 
     /// Notes what the control plane said of names.
-    pub(super) fn told(&self, names: &[Arc<str>], missing: bool, now: Instant) {
+    pub(super) fn record_response(&self, names: &[Arc<str>], missing: bool, now: Instant) {
         let mut inner = self.locked();
         for name in names {
             if let Some(entry) = inner.entries.get_mut(name) {
                 entry.missing = missing;
-                if entry.word == Word::Doubted {
-                    entry.word = Word::Repeated(now);
+                if entry.freshness == Freshness::Revalidating {
+                    entry.freshness = Freshness::Revalidated(now);
                 }
             }
         }
         if missing && !names.is_empty() {
-            inner.drop_missing();
+            inner.evict_missing();
         }
     }
 
     /// Asks again for a name that is known. Whether whoever talks to the control plane must be woken.
-    pub(super) fn doubt(&self, name: &str, now: Instant) -> bool {
+    pub(super) fn revalidate(&self, name: &str, now: Instant) -> bool {
         let mut inner = self.locked();
         let Some((name, entry)) = inner.entries.get_key_value(name) else {
             return false;
         };
-        let is_certain = match entry.word {
-            Word::Good => false,
-            Word::Doubted => true,
-            Word::Repeated(at) => now < at + CERTAIN,
+        let skip = match entry.freshness {
+            Freshness::Fresh => false,
+            Freshness::Revalidating => true,
+            Freshness::Revalidated(at) => now < at + REVALIDATE_COOLDOWN,
         };
-        if is_certain {
+        if skip {
             return false;
         }
         let name = Arc::clone(name);
         if let Some(entry) = inner.entries.get_mut(&name) {
-            entry.word = Word::Doubted;
+            entry.freshness = Freshness::Revalidating;
         }
-        inner.wanted.push(name);
+        inner.added.push(name);
         true
     }
 
     /// Whether it was asked for again, and nothing was said yet.
-    pub(super) fn is_doubted(&self, name: &str) -> bool {
+    pub(super) fn is_revalidating(&self, name: &str) -> bool {
         let inner = self.locked();
         let entry = inner.entries.get(name);
-        entry.is_some_and(|entry| entry.word == Word::Doubted)
+        entry.is_some_and(|entry| entry.freshness == Freshness::Revalidating)
     }
 
     /// Whether any is.
-    pub(super) fn are_doubted(&self) -> bool {
+    pub(super) fn any_revalidating(&self) -> bool {
         let inner = self.locked();
         let mut entries = inner.entries.values();
-        entries.any(|entry| entry.word == Word::Doubted)
+        entries.any(|entry| entry.freshness == Freshness::Revalidating)
     }
 
     /// Notes that there is a stream, which is asked whatever the last one owed, or that there is none.
@@ -212,31 +212,35 @@ impl Names {
         let mut inner = self.locked();
         inner.connected = connected;
         if !connected {
-            inner.lost.get_or_insert_with(Instant::now);
+            inner.disconnected_at.get_or_insert_with(Instant::now);
         } else {
-            inner.lost = None;
-            let doubted = |(_, entry): &(&Arc<str>, &Entry)| entry.word == Word::Doubted;
-            let doubted = inner.entries.iter().filter(doubted);
-            let doubted: Vec<_> = doubted.map(|(name, _)| Arc::clone(name)).collect();
-            inner.wanted.extend(doubted);
+            inner.disconnected_at = None;
+            let stale =
+                |(_, entry): &(&Arc<str>, &Entry)| entry.freshness == Freshness::Revalidating;
+            let stale = inner.entries.iter().filter(stale);
+            let stale: Vec<_> = stale.map(|(name, _)| Arc::clone(name)).collect();
+            inner.added.extend(stale);
         }
     }
 
     /// Since when there has been no stream. None: there is one.
-    pub(super) fn lost_since(&self) -> Option<Instant> {
-        self.locked().lost
+    pub(super) fn disconnected_since(&self) -> Option<Instant> {
+        self.locked().disconnected_at
     }
 
     /// What has changed since the last call.
-    pub(super) fn changes(&self) -> Changes {
+    pub(super) fn take_changes(&self) -> SubscriptionChanges {
         let mut inner = self.locked();
-        let wanted = std::mem::take(&mut inner.wanted);
-        let dropped = std::mem::take(&mut inner.dropped);
+        let added = std::mem::take(&mut inner.added);
+        let removed = std::mem::take(&mut inner.removed);
         // A name may have gone and come back meanwhile, or come and gone.
-        let held = |name: &Arc<str>| inner.entries.contains_key(name);
-        Changes {
-            wanted: wanted.into_iter().filter(held).collect(),
-            dropped: dropped.into_iter().filter(|name| !held(name)).collect(),
+        let is_subscribed = |name: &Arc<str>| inner.entries.contains_key(name);
+        SubscriptionChanges {
+            added: added.into_iter().filter(is_subscribed).collect(),
+            removed: removed
+                .into_iter()
+                .filter(|name| !is_subscribed(name))
+                .collect(),
         }
     }
 
@@ -247,42 +251,42 @@ impl Names {
 }
 
 impl Inner {
-    fn insert(&mut self, name: Arc<str>, used: u64) {
-        self.entries.insert(name.clone(), Entry::new(used));
-        self.wanted.push(name);
+    fn insert(&mut self, name: Arc<str>, last_used: u64) {
+        self.entries.insert(name.clone(), Entry::new(last_used));
+        self.added.push(name);
     }
 
     /// Lets go of the least recently used name, of those that nobody has a connection to, if there are any. A walk over all of
     /// them, and only beyond the limit.
-    fn drop_one(&mut self) -> bool {
+    fn evict_one(&mut self) -> bool {
         if !self.connected {
             return false;
         }
-        let loose = self
+        let unpinned = self
             .entries
             .iter()
             .filter(|(name, _)| !self.pinned.contains(*name));
-        let Some(oldest) = loose.min_by_key(|(_, entry)| entry.age()) else {
+        let Some(oldest) = unpinned.min_by_key(|(_, entry)| entry.eviction_order()) else {
             return false;
         };
         let name = Arc::clone(oldest.0);
         self.entries.remove(&name);
-        self.dropped.push(name);
+        self.removed.push(name);
         true
     }
 
     /// Lets go of what does not exist and was not used for longest, where that is too much.
-    fn drop_missing(&mut self) {
+    fn evict_missing(&mut self) {
         let missing = self.entries.iter().filter(|(_, entry)| entry.missing);
         let mut missing: Vec<_> = missing
             .filter(|(name, _)| !self.pinned.contains(*name))
-            .map(|(name, entry)| (entry.age(), Arc::clone(name)))
+            .map(|(name, entry)| (entry.eviction_order(), Arc::clone(name)))
             .collect();
-        let surplus = missing.len().saturating_sub(MISSING);
+        let surplus = missing.len().saturating_sub(MAX_MISSING);
         missing.sort_unstable();
         for (_, name) in missing.into_iter().take(surplus) {
             self.entries.remove(&name);
-            self.dropped.push(name);
+            self.removed.push(name);
         }
     }
 }
@@ -291,109 +295,112 @@ impl Inner {
 mod tests {
     use super::*;
 
-    fn full() -> Names {
-        let names = Names::default();
+    fn full() -> Subscriptions {
+        let names = Subscriptions::default();
         names.set_connected(true);
-        for number in 0..LIMIT {
-            assert_eq!(names.ask(&format!("out/{number}")), Asked::Now);
+        for number in 0..MAX_SUBSCRIPTIONS {
+            assert_eq!(
+                names.subscribe(&format!("out/{number}")),
+                SubscriptionState::New
+            );
         }
-        assert_eq!(names.changes().wanted.len(), LIMIT);
+        assert_eq!(names.take_changes().added.len(), MAX_SUBSCRIPTIONS);
         names
     }
 
     #[test]
-    fn the_least_recently_used_name_goes_first() {
+    fn evicts_the_least_recently_used_name() {
         let names = full();
         names.touch("out/0");
-        assert_eq!(names.ask("out/new"), Asked::Now);
-        let changes = Changes {
-            wanted: vec!["out/new".into()],
-            dropped: vec!["out/1".into()],
+        assert_eq!(names.subscribe("out/new"), SubscriptionState::New);
+        let changes = SubscriptionChanges {
+            added: vec!["out/new".into()],
+            removed: vec!["out/1".into()],
         };
-        assert_eq!(names.changes(), changes);
-        assert_eq!(names.ask("out/0"), Asked::Before);
-        assert_eq!(names.count(), LIMIT);
+        assert_eq!(names.take_changes(), changes);
+        assert_eq!(names.subscribe("out/0"), SubscriptionState::Pending);
+        assert_eq!(names.count(), MAX_SUBSCRIPTIONS);
     }
 
     #[test]
-    fn what_has_a_connection_goes_last() {
+    fn a_name_with_a_connection_is_evicted_last() {
         let names = full();
         let held = names.hold("out/0");
-        assert_eq!(names.ask("out/new"), Asked::Now);
-        assert_eq!(names.changes().dropped, ["out/1".into()]);
+        assert_eq!(names.subscribe("out/new"), SubscriptionState::New);
+        assert_eq!(names.take_changes().removed, ["out/1".into()]);
         drop(held);
-        assert_eq!(names.ask("out/newer"), Asked::Now);
-        assert_eq!(names.changes().dropped, ["out/0".into()]);
+        assert_eq!(names.subscribe("out/newer"), SubscriptionState::New);
+        assert_eq!(names.take_changes().removed, ["out/0".into()]);
     }
 
     #[test]
-    fn of_what_does_not_exist_only_the_latest_is_kept() {
-        let names = Names::default();
-        names.ask("out/here");
-        for number in 0..=MISSING {
+    fn only_the_most_recent_missing_names_are_retained() {
+        let names = Subscriptions::default();
+        names.subscribe("out/here");
+        for number in 0..=MAX_MISSING {
             let name: Arc<str> = format!("out/{number}").into();
-            assert_eq!(names.ask(&name), Asked::Now);
-            names.told(&[name], true, Instant::now());
+            assert_eq!(names.subscribe(&name), SubscriptionState::New);
+            names.record_response(&[name], true, Instant::now());
         }
-        assert_eq!(names.changes().dropped, ["out/0".into()]);
-        assert_eq!(names.ask("out/1"), Asked::Missing);
-        assert_eq!(names.count(), MISSING + 1);
+        assert_eq!(names.take_changes().removed, ["out/0".into()]);
+        assert_eq!(names.subscribe("out/1"), SubscriptionState::Missing);
+        assert_eq!(names.count(), MAX_MISSING + 1);
     }
 
     #[test]
-    fn nothing_is_let_go_while_disconnected() {
+    fn nothing_is_evicted_while_disconnected() {
         let names = full();
         names.set_connected(false);
-        assert_eq!(names.ask("out/new"), Asked::Full);
-        assert_eq!(names.ask("out/0"), Asked::Before);
-        assert_eq!(names.changes(), Changes::default());
+        assert_eq!(names.subscribe("out/new"), SubscriptionState::Full);
+        assert_eq!(names.subscribe("out/0"), SubscriptionState::Pending);
+        assert_eq!(names.take_changes(), SubscriptionChanges::default());
     }
 
     #[test]
-    fn pinned_names_are_never_let_go() {
+    fn pinned_names_are_never_evicted() {
         let names = full();
         names.pin(["out/0".into()]);
-        assert_eq!(names.ask("out/new"), Asked::Now);
-        assert_eq!(names.changes().dropped, ["out/1".into()]);
+        assert_eq!(names.subscribe("out/new"), SubscriptionState::New);
+        assert_eq!(names.take_changes().removed, ["out/1".into()]);
     }
 
     #[test]
-    fn a_name_that_came_back_before_it_was_reported_is_not_dropped() {
+    fn a_name_that_is_evicted_and_added_again_stays_subscribed() {
         let names = full();
-        names.ask("out/new");
-        names.ask("out/0");
-        let changes = names.changes();
-        assert_eq!(changes.dropped, ["out/1".into()]);
-        assert!(changes.wanted.contains(&"out/0".into()));
+        names.subscribe("out/new");
+        names.subscribe("out/0");
+        let changes = names.take_changes();
+        assert_eq!(changes.removed, ["out/1".into()]);
+        assert!(changes.added.contains(&"out/0".into()));
     }
 
     #[test]
-    fn what_is_doubted_is_asked_for_again_until_it_is_said_again() {
-        let (names, now) = (Names::default(), Instant::now());
-        assert!(!names.doubt("out/a", now), "nobody knows it");
-        names.ask("out/a");
-        names.told(&["out/a".into()], false, now);
-        names.changes();
-        assert!(names.doubt("out/a", now));
-        assert!(!names.doubt("out/a", now), "it was asked for already");
-        assert_eq!(names.changes().wanted, ["out/a".into()]);
+    fn a_revalidation_stays_pending_until_the_response() {
+        let (names, now) = (Subscriptions::default(), Instant::now());
+        assert!(!names.revalidate("out/a", now), "nobody knows it");
+        names.subscribe("out/a");
+        names.record_response(&["out/a".into()], false, now);
+        names.take_changes();
+        assert!(names.revalidate("out/a", now));
+        assert!(!names.revalidate("out/a", now), "it was asked for already");
+        assert_eq!(names.take_changes().added, ["out/a".into()]);
         names.set_connected(false);
         names.set_connected(true);
-        assert_eq!(names.changes().wanted, ["out/a".into()], "a new stream");
-        assert!(names.is_doubted("out/a") && names.are_doubted());
-        names.told(&["out/a".into()], false, now);
-        assert!(!names.is_doubted("out/a") && !names.are_doubted());
-        assert!(!names.doubt("out/a", now), "it was said just now");
-        assert!(names.doubt("out/a", now + CERTAIN));
+        assert_eq!(names.take_changes().added, ["out/a".into()], "a new stream");
+        assert!(names.is_revalidating("out/a") && names.any_revalidating());
+        names.record_response(&["out/a".into()], false, now);
+        assert!(!names.is_revalidating("out/a") && !names.any_revalidating());
+        assert!(!names.revalidate("out/a", now), "it was said just now");
+        assert!(names.revalidate("out/a", now + REVALIDATE_COOLDOWN));
     }
 
     #[test]
-    fn what_the_control_plane_says_of_a_name_is_remembered() {
-        let (names, now) = (Names::default(), Instant::now());
-        assert_eq!(names.ask("out/a"), Asked::Now);
-        names.told(&["out/a".into()], true, now);
-        assert_eq!(names.ask("out/a"), Asked::Missing);
-        names.told(&["out/a".into()], false, now);
-        assert_eq!(names.ask("out/a"), Asked::Before);
+    fn remembers_whether_a_name_exists() {
+        let (names, now) = (Subscriptions::default(), Instant::now());
+        assert_eq!(names.subscribe("out/a"), SubscriptionState::New);
+        names.record_response(&["out/a".into()], true, now);
+        assert_eq!(names.subscribe("out/a"), SubscriptionState::Missing);
+        names.record_response(&["out/a".into()], false, now);
+        assert_eq!(names.subscribe("out/a"), SubscriptionState::Pending);
     }
 }

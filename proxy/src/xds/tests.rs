@@ -5,15 +5,17 @@ mod messages;
 
 pub(crate) use messages::*;
 
-use super::client::ANSWER_LIMIT;
+use super::client::RESPONSE_TIMEOUT;
 use super::persist::SAVE_DELAY;
-use super::{Answer, Settings, Workload, Xds, start};
+use super::{WorkloadInfo, XdsHandle, XdsLookup, XdsSettings, start};
 use crate::control_plane::Controllers;
-use crate::fakes::{Authority, Controller, TRUST_DOMAIN, eventually, front, front_on, spiffe};
-use crate::identity::{self, Identity, Stored};
-use crate::snapshot::{Directory, Resolution, Snapshot};
+use crate::fakes::{
+    FakeController, TRUST_DOMAIN, TestCa, eventually, spiffe, tls_front, tls_front_on,
+};
+use crate::identity::{self, Identity, IdentityStore};
+use crate::snapshot::{DestinationResolver, Resolution, Snapshot};
 use crate::supervise::{Tasks, tasks};
-use crate::testing::Log;
+use crate::testing::LogCapture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -28,41 +30,43 @@ const OUT: &str = "out/240.0.0.1:80";
 const PORT: &str = "shop/api:80";
 
 /// A control plane, a certificate and a data directory that outlive proxies.
-pub(crate) struct World {
+pub(crate) struct Fixture {
     pub(crate) server: FakeServer,
-    front: Controller,
-    authority: Authority,
+    front: FakeController,
+    authority: TestCa,
     directory: tempfile::TempDir,
 }
 
 /// One life of a proxy.
-pub(crate) struct Life {
-    pub(crate) xds: Xds,
+pub(crate) struct ProxyRun {
+    pub(crate) xds: XdsHandle,
     pub(crate) identity: Identity,
     tasks: Tasks,
 }
 
-impl World {
+impl Fixture {
     pub(crate) async fn new() -> Self {
-        let authority = Authority::new();
+        let authority = TestCa::new();
         let directory = tempfile::tempdir().unwrap();
         let credentials = authority.credentials(&spiffe("shop", "web"));
-        Stored::new(directory.path()).save(&credentials).unwrap();
+        IdentityStore::new(directory.path())
+            .save(&credentials)
+            .unwrap();
         let server = FakeServer::start().await.unwrap();
-        let front = front(authority.controller(), server.address()).await;
-        let world = Self {
+        let front = tls_front(authority.controller(), server.address()).await;
+        let fixture = Self {
             server,
             front,
             authority,
             directory,
         };
         let inbound = inbound(&spiffe("shop", "web"), Vec::new());
-        world.server.set("in/shop/web-1", &inbound);
-        world
+        fixture.server.set("in/shop/web-1", &inbound);
+        fixture
     }
 
     /// A service whose closure is complete.
-    pub(crate) fn service(&self) {
+    pub(crate) fn add_service(&self) {
         self.server.set(PORT, &cluster(PORT));
         self.server.set(PORT, &endpoints(PORT, &["10.0.0.1:8080"]));
         self.server.set(OUT, &http_listener(OUT, PORT));
@@ -74,9 +78,9 @@ impl World {
     }
 
     fn identity(&self, snapshots: watch::Receiver<Arc<Snapshot>>, tasks: &Tasks) -> Identity {
-        let settings = identity::Settings {
+        let settings = identity::IdentitySettings {
             controllers: self.controllers(),
-            joining: crate::identity::Joining::Once(None),
+            join_method: crate::identity::JoinMethod::Token(None),
             trust_domain: Some(TRUST_DOMAIN.into()),
             namespace: "shop".into(),
             service_account: None,
@@ -86,7 +90,7 @@ impl World {
         identity::start(settings, snapshots, tasks).unwrap()
     }
 
-    pub(crate) fn start(&self) -> Life {
+    pub(crate) fn start(&self) -> ProxyRun {
         self.start_as(|snapshots, tasks| self.identity(snapshots, tasks))
     }
 
@@ -94,12 +98,12 @@ impl World {
     fn start_as(
         &self,
         identity: impl FnOnce(watch::Receiver<Arc<Snapshot>>, &Tasks) -> Identity,
-    ) -> Life {
+    ) -> ProxyRun {
         let (tasks, _) = tasks();
         let (publish, snapshots) = watch::channel(Arc::new(Snapshot::default()));
-        let settings = Settings {
+        let settings = XdsSettings {
             controllers: self.controllers(),
-            workload: Workload {
+            workload: WorkloadInfo {
                 namespace: "shop".into(),
                 name: "web-1".into(),
                 locality: "eu/a".into(),
@@ -108,7 +112,7 @@ impl World {
         };
         let identity = identity(snapshots, &tasks);
         let xds = start(settings, identity.clone(), publish, &tasks);
-        Life {
+        ProxyRun {
             xds,
             identity,
             tasks,
@@ -116,8 +120,8 @@ impl World {
     }
 
     /// Waits until what is on disk has this many bytes or more than it had, and is quiet.
-    async fn stored(&self, index: u64) {
-        let disk = super::disk::Disk::new(self.directory.path());
+    async fn wait_stored(&self, index: u64) {
+        let disk = super::disk::ConfigCache::new(self.directory.path());
         let loaded = || {
             let saved = disk.load(&spiffe("shop", "web"), 0).ok()??;
             (saved.version.index >= index).then_some(())
@@ -125,55 +129,58 @@ impl World {
         eventually("the configuration on disk", loaded).await;
     }
 
-    fn refusal(&self) -> Option<String> {
+    fn first_nack(&self) -> Option<String> {
         let verdicts = self.server.verdicts();
-        let refusal = |(_, verdict): &(TypeUrl, Verdict)| match verdict {
+        let nack = |(_, verdict): &(TypeUrl, Verdict)| match verdict {
             Verdict::Rejected(text) => Some(text.clone()),
             Verdict::Accepted => None,
         };
-        verdicts.borrow().iter().find_map(refusal)
+        verdicts.borrow().iter().find_map(nack)
     }
 }
 
-impl Life {
+impl ProxyRun {
     /// Calls the world's service, so that all of it is known.
-    pub(crate) async fn call(&self) {
+    pub(crate) async fn warm_up(&self) {
         assert!(matches!(
-            self.resolve(OUT, SOON).await,
+            self.resolve(OUT, LONG_TIMEOUT).await,
             Resolution::Found(_)
         ));
-        self.until("the policy", |now| now.inbound.is_some()).await;
+        self.until("the policy", |snapshot| snapshot.inbound.is_some())
+            .await;
     }
 
     /// Waits for a snapshot that passes.
-    async fn until(&self, what: &str, passes: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
+    async fn until(&self, what: &str, predicate: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
         let mut snapshots = self.xds.snapshots().clone();
-        let found = snapshots.wait_for(|snapshot| passes(snapshot));
+        let found = snapshots.wait_for(|snapshot| predicate(snapshot));
         let found = tokio::time::timeout(Duration::from_secs(10), found).await;
         let found = found.unwrap_or_else(|_| panic!("{what}: not in ten seconds"));
         Arc::clone(&found.unwrap())
     }
 
-    async fn resolve(&self, name: &str, limit: Duration) -> Resolution {
-        self.xds.resolve(name, Instant::now() + limit).await
+    async fn resolve(&self, name: &str, timeout: Duration) -> Resolution {
+        self.xds.resolve(name, Instant::now() + timeout).await
     }
 }
 
-const SOON: Duration = Duration::from_secs(10);
-pub(crate) const MOMENT: Duration = Duration::from_millis(100);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[tokio::test]
-async fn nothing_is_known_before_the_first_answer_and_then_the_inbound_policy_is() {
-    let world = World::new().await;
-    let life = world.start();
-    assert!(life.xds.current().inbound.is_none());
-    let snapshot = life.until("the policy", |now| now.inbound.is_some()).await;
-    let version = world.server.version();
+async fn the_inbound_policy_arrives_with_the_first_response() {
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
+    assert!(proxy.xds.current().inbound.is_none());
+    let snapshot = proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    let version = fixture.server.version();
     assert_eq!(
         (snapshot.incarnation, snapshot.index),
         (version.incarnation, version.index)
     );
-    let first = &world.server.requests()[0];
+    let first = &fixture.server.requests()[0];
     assert_eq!(first.type_url, TypeUrl::Listener.as_str());
     let node = first.node.as_ref().unwrap();
     assert_eq!(
@@ -183,81 +190,99 @@ async fn nothing_is_known_before_the_first_answer_and_then_the_inbound_policy_is
 }
 
 #[tokio::test]
-async fn without_a_certificate_there_is_nobody_to_ask() {
-    let world = World::new().await;
+async fn the_client_is_disconnected_without_a_certificate() {
+    let fixture = Fixture::new().await;
     let (_none, credentials) = watch::channel(None);
-    let life = world.start_as(|_, _| Identity::for_test(credentials));
-    assert!(life.xds.shared.names.lost_since().is_some());
+    let proxy = fixture.start_as(|_, _| Identity::for_test(credentials));
+    assert!(
+        proxy
+            .xds
+            .shared
+            .subscriptions
+            .disconnected_since()
+            .is_some()
+    );
 }
 
 #[tokio::test]
-async fn a_name_is_found_with_all_that_it_reaches() {
-    let world = World::new().await;
-    world.service();
-    let life = world.start();
-    let Resolution::Found(listener) = life.resolve(OUT, SOON).await else {
+async fn a_name_resolves_with_all_its_dependencies() {
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
+    let Resolution::Found(listener) = proxy.resolve(OUT, LONG_TIMEOUT).await else {
         panic!("not found");
     };
     assert_eq!(listener.routes.as_deref(), Some(PORT));
-    let snapshot = life.xds.current();
+    let snapshot = proxy.xds.current();
     assert_eq!(snapshot.endpoints[PORT].endpoints.len(), 1);
     assert!(snapshot.clusters.contains_key(PORT) && snapshot.routes.contains_key(PORT));
 }
 
 #[tokio::test]
-async fn a_missing_name_is_told_so_and_found_once_it_exists() {
-    let world = World::new().await;
-    let life = world.start();
-    assert!(matches!(life.resolve(OUT, SOON).await, Resolution::Missing));
+async fn a_missing_name_resolves_once_it_exists() {
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
     assert!(matches!(
-        life.resolve(OUT, MOMENT).await,
+        proxy.resolve(OUT, LONG_TIMEOUT).await,
         Resolution::Missing
     ));
-    world.service();
-    life.until("the listener", |now| now.listeners.contains_key(OUT))
+    assert!(matches!(
+        proxy.resolve(OUT, SHORT_TIMEOUT).await,
+        Resolution::Missing
+    ));
+    fixture.add_service();
+    proxy
+        .until("the listener", |snapshot| {
+            snapshot.listeners.contains_key(OUT)
+        })
         .await;
     assert!(matches!(
-        life.resolve(OUT, MOMENT).await,
+        proxy.resolve(OUT, SHORT_TIMEOUT).await,
         Resolution::Found(_)
     ));
 }
 
 #[tokio::test]
-async fn a_listener_is_not_usable_before_its_closure_is_complete() {
-    let world = World::new().await;
-    world.server.set(PORT, &cluster(PORT));
-    world.server.set(OUT, &http_listener(OUT, PORT));
-    world.server.set(PORT, &routes(PORT, PORT));
-    let life = world.start();
-    life.until("the cluster", |now| now.clusters.contains_key(PORT))
+async fn a_listener_is_unusable_until_its_dependencies_arrive() {
+    let fixture = Fixture::new().await;
+    fixture.server.set(PORT, &cluster(PORT));
+    fixture.server.set(OUT, &http_listener(OUT, PORT));
+    fixture.server.set(PORT, &routes(PORT, PORT));
+    let proxy = fixture.start();
+    proxy
+        .until("the cluster", |snapshot| {
+            snapshot.clusters.contains_key(PORT)
+        })
         .await;
     assert!(matches!(
-        life.resolve(OUT, MOMENT).await,
+        proxy.resolve(OUT, SHORT_TIMEOUT).await,
         Resolution::Unavailable
     ));
-    world.server.set(PORT, &endpoints(PORT, &["10.0.0.1:8080"]));
+    fixture
+        .server
+        .set(PORT, &endpoints(PORT, &["10.0.0.1:8080"]));
     assert!(matches!(
-        life.resolve(OUT, SOON).await,
+        proxy.resolve(OUT, LONG_TIMEOUT).await,
         Resolution::Found(_)
     ));
 }
 
 #[tokio::test]
-async fn the_log_says_once_why_a_controller_is_not_reached() {
-    let log = Log::new(Level::DEBUG);
-    let world = World::new().await;
-    world.service();
-    let life = world.start();
-    life.call().await;
-    world.front.stop().await;
+async fn an_unreachable_controller_is_logged_once() {
+    let log = LogCapture::new(Level::DEBUG);
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    fixture.front.stop().await;
     let warnings = eventually("five tries", || {
         let text = log.text();
-        let tries = text
+        let attempts = text
             .lines()
             .filter(|line| line.contains("xDS stream to controller failed"));
-        let tries: Vec<&str> = tries.collect();
-        let warnings = tries.iter().filter(|line| line.contains(" WARN "));
-        (tries.len() >= 5).then(|| warnings.count())
+        let attempts: Vec<&str> = attempts.collect();
+        let warnings = attempts.iter().filter(|line| line.contains(" WARN "));
+        (attempts.len() >= 5).then(|| warnings.count())
     });
     assert_eq!(
         warnings.await,
@@ -267,85 +292,99 @@ async fn the_log_says_once_why_a_controller_is_not_reached() {
 }
 
 #[tokio::test]
-async fn a_listener_keeps_its_old_form_while_the_new_one_is_not_complete() {
-    let world = World::new().await;
-    world.service();
-    let life = world.start();
+async fn a_listener_keeps_its_old_version_until_the_new_one_is_complete() {
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
     assert!(matches!(
-        life.resolve(OUT, SOON).await,
+        proxy.resolve(OUT, LONG_TIMEOUT).await,
         Resolution::Found(_)
     ));
-    world.server.set(OUT, &http_listener(OUT, "shop/other:80"));
-    let index = world.server.version().index;
-    let snapshot = life.until("the change", |now| now.index >= index).await;
+    fixture
+        .server
+        .set(OUT, &http_listener(OUT, "shop/other:80"));
+    let index = fixture.server.version().index;
+    let snapshot = proxy
+        .until("the change", |snapshot| snapshot.index >= index)
+        .await;
     assert_eq!(snapshot.listeners[OUT].routes.as_deref(), Some(PORT));
-    world
+    fixture
         .server
         .set("shop/other:80", &routes("shop/other:80", PORT));
-    let moved = |now: &Snapshot| now.listeners[OUT].routes.as_deref() == Some("shop/other:80");
-    life.until("the new form", moved).await;
+    let moved =
+        |snapshot: &Snapshot| snapshot.listeners[OUT].routes.as_deref() == Some("shop/other:80");
+    proxy.until("the new form", moved).await;
 }
 
 #[tokio::test]
-async fn a_listener_stays_while_a_cluster_that_its_routes_name_is_made() {
-    let world = World::new().await;
-    let made = "shop/made:80";
-    world.service();
-    world.server.set(PORT, &routes(PORT, made));
-    let life = world.start();
-    life.call().await;
-    world.server.set(made, &cluster(made));
-    let snapshot = life.until("the cluster", |now| now.clusters.contains_key(made));
+async fn a_listener_stays_usable_while_its_cluster_is_created() {
+    let fixture = Fixture::new().await;
+    let new_cluster = "shop/made:80";
+    fixture.add_service();
+    fixture.server.set(PORT, &routes(PORT, new_cluster));
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    fixture.server.set(new_cluster, &cluster(new_cluster));
+    let snapshot = proxy.until("the cluster", |snapshot| {
+        snapshot.clusters.contains_key(new_cluster)
+    });
     assert!(snapshot.await.listeners.contains_key(OUT));
 }
 
 #[tokio::test]
-async fn what_is_not_understood_is_refused_by_field_and_the_rest_is_taken() {
-    let world = World::new().await;
+async fn an_invalid_resource_is_rejected_and_the_rest_is_accepted() {
+    let fixture = Fixture::new().await;
     let mut bad = cluster("shop/bad:80");
     bad.connect_timeout = None;
-    world.server.set("shop/bad:80", &bad);
-    world.service();
-    let life = world.start();
-    life.until("the good one", |now| now.clusters.contains_key(PORT))
+    fixture.server.set("shop/bad:80", &bad);
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy
+        .until("the good one", |snapshot| {
+            snapshot.clusters.contains_key(PORT)
+        })
         .await;
-    let refusal = eventually("a NACK", || world.refusal()).await;
-    assert_eq!(refusal, "CDS \"shop/bad:80\": connect_timeout: is missing");
-    assert!(!life.xds.current().clusters.contains_key("shop/bad:80"));
-    let status = life.xds.status().borrow().clone();
-    assert_eq!(status.last_refusal.as_deref(), Some(refusal.as_str()));
+    let nack = eventually("a NACK", || fixture.first_nack()).await;
+    assert_eq!(nack, "CDS \"shop/bad:80\": connect_timeout: is missing");
+    assert!(!proxy.xds.current().clusters.contains_key("shop/bad:80"));
+    let status = proxy.xds.status().borrow().clone();
+    assert_eq!(status.last_refusal.as_deref(), Some(nack.as_str()));
 }
 
 #[tokio::test]
-async fn a_policy_for_somebody_else_is_refused() {
-    let world = World::new().await;
-    world.server.set(
+async fn a_policy_for_another_identity_is_rejected() {
+    let fixture = Fixture::new().await;
+    fixture.server.set(
         "in/shop/web-1",
         &inbound(&spiffe("shop", "api"), Vec::new()),
     );
-    let life = world.start();
-    let refusal = eventually("a NACK", || world.refusal()).await;
-    assert!(refusal.contains("sa/api, but this proxy is"), "{refusal}");
-    assert!(life.xds.current().inbound.is_none());
+    let proxy = fixture.start();
+    let nack = eventually("a NACK", || fixture.first_nack()).await;
+    assert!(nack.contains("sa/api, but this proxy is"), "{nack}");
+    assert!(proxy.xds.current().inbound.is_none());
 }
 
 #[tokio::test]
-async fn a_removed_policy_stays_in_force() {
-    let world = World::new().await;
-    let life = world.start();
-    life.until("the policy", |now| now.inbound.is_some()).await;
-    world.server.remove(TypeUrl::Listener, "in/shop/web-1");
-    let index = world.server.version().index;
-    let snapshot = life.until("the removal", |now| now.index >= index).await;
+async fn a_removed_policy_stays_in_effect() {
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
+    proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    fixture.server.remove(TypeUrl::Listener, "in/shop/web-1");
+    let index = fixture.server.version().index;
+    let snapshot = proxy
+        .until("the removal", |snapshot| snapshot.index >= index)
+        .await;
     assert!(snapshot.inbound.is_some());
 }
 
 #[tokio::test]
-async fn explicit_upstreams_are_asked_for_before_anybody_calls_them() {
-    let world = World::new().await;
+async fn explicit_upstreams_are_subscribed_before_first_use() {
+    let fixture = Fixture::new().await;
     let name = "out/api.shop:80";
-    world.service();
-    world.server.set(name, &tcp_listener(name, PORT));
+    fixture.add_service();
+    fixture.server.set(name, &tcp_listener(name, PORT));
     let upstream = Upstream {
         listen: "127.0.0.1:9001".into(),
         namespace: "shop".into(),
@@ -353,19 +392,24 @@ async fn explicit_upstreams_are_asked_for_before_anybody_calls_them() {
         port: 80,
     };
     let policy = inbound(&spiffe("shop", "web"), vec![upstream]);
-    world.server.set("in/shop/web-1", &policy);
-    let life = world.start();
-    life.until("the upstream", |now| now.listeners.contains_key(name))
+    fixture.server.set("in/shop/web-1", &policy);
+    let proxy = fixture.start();
+    proxy
+        .until("the upstream", |snapshot| {
+            snapshot.listeners.contains_key(name)
+        })
         .await;
 }
 
 #[tokio::test]
 async fn explicit_listeners_are_acknowledged_once_they_are_open() {
-    let world = World::new().await;
-    let life = world.start();
-    let worker = life.xds.upstreams().worker();
-    let first = life.until("the policy", |now| now.inbound.is_some()).await;
-    worker.tell(first.inbound.as_ref(), &[]);
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
+    let worker = proxy.xds.upstreams().register_worker();
+    let first = proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    worker.report(first.inbound.as_ref(), &[]);
     let upstream = Upstream {
         listen: "127.0.0.1:9001".into(),
         namespace: "shop".into(),
@@ -373,81 +417,95 @@ async fn explicit_listeners_are_acknowledged_once_they_are_open() {
         port: 80,
     };
     let policy = inbound(&spiffe("shop", "web"), vec![upstream]);
-    world.server.set("in/shop/web-1", &policy);
-    let is_told = |now: &Snapshot| {
-        let inbound = now.inbound.as_ref();
+    fixture.server.set("in/shop/web-1", &policy);
+    let has_upstream = |snapshot: &Snapshot| {
+        let inbound = snapshot.inbound.as_ref();
         inbound.is_some_and(|inbound| !inbound.upstreams.is_empty())
     };
-    let told = life.until("the upstream", is_told).await.inbound.clone();
-    worker.tell(told.as_ref(), &["somebody else is there".into()]);
-    let refusal = eventually("a NACK", || world.refusal()).await;
-    assert_eq!(refusal, "somebody else is there");
+    let update = proxy
+        .until("the upstream", has_upstream)
+        .await
+        .inbound
+        .clone();
+    worker.report(update.as_ref(), &["somebody else is there".into()]);
+    let nack = eventually("a NACK", || fixture.first_nack()).await;
+    assert_eq!(nack, "somebody else is there");
 
-    worker.tell(told.as_ref(), &[]);
-    let is_again = |now: &Snapshot| {
-        let (now, told) = (now.inbound.as_ref(), told.as_ref());
-        now.map(Arc::as_ptr) != told.map(Arc::as_ptr)
+    worker.report(update.as_ref(), &[]);
+    let is_resent = |snapshot: &Snapshot| {
+        let (snapshot, update) = (snapshot.inbound.as_ref(), update.as_ref());
+        snapshot.map(Arc::as_ptr) != update.map(Arc::as_ptr)
     };
-    let again = life.until("the same again", is_again).await;
+    let resent = proxy.until("the same again", is_resent).await;
     let accepted = || {
-        let verdicts = world.server.verdicts();
+        let verdicts = fixture.server.verdicts();
         let accepted = (TypeUrl::Listener, Verdict::Accepted);
         let verdicts = verdicts.borrow();
-        verdicts.iter().filter(|one| **one == accepted).count()
+        verdicts
+            .iter()
+            .filter(|verdict| **verdict == accepted)
+            .count()
     };
     let before = accepted();
-    worker.tell(again.inbound.as_ref(), &[]);
+    worker.report(resent.inbound.as_ref(), &[]);
     eventually("an ACK", || (accepted() > before).then_some(())).await;
 }
 
 #[tokio::test]
 async fn a_host_is_found_for_dns() {
-    let world = World::new().await;
-    world.server.set("host/api.shop", &host(&["240.0.0.1"]));
-    let life = world.start();
-    let Answer::Found(host) = life.xds.host("api.shop", Instant::now() + SOON).await else {
+    let fixture = Fixture::new().await;
+    fixture.server.set("host/api.shop", &host(&["240.0.0.1"]));
+    let proxy = fixture.start();
+    let XdsLookup::Found(host) = proxy
+        .xds
+        .host("api.shop", Instant::now() + LONG_TIMEOUT)
+        .await
+    else {
         panic!("not found");
     };
     assert_eq!(host.ttl_seconds, 7);
-    let missing = life.xds.host("db.shop", Instant::now() + SOON).await;
-    assert_eq!(missing, Answer::Missing);
+    let missing = proxy
+        .xds
+        .host("db.shop", Instant::now() + LONG_TIMEOUT)
+        .await;
+    assert_eq!(missing, XdsLookup::Missing);
 }
 
 #[tokio::test]
-async fn a_restart_without_controllers_serves_and_a_reconnect_sends_nothing_again() {
-    let mut world = World::new().await;
-    world.service();
-    let life = world.start();
+async fn a_restart_serves_from_the_cache_and_a_reconnect_resends_nothing() {
+    let mut fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
     assert!(matches!(
-        life.resolve(OUT, SOON).await,
+        proxy.resolve(OUT, LONG_TIMEOUT).await,
         Resolution::Found(_)
     ));
-    world.stored(world.server.version().index).await;
-    life.tasks.stop().await;
-    let front_address = world.front.address;
+    fixture.wait_stored(fixture.server.version().index).await;
+    proxy.tasks.stop().await;
+    let front_address = fixture.front.address;
     let dead = "127.0.0.1:1".parse().unwrap();
-    world.front = front(world.authority.controller(), dead).await;
+    fixture.front = tls_front(fixture.authority.controller(), dead).await;
 
-    let life = world.start();
-    assert!(life.xds.current().inbound.is_some());
+    let proxy = fixture.start();
+    assert!(proxy.xds.current().inbound.is_some());
     assert!(matches!(
-        life.resolve(OUT, MOMENT).await,
+        proxy.resolve(OUT, SHORT_TIMEOUT).await,
         Resolution::Found(_)
     ));
     assert!(matches!(
-        life.resolve("out/240.9.9.9:80", MOMENT).await,
+        proxy.resolve("out/240.9.9.9:80", SHORT_TIMEOUT).await,
         Resolution::Unavailable
     ));
-    life.tasks.stop().await;
+    proxy.tasks.stop().await;
 
-    assert_ne!(front_address, world.front.address);
-    world.front = front(world.authority.controller(), world.server.address()).await;
-    let before = world.server.requests().len();
-    let life = world.start();
-    let connected = || life.xds.status().borrow().controller.clone();
+    assert_ne!(front_address, fixture.front.address);
+    fixture.front = tls_front(fixture.authority.controller(), fixture.server.address()).await;
+    let before = fixture.server.requests().len();
+    let proxy = fixture.start();
+    let connected = || proxy.xds.status().borrow().controller.clone();
     eventually("a stream", connected).await;
     let requests = eventually("all types", || {
-        let requests = world.server.requests().split_off(before);
+        let requests = fixture.server.requests().split_off(before);
         (requests.len() >= 4).then_some(requests)
     });
     let requests = requests.await;
@@ -466,110 +524,116 @@ async fn a_restart_without_controllers_serves_and_a_reconnect_sends_nothing_agai
 }
 
 #[tokio::test]
-async fn what_is_stored_holds_as_long_as_a_certificate_that_came_between_two_streams() {
-    let world = World::new().await;
+async fn a_renewal_between_two_streams_extends_the_cached_config() {
+    let fixture = Fixture::new().await;
     let id = spiffe("shop", "web");
-    let mut first = Arc::into_inner(world.authority.credentials(&id)).unwrap();
-    let end = identity::now() + 3_600;
-    first.not_after = end;
+    let mut first = Arc::into_inner(fixture.authority.credentials(&id)).unwrap();
+    let not_after = identity::now() + 3_600;
+    first.not_after = not_after;
     let (renew, credentials) = watch::channel(Some(Arc::new(first)));
-    let life = world.start_as(|_, _| Identity::for_test(credentials));
-    life.until("the policy", |now| now.inbound.is_some()).await;
-    world.stored(1).await;
+    let proxy = fixture.start_as(|_, _| Identity::for_test(credentials));
+    proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    fixture.wait_stored(1).await;
 
-    world.front.stop().await;
-    let alone = || life.xds.status().borrow().controller.is_none();
-    eventually("the end of the stream", || alone().then_some(())).await;
-    renew.send_replace(Some(world.authority.credentials(&id)));
-    let disk = super::disk::Disk::new(world.directory.path());
-    eventually("what holds longer", || disk.load(&id, end).ok()?).await;
+    fixture.front.stop().await;
+    let is_disconnected = || proxy.xds.status().borrow().controller.is_none();
+    eventually("the end of the stream", || is_disconnected().then_some(())).await;
+    renew.send_replace(Some(fixture.authority.credentials(&id)));
+    let disk = super::disk::ConfigCache::new(fixture.directory.path());
+    eventually("what holds longer", || disk.load(&id, not_after).ok()?).await;
 }
 
 #[tokio::test]
-async fn a_configuration_that_the_disk_has_refused_is_stored_once_there_is_room() {
-    let world = World::new().await;
+async fn a_failed_config_write_is_retried() {
+    let fixture = Fixture::new().await;
     // Where the file is written before it is put in place.
-    let obstacle = world.directory.path().join("configuration.new");
+    let obstacle = fixture.directory.path().join("configuration.new");
     std::fs::create_dir(&obstacle).unwrap();
-    let life = world.start();
-    life.until("the policy", |now| now.inbound.is_some()).await;
-    world.front.stop().await;
+    let proxy = fixture.start();
+    proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    fixture.front.stop().await;
     // At the end of each stream it is stored at the latest, and before the next is tried.
-    let failure = || life.xds.status().borrow().last_error.clone();
-    let tried = || failure().filter(|error| error.contains("cannot connect"));
-    eventually("another try", tried).await;
+    let failure = || proxy.xds.status().borrow().last_error.clone();
+    let retried = || failure().filter(|error| error.contains("cannot connect"));
+    eventually("another try", retried).await;
     std::fs::remove_dir(&obstacle).unwrap();
-    let disk = super::disk::Disk::new(world.directory.path());
+    let disk = super::disk::ConfigCache::new(fixture.directory.path());
     let stored = || disk.load(&spiffe("shop", "web"), 0).ok()?;
     eventually("the configuration on disk", stored).await;
 }
 
 #[tokio::test]
-async fn a_disk_that_stands_still_keeps_nothing_back() {
-    let world = World::new().await;
+async fn a_stalled_disk_does_not_delay_updates() {
+    let fixture = Fixture::new().await;
     // Whoever opens it to write waits for a reader.
-    let obstacle = world.directory.path().join("configuration.new");
+    let obstacle = fixture.directory.path().join("configuration.new");
     let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
     rustix::fs::mkfifoat(rustix::fs::CWD, obstacle.as_path(), mode).unwrap();
-    world.service();
-    let life = world.start();
-    life.call().await;
-    let mut snapshots = life.xds.snapshots().clone();
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    let mut snapshots = proxy.xds.snapshots().clone();
     let changes = async {
         // The service is at the first one: what is set as it was is not sent.
-        let (began, mut number) = (Instant::now(), 1_u8);
-        while began.elapsed() < 2 * SAVE_DELAY {
+        let (started, mut number) = (Instant::now(), 1_u8);
+        while started.elapsed() < 2 * SAVE_DELAY {
             number = number.wrapping_add(1);
             let address = format!("10.0.0.{number}:8080");
-            world
+            fixture
                 .server
                 .set(PORT, &endpoints(PORT, &[address.as_str()]));
-            let index = world.server.version().index;
-            let told = snapshots.wait_for(|now| now.index >= index);
-            told.await.unwrap();
+            let index = fixture.server.version().index;
+            let update = snapshots.wait_for(|snapshot| snapshot.index >= index);
+            update.await.unwrap();
         }
     };
-    let told = tokio::time::timeout(SOON, changes).await;
+    let update = tokio::time::timeout(LONG_TIMEOUT, changes).await;
     // Lets go of whoever waits: the test would never end.
     let mut reader = std::fs::File::options();
     reader.read(true).write(true).open(&obstacle).unwrap();
     std::fs::remove_file(&obstacle).unwrap();
-    assert!(told.is_ok(), "what was told waited for the disk");
+    assert!(update.is_ok(), "what was told waited for the disk");
 }
 
 #[tokio::test]
-async fn a_damaged_configuration_is_not_used() {
-    let world = World::new().await;
-    let life = world.start();
-    life.until("the policy", |now| now.inbound.is_some()).await;
-    world.stored(1).await;
-    life.tasks.stop().await;
-    let path = world.directory.path().join("configuration");
+async fn a_corrupt_cached_config_is_ignored() {
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
+    proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    fixture.wait_stored(1).await;
+    proxy.tasks.stop().await;
+    let path = fixture.directory.path().join("configuration");
     let mut bytes = std::fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    drop(world.server);
+    drop(fixture.server);
     let (publish, snapshots) = watch::channel(Arc::new(Snapshot::default()));
     let (tasks, _) = tasks();
-    let settings = Settings {
+    let settings = XdsSettings {
         controllers: Controllers::new(vec!["127.0.0.1:1".parse().unwrap()]),
-        workload: Workload {
+        workload: WorkloadInfo {
             namespace: "shop".into(),
             name: "web-1".into(),
             locality: String::new(),
         },
-        directory: world.directory.path().to_owned(),
+        directory: fixture.directory.path().to_owned(),
     };
     let identity = identity::start(
-        identity::Settings {
+        identity::IdentitySettings {
             controllers: settings.controllers.clone(),
-            joining: crate::identity::Joining::Once(None),
+            join_method: crate::identity::JoinMethod::Token(None),
             trust_domain: None,
             namespace: "shop".into(),
             service_account: None,
             workload: "shop/web-1".into(),
-            directory: world.directory.path().to_owned(),
+            directory: fixture.directory.path().to_owned(),
         },
         snapshots,
         &tasks,
@@ -579,120 +643,140 @@ async fn a_damaged_configuration_is_not_used() {
 }
 
 #[tokio::test]
-async fn a_controller_that_is_behind_is_not_listened_to() {
-    let world = World::new().await;
-    let life = world.start();
-    life.until("the policy", |now| now.inbound.is_some()).await;
-    let seen = life.xds.current().index;
-    let address = world.front.stop().await;
+async fn a_lagging_controller_is_rejected() {
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
+    proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    let seen = proxy.xds.current().index;
+    let address = fixture.front.stop().await;
     // The same incarnation at index 1, with nothing in it.
-    let behind = FakeServer::start().await.unwrap();
-    let tls = world.authority.controller();
-    let _front = front_on(address, tls, behind.address()).await;
-    let refused = || {
-        let error = life.xds.status().borrow().last_error.clone()?;
+    let stale = FakeServer::start().await.unwrap();
+    let tls = fixture.authority.controller();
+    let _front = tls_front_on(address, tls, stale.address()).await;
+    let stale_error = || {
+        let error = proxy.xds.status().borrow().last_error.clone()?;
         error.contains("behind").then_some(error)
     };
-    let error = eventually("a refusal", refused).await;
+    let error = eventually("a refusal", stale_error).await;
     assert!(error.contains("1.1, behind version 1.2"), "{error}");
-    assert_eq!(life.xds.current().index, seen);
-    assert!(life.xds.current().inbound.is_some());
+    assert_eq!(proxy.xds.current().index, seen);
+    assert!(proxy.xds.current().inbound.is_some());
 }
 
 #[tokio::test]
-async fn a_controller_that_is_cut_off_serves_and_does_not_count_as_heard() {
-    let world = World::new().await;
-    world.service();
-    world.server.cut_off(Some("c3 is cut off"));
-    let life = world.start();
-    life.call().await;
-    let told = || life.xds.status().borrow().cut_off.clone();
-    assert_eq!(eventually("its words", told).await, "c3 is cut off");
-    assert_eq!(life.xds.heard_at(), 0);
-    world.server.cut_off(None);
-    world.server.set(PORT, &endpoints(PORT, &["10.0.0.2:8080"]));
-    eventually("a response as ever", || told().is_none().then_some(())).await;
-    assert!(life.xds.heard_at() > 0);
+async fn a_partitioned_controller_serves_but_does_not_count_as_fresh() {
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    fixture.server.cut_off(Some("c3 is cut off"));
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    let update = || proxy.xds.status().borrow().cut_off.clone();
+    assert_eq!(eventually("its words", update).await, "c3 is cut off");
+    assert_eq!(proxy.xds.last_response_at(), 0);
+    fixture.server.cut_off(None);
+    fixture
+        .server
+        .set(PORT, &endpoints(PORT, &["10.0.0.2:8080"]));
+    eventually("a response as ever", || update().is_none().then_some(())).await;
+    assert!(proxy.xds.last_response_at() > 0);
 }
 
 #[tokio::test]
-async fn a_controller_that_does_not_answer_a_question_is_left_for_another() {
-    let world = World::new().await;
-    world.service();
-    let life = world.start();
-    life.call().await;
-    world.front.hush();
-    world.server.set(PORT, &endpoints(PORT, &["10.0.0.2:8080"]));
-    life.xds.doubt(OUT);
-    life.xds.settled(OUT, Instant::now() + SOON).await;
-    let snapshot = life.xds.current();
+async fn an_unanswered_revalidation_causes_a_failover() {
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    fixture.front.stall();
+    fixture
+        .server
+        .set(PORT, &endpoints(PORT, &["10.0.0.2:8080"]));
+    proxy.xds.revalidate(OUT);
+    proxy
+        .xds
+        .revalidated(OUT, Instant::now() + LONG_TIMEOUT)
+        .await;
+    let snapshot = proxy.xds.current();
     let address = snapshot.endpoints[PORT].endpoints[0].address;
     assert_eq!(address.to_string(), "10.0.0.2:8080");
 }
 
 /// Doubts the world's service, and sees that the answer, whatever it is, keeps the controller.
-async fn keeps_its_controller(life: &Life) {
-    life.xds.doubt(OUT);
-    life.xds.settled(OUT, Instant::now() + SOON).await;
-    let mut status = life.xds.status();
-    let left = status.wait_for(|status| status.controller.is_none());
-    let left = tokio::time::timeout(ANSWER_LIMIT + MOMENT, left).await;
-    assert!(left.is_err(), "{:?}", left.unwrap().unwrap().last_error);
+async fn assert_stays_connected(proxy: &ProxyRun) {
+    proxy.xds.revalidate(OUT);
+    proxy
+        .xds
+        .revalidated(OUT, Instant::now() + LONG_TIMEOUT)
+        .await;
+    let mut status = proxy.xds.status();
+    let disconnected = status.wait_for(|status| status.controller.is_none());
+    let disconnected = tokio::time::timeout(RESPONSE_TIMEOUT + SHORT_TIMEOUT, disconnected).await;
+    assert!(
+        disconnected.is_err(),
+        "{:?}",
+        disconnected.unwrap().unwrap().last_error
+    );
 }
 
 #[tokio::test]
-async fn a_controller_that_answers_a_question_is_kept() {
-    let world = World::new().await;
-    world.service();
-    let life = world.start();
-    life.call().await;
-    keeps_its_controller(&life).await;
+async fn an_answered_revalidation_keeps_the_stream_open() {
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    assert_stays_connected(&proxy).await;
 }
 
 #[tokio::test]
-async fn a_controller_whose_answer_is_refused_is_kept() {
-    let world = World::new().await;
-    world.service();
-    let life = world.start();
-    life.call().await;
+async fn a_rejected_revalidation_response_keeps_the_stream_open() {
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy.warm_up().await;
     let mut bad = http_listener(OUT, PORT);
     bad.filter_chains.clear();
-    world.server.set(OUT, &bad);
-    eventually("a NACK", || world.refusal()).await;
-    keeps_its_controller(&life).await;
+    fixture.server.set(OUT, &bad);
+    eventually("a NACK", || fixture.first_nack()).await;
+    assert_stays_connected(&proxy).await;
 }
 
 #[tokio::test]
-async fn another_incarnation_is_followed_from_its_beginning() {
-    let world = World::new().await;
-    let life = world.start();
-    life.until("the policy", |now| now.inbound.is_some()).await;
-    world.server.restore();
-    world.service();
-    let address = world.front.stop().await;
-    let tls = world.authority.controller();
-    let _front = front_on(address, tls, world.server.address()).await;
-    let version = world.server.version();
-    let snapshot = life.until("the new life", |now| now.incarnation == version.incarnation);
+async fn a_new_incarnation_is_accepted_at_any_index() {
+    let fixture = Fixture::new().await;
+    let proxy = fixture.start();
+    proxy
+        .until("the policy", |snapshot| snapshot.inbound.is_some())
+        .await;
+    fixture.server.restore();
+    fixture.add_service();
+    let address = fixture.front.stop().await;
+    let tls = fixture.authority.controller();
+    let _front = tls_front_on(address, tls, fixture.server.address()).await;
+    let version = fixture.server.version();
+    let snapshot = proxy.until("the new life", |snapshot| {
+        snapshot.incarnation == version.incarnation
+    });
     assert!(snapshot.await.inbound.is_some());
     assert!(matches!(
-        life.resolve(OUT, SOON).await,
+        proxy.resolve(OUT, LONG_TIMEOUT).await,
         Resolution::Found(_)
     ));
 }
 
 #[test]
-fn a_workload_with_a_new_name_does_not_keep_the_policy_of_the_old_one() {
-    use super::disk::Disk;
-    use super::state::State;
+fn a_renamed_workload_drops_its_cached_policy() {
+    use super::disk::ConfigCache;
+    use super::state::XdsState;
     let directory = tempfile::tempdir().unwrap();
     let golden = include_bytes!("golden/configuration.v1");
     std::fs::write(directory.path().join("configuration"), golden).unwrap();
     let identity = spiffe("shop", "web");
-    let saved = Disk::new(directory.path()).load(&identity, 1_000);
+    let saved = ConfigCache::new(directory.path()).load(&identity, 1_000);
     let saved = saved.unwrap().unwrap();
     let renamed = "in/shop/web-2".into();
-    let mut state = State::new(identity.into(), renamed, "roots/x".into());
+    let mut state = XdsState::new(identity.into(), renamed, "roots/x".into());
     state.restore(saved.version, saved.resources);
     let snapshot = state.snapshot();
     assert!(snapshot.inbound.is_none() && snapshot.listeners.contains_key(OUT));
@@ -700,27 +784,27 @@ fn a_workload_with_a_new_name_does_not_keep_the_policy_of_the_old_one() {
 
 /// A file that version 1 wrote. It must be readable for as long as version 1 is.
 #[test]
-fn the_stored_configuration_of_a_released_version_can_be_read() {
-    use super::disk::{Disk, Owner};
-    use super::state::State;
+fn reads_the_cached_config_of_a_released_version() {
+    use super::disk::{CacheOwner, ConfigCache};
+    use super::state::XdsState;
     let golden = include_bytes!("golden/configuration.v1");
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("configuration");
     std::fs::write(&path, golden).unwrap();
-    let disk = Disk::new(directory.path());
+    let disk = ConfigCache::new(directory.path());
     let identity: Arc<str> = spiffe("shop", "web").into();
     let saved = disk.load(&identity, 1_000).unwrap().unwrap();
     assert_eq!(saved.version.to_string(), "1.6");
-    let mut state = State::new(identity.clone(), "in/shop/web-1".into(), "roots/x".into());
+    let mut state = XdsState::new(identity.clone(), "in/shop/web-1".into(), "roots/x".into());
     state.restore(saved.version, saved.resources);
     let snapshot = state.snapshot();
     assert!(snapshot.inbound.is_some() && snapshot.listeners.contains_key(OUT));
     let not_after = 2_000;
-    let owner = Owner {
+    let owner = CacheOwner {
         identity,
         not_after,
     };
-    disk.store(&Disk::encode(&owner, saved.version, state.held()))
+    disk.store(&ConfigCache::encode(&owner, saved.version, state.store()))
         .unwrap();
     let written = std::fs::read(&path).unwrap();
     assert_eq!(written, golden, "the format changed; give it a new version");

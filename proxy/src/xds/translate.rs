@@ -12,17 +12,17 @@ mod strict;
 #[cfg(test)]
 mod tests;
 
-pub(super) use strict::Invalid;
+pub(super) use strict::ValidationError;
 
-use crate::snapshot::{Cluster, Endpoints, Host, Inbound, Listener, Roots, Routes};
+use crate::snapshot::{Cluster, Endpoints, Host, InboundResource, Listener, Roots, Routes};
 use bytes::Bytes;
 use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 /// One resource in the proxy's own terms.
 #[derive(Debug, Clone)]
-pub(super) enum Value {
-    Inbound(Arc<Inbound>),
+pub(super) enum ResourceValue {
+    Inbound(Arc<InboundResource>),
     Host(Arc<Host>),
     Listener(Arc<Listener>),
     Routes(Arc<Routes>),
@@ -32,30 +32,38 @@ pub(super) enum Value {
 }
 
 /// Reads one resource.
-pub(super) fn translate(kind: TypeUrl, name: &Arc<str>, body: &Bytes) -> Result<Value, Invalid> {
+pub(super) fn translate(
+    kind: TypeUrl,
+    name: &Arc<str>,
+    body: &Bytes,
+) -> Result<ResourceValue, ValidationError> {
     let body = body.clone();
     match kind {
         TypeUrl::Listener if name.starts_with("in/") => {
-            inbound::translate(name, body).map(|value| Value::Inbound(value.into()))
+            inbound::translate(name, body).map(|value| ResourceValue::Inbound(value.into()))
         }
         TypeUrl::Listener if name.starts_with("host/") => {
-            listener::host(name, body).map(|value| Value::Host(value.into()))
+            listener::host(name, body).map(|value| ResourceValue::Host(value.into()))
         }
         TypeUrl::Listener if name.starts_with("out/") => {
-            listener::outbound(name, body).map(|value| Value::Listener(value.into()))
+            listener::outbound(name, body).map(|value| ResourceValue::Listener(value.into()))
         }
-        TypeUrl::Listener => Err(Invalid::new(
+        TypeUrl::Listener => Err(ValidationError::new(
             "a listener name must start with `in/`, `host/` or `out/`",
         )),
-        TypeUrl::Route => route::translate(name, body).map(|value| Value::Routes(value.into())),
+        TypeUrl::Route => {
+            route::translate(name, body).map(|value| ResourceValue::Routes(value.into()))
+        }
         TypeUrl::Cluster => {
-            cluster::translate(name, body).map(|value| Value::Cluster(value.into()))
+            cluster::translate(name, body).map(|value| ResourceValue::Cluster(value.into()))
         }
         TypeUrl::Endpoints => {
-            endpoints::translate(name, body).map(|value| Value::Endpoints(value.into()))
+            endpoints::translate(name, body).map(|value| ResourceValue::Endpoints(value.into()))
         }
-        TypeUrl::Secret => secret::translate(name, body).map(|value| Value::Roots(value.into())),
-        TypeUrl::Extension => Err(Invalid::new(
+        TypeUrl::Secret => {
+            secret::translate(name, body).map(|value| ResourceValue::Roots(value.into()))
+        }
+        TypeUrl::Extension => Err(ValidationError::new(
             "extension configs are only for Envoy; this proxy did not request one",
         )),
     }

@@ -5,7 +5,7 @@ use xds_api::node::{Claim, LEVEL, NATIVE_AGENT};
 
 /// The workload that a proxy stands beside.
 #[derive(Debug, Clone)]
-pub struct Workload {
+pub struct WorkloadInfo {
     /// The workload's namespace.
     pub namespace: String,
     /// The workload's name.
@@ -14,7 +14,7 @@ pub struct Workload {
     pub locality: String,
 }
 
-impl Workload {
+impl WorkloadInfo {
     /// The node that it is, by its certificate.
     pub(super) fn claim(&self, credentials: &Credentials) -> Claim {
         let account = credentials.identity.rsplit_once("/sa/");

@@ -15,12 +15,12 @@ use crate::{MESHED, PLAIN, metrics, quantile};
 /// The hundredth part that is late decides: of fewer, a handful of answers would.
 const PODS: usize = 2_000;
 /// These come first and do not count: connections are opened for them, to the API server and from there to a controller.
-const FIRST: usize = 100;
+const WARMUP_PODS: usize = 100;
 /// Seconds that the API server has spent on the injector, from before the question until the patch is applied.
-const SPENT: &str = "apiserver_admission_webhook_admission_duration_seconds_sum{name=\"namespace.inject.maille.dev\"";
+const WEBHOOK_SECONDS_METRIC: &str = "apiserver_admission_webhook_admission_duration_seconds_sum{name=\"namespace.inject.maille.dev\"";
 
 pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
-    let dry = PostParams {
+    let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
@@ -29,19 +29,25 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     let controllers = metrics::controllers(cluster).await?;
     let mut before = ([0.0; 3], 0.0);
     let mut times = [Vec::new(), Vec::new()];
-    for number in 0..FIRST + PODS {
-        if number == FIRST {
-            before = (injections(&controllers).await?, spent(&client).await?);
+    for number in 0..WARMUP_PODS + PODS {
+        if number == WARMUP_PODS {
+            before = (
+                injections(&controllers).await?,
+                webhook_seconds(&client).await?,
+            );
             times = [Vec::new(), Vec::new()];
         }
         for (namespace, times) in [PLAIN, MESHED].into_iter().zip(&mut times) {
             let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-            let begun = Instant::now();
-            pods.create(&dry, &pod).await?;
-            times.push(begun.elapsed());
+            let started = Instant::now();
+            pods.create(&dry_run, &pod).await?;
+            times.push(started.elapsed());
         }
     }
-    let after = (injections(&controllers).await?, spent(&client).await?);
+    let after = (
+        injections(&controllers).await?,
+        webhook_seconds(&client).await?,
+    );
     let [plain, meshed] = times.each_ref().map(|times| quantile(times, 0.99));
     row(
         &format!("a pod is admitted, the injector asked ({plain:.1} ms without), p99 of {PODS}"),
@@ -56,17 +62,17 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
         "",
         "",
     );
-    let [asked, soon, seconds] = [0, 1, 2].map(|at| after.0[at] - before.0[at]);
-    let late = asked - soon;
-    let mean = |seconds: f64| format!("{:.2} ms", seconds * 1e3 / asked);
+    let [requests, fast, seconds] = [0, 1, 2].map(|index| after.0[index] - before.0[index]);
+    let slow = requests - fast;
+    let mean = |seconds: f64| format!("{:.2} ms", seconds * 1e3 / requests);
     row(
-        &format!("  the injector's part by the API server's count, mean of {asked}"),
+        &format!("  the injector's part by the API server's count, mean of {requests}"),
         &mean(after.1 - before.1),
         "",
         "",
     );
     row(
-        &format!("  a controller's own part, mean ({late} took above 5 ms)"),
+        &format!("  a controller's own part, mean ({slow} took above 5 ms)"),
         &mean(seconds),
         "",
         "",
@@ -76,22 +82,27 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
 
 /// Questions that the controllers have answered, those of them that took less than 5 ms, and the seconds for all.
 async fn injections(controllers: &[SocketAddr]) -> anyhow::Result<[f64; 3]> {
-    let mut all = [0.0; 3];
+    let mut totals = [0.0; 3];
     for controller in controllers {
-        let metrics = metrics::of(*controller).await?;
-        for (sum, name) in all.iter_mut().zip(["count", "bucket{le=\"0.005\"}", "sum"]) {
-            *sum += metrics::figure::<f64>(&metrics, &format!("injection_seconds_{name}"))?;
+        let metrics = metrics::scrape(*controller).await?;
+        for (sum, name) in totals
+            .iter_mut()
+            .zip(["count", "bucket{le=\"0.005\"}", "sum"])
+        {
+            *sum += metrics::value_of::<f64>(&metrics, &format!("injection_seconds_{name}"))?;
         }
     }
-    Ok(all)
+    Ok(totals)
 }
 
 /// What the API server has counted as `SPENT`.
-async fn spent(client: &Client) -> anyhow::Result<f64> {
-    let ask = http::Request::get("/metrics").body(Vec::new())?;
-    let metrics = client.request_text(ask).await?;
-    let counted = metrics.lines().find(|line| line.starts_with(SPENT));
-    let counted = counted.and_then(|line| line.rsplit_once(' '));
-    let (_, seconds) = counted.context("the API server does not count what the injector takes")?;
+async fn webhook_seconds(client: &Client) -> anyhow::Result<f64> {
+    let request = http::Request::get("/metrics").body(Vec::new())?;
+    let metrics = client.request_text(request).await?;
+    let sample = metrics
+        .lines()
+        .find(|line| line.starts_with(WEBHOOK_SECONDS_METRIC));
+    let sample = sample.and_then(|line| line.rsplit_once(' '));
+    let (_, seconds) = sample.context("the API server does not count what the injector takes")?;
     Ok(seconds.parse()?)
 }

@@ -16,15 +16,15 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 /// No server here takes its time.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A new endpoint is called within this, or never.
-const CALLED_LIMIT: Duration = Duration::from_secs(30);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two calls while one server is waited for: short against what is measured, and no load.
-const PAUSE: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What a server says of a call.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Reply {
+pub(crate) struct ServerReply {
     /// Its name.
     pub(crate) server: String,
     /// Whom its sidecar has seen; empty where there is none on either side.
@@ -33,10 +33,10 @@ pub(crate) struct Reply {
 
 /// The first answer of a server that was waited for.
 #[derive(Debug)]
-pub(crate) struct First {
+pub(crate) struct FirstResponse {
     pub(crate) at: Instant,
     /// How long that call took.
-    pub(crate) took: Duration,
+    pub(crate) latency: Duration,
     /// And the longest of those before, which others have answered.
     pub(crate) longest_before: Duration,
     /// When they did.
@@ -44,61 +44,61 @@ pub(crate) struct First {
 }
 
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub(crate) struct PodClient {
     /// A program of the pod.
-    inside: Pid,
+    pid: Pid,
     service: SocketAddr,
     connection: SendRequest<Empty<Bytes>>,
 }
 
-impl Caller {
+impl PodClient {
     /// Connects as a program of the pod would that `inside` runs in.
-    pub(crate) async fn open(inside: Pid, service: SocketAddr) -> anyhow::Result<Caller> {
-        Ok(Caller {
-            inside,
+    pub(crate) async fn open(pid: Pid, service: SocketAddr) -> anyhow::Result<PodClient> {
+        Ok(PodClient {
+            pid,
             service,
-            connection: connect(inside, service).await?,
+            connection: connect(pid, service).await?,
         })
     }
 
     /// One call.
-    pub(crate) async fn call(&mut self) -> anyhow::Result<Reply> {
-        let answered = timeout(ANSWER_LIMIT, self.exchange()).await;
-        answered.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?
+    pub(crate) async fn call(&mut self) -> anyhow::Result<ServerReply> {
+        let result = timeout(RESPONSE_TIMEOUT, self.exchange()).await;
+        result.with_context(|| format!("no answer within {RESPONSE_TIMEOUT:?}"))?
     }
 
     /// Calls until this server answers.
-    pub(crate) async fn until(&mut self, server: &str) -> anyhow::Result<First> {
-        let begun = Instant::now();
+    pub(crate) async fn call_until(&mut self, server: &str) -> anyhow::Result<FirstResponse> {
+        let started = Instant::now();
         let mut longest_before = Duration::ZERO;
         let mut others = Vec::new();
         loop {
-            let called = Instant::now();
-            let answered = self.call().await?.server;
+            let sent = Instant::now();
+            let responder = self.call().await?.server;
             let at = Instant::now();
-            let took = at - called;
-            if answered == server {
-                return Ok(First {
+            let latency = at - sent;
+            if responder == server {
+                return Ok(FirstResponse {
                     at,
-                    took,
+                    latency,
                     longest_before,
                     others,
                 });
             }
             others.push(at);
-            longest_before = longest_before.max(took);
+            longest_before = longest_before.max(latency);
             ensure!(
-                at - begun < CALLED_LIMIT,
-                "{server} is not called within {CALLED_LIMIT:?}, but {answered}"
+                at - started < DISCOVERY_TIMEOUT,
+                "{server} is not called within {DISCOVERY_TIMEOUT:?}, but {responder}"
             );
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn exchange(&mut self) -> anyhow::Result<Reply> {
+    async fn exchange(&mut self) -> anyhow::Result<ServerReply> {
         if self.connection.ready().await.is_err() {
             // It was closed while it was idle.
-            self.connection = connect(self.inside, self.service).await?;
+            self.connection = connect(self.pid, self.service).await?;
         }
         let request = Request::get("/")
             .header("host", "live")
@@ -111,8 +111,8 @@ impl Caller {
     }
 }
 
-async fn connect(inside: Pid, to: SocketAddr) -> anyhow::Result<SendRequest<Empty<Bytes>>> {
-    let stream = TcpStream::from_std(connect_from(inside, to)?)?;
+async fn connect(pid: Pid, to: SocketAddr) -> anyhow::Result<SendRequest<Empty<Bytes>>> {
+    let stream = TcpStream::from_std(connect_from(pid, to)?)?;
     let (sender, connection) = handshake(TokioIo::new(stream)).await?;
     // Its end is told by the next request.
     tokio::spawn(async move { connection.await.ok() });

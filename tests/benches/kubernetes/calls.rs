@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::quantile;
 use crate::table::{note, row};
-use crate::testbed::{Side, Turn};
+use crate::testbed::{EndpointSwap, Testbed};
 
 /// New endpoints that are waited for.
 const CHANGES: usize = 50;
@@ -13,43 +13,43 @@ const CHANGES: usize = 50;
 const BUSIEST: usize = 6;
 /// Requests a second, and for how long.
 const RATE: u32 = 200;
-const LOAD: Duration = Duration::from_secs(10);
+const LOAD_DURATION: Duration = Duration::from_secs(10);
 /// Both sides take turns.
 const ROUNDS: usize = 3;
 
 /// How soon new endpoints are called.
-pub(crate) async fn changes(side: &mut Side, whose: &str) -> anyhow::Result<()> {
+pub(crate) async fn endpoint_latency(side: &mut Testbed, suffix: &str) -> anyhow::Result<()> {
     // The controllers sync what they agree on, and etcd does not here. What was written when the pods began would go to the same disk half a minute later,
     // and a sync behind it takes a third of a second.
     tokio::task::spawn_blocking(rustix::fs::sync).await?;
-    let before = side.troubles().await?;
-    let mut turns = Vec::new();
+    let before = side.retry_counts().await?;
+    let mut swaps = Vec::new();
     for _ in 0..CHANGES {
-        turns.push(side.turn().await?);
+        swaps.push(side.swap_endpoint().await?);
     }
-    let after = side.troubles().await?;
-    let listed: Vec<_> = turns.iter().map(|turn| turn.since_listed).collect();
-    let changed: Vec<_> = turns.iter().map(|turn| turn.since_changed).collect();
-    let figure = |times: &[Duration], share| format!("{:.0} ms", quantile(times, share));
+    let after = side.retry_counts().await?;
+    let listed: Vec<_> = swaps.iter().map(|swap| swap.since_listed).collect();
+    let changed: Vec<_> = swaps.iter().map(|swap| swap.since_changed).collect();
+    let format_ms = |times: &[Duration], q| format!("{:.0} ms", quantile(times, q));
     row(
-        &format!("a new endpoint answers once Kubernetes lists it{whose}, p50 of {CHANGES}"),
-        &figure(&listed, 0.5),
+        &format!("a new endpoint answers once Kubernetes lists it{suffix}, p50 of {CHANGES}"),
+        &format_ms(&listed, 0.5),
         "20 ms",
         "16 to 26 ms",
     );
-    row("  p99", &figure(&listed, 0.99), "60 ms", "");
-    note(&slowest(&turns));
+    row("  p99", &format_ms(&listed, 0.99), "60 ms", "");
+    note(&slowest(&swaps));
     note(&format!(
         "during all of them {} requests were sent once more, {} streams to controllers opened anew",
-        after.repeated - before.repeated,
+        after.retries - before.retries,
         after.streams - before.streams,
     ));
     row(
         &format!(
             "  since the change itself, p50 (p99 {})",
-            figure(&changed, 0.99)
+            format_ms(&changed, 0.99)
         ),
-        &figure(&changed, 0.5),
+        &format_ms(&changed, 0.5),
         "",
         "",
     );
@@ -57,13 +57,13 @@ pub(crate) async fn changes(side: &mut Side, whose: &str) -> anyhow::Result<()> 
 }
 
 /// What is known of the slowest one: late news, a slow connection and a busy machine look alike from afar.
-fn slowest(turns: &[Turn]) -> String {
-    let slowest = (1..).zip(turns).max_by_key(|(_, turn)| turn.since_listed);
-    let Some((number, turn)) = slowest else {
+fn slowest(swaps: &[EndpointSwap]) -> String {
+    let slowest = (1..).zip(swaps).max_by_key(|(_, swap)| swap.since_listed);
+    let Some((number, swap)) = slowest else {
         return String::new();
     };
-    let (took, before) = (turn.first.took, turn.first.longest_before);
-    let stalled = match turn.stalled {
+    let (latency, before) = (swap.first.latency, swap.first.longest_before);
+    let stalled = match swap.stalled {
         Some([cpu, disk]) => {
             format!(
                 "; meanwhile somebody waited {cpu:.0?} for a processor and {disk:.0?} for a disk"
@@ -71,36 +71,39 @@ fn slowest(turns: &[Turn]) -> String {
         }
         None => String::new(),
     };
-    let mut used: Vec<_> = turn.used.iter().collect();
-    used.sort_by_key(|(_, time)| Reverse(**time));
-    let used = used.iter().take(BUSIEST);
-    let used: Vec<_> = used
+    let mut cpu_by_program: Vec<_> = swap.cpu_used.iter().collect();
+    cpu_by_program.sort_by_key(|(_, time)| Reverse(**time));
+    let cpu_by_program = cpu_by_program.iter().take(BUSIEST);
+    let cpu_by_program: Vec<_> = cpu_by_program
         .map(|(program, time)| format!("{program} {time:.0?}"))
         .collect();
-    let (passed_over, used) = (turn.passed_over, used.join(", "));
+    let (passed_over, cpu_by_program) = (swap.missed_calls, cpu_by_program.join(", "));
     format!(
-        "the slowest was number {number}: its first call took {took:.0?}, the longest before {before:.0?}, and others had answered {passed_over} since it was \
-         listed{stalled}; most CPU time was used by {used}"
+        "the slowest was number {number}: its first call took {latency:.0?}, the longest before {before:.0?}, and others had answered {passed_over} since it was \
+         listed{stalled}; most CPU time was used by {cpu_by_program}"
     )
 }
 
 /// What two sidecars add to a request.
-pub(crate) async fn load(plain: &mut Side, meshed: &mut Side) -> anyhow::Result<()> {
-    let mut halves = [Vec::new(), Vec::new()];
+pub(crate) async fn request_overhead(
+    plain: &mut Testbed,
+    meshed: &mut Testbed,
+) -> anyhow::Result<()> {
+    let mut medians = [Vec::new(), Vec::new()];
     let mut cpu = Duration::ZERO;
     let mut requests = 0;
     for _ in 0..ROUNDS {
-        halves[0].push(quantile(&requests_of(plain).await?, 0.5));
+        medians[0].push(quantile(&request_latencies(plain).await?, 0.5));
         let before = meshed.cpu()?;
-        let times = requests_of(meshed).await?;
+        let times = request_latencies(meshed).await?;
         // A thread that has ended since takes its time with it.
         cpu += meshed.cpu()?.saturating_sub(before);
         requests += times.len();
-        halves[1].push(quantile(&times, 0.5));
+        medians[1].push(quantile(&times, 0.5));
     }
-    let [plain, meshed] = halves.map(|mut all| {
-        all.sort_by(f64::total_cmp);
-        all[ROUNDS / 2]
+    let [plain, meshed] = medians.map(|mut values| {
+        values.sort_by(f64::total_cmp);
+        values[ROUNDS / 2]
     });
     row(
         &format!(
@@ -120,11 +123,11 @@ pub(crate) async fn load(plain: &mut Side, meshed: &mut Side) -> anyhow::Result<
 }
 
 /// How long each request took.
-async fn requests_of(side: &mut Side) -> anyhow::Result<Vec<Duration>> {
+async fn request_latencies(side: &mut Testbed) -> anyhow::Result<Vec<Duration>> {
     let mut tick = tokio::time::interval(Duration::from_secs(1) / RATE);
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut times = Vec::new();
-    while begun.elapsed() < LOAD {
+    while started.elapsed() < LOAD_DURATION {
         tick.tick().await;
         let sent = Instant::now();
         side.caller.call().await?;

@@ -20,7 +20,7 @@ mod ready;
 mod testbed;
 mod table;
 
-use testbed::Side;
+use testbed::Testbed;
 
 /// Its pods have native sidecars; those of `ENVOY` have Envoys, those of `PLAIN` none.
 const MESHED: &str = "meshed";
@@ -33,63 +33,63 @@ const CONTROLLERS: [&str; 3] = [
     "maille-controller-2",
 ];
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.class=-,injector.envoyImage=localhost/envoy:dev";
-const READY_LIMIT: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// By then a sidecar that is ready has given back what only its start has needed, and the node no longer works for pods that have just begun.
-const SETTLED: Duration = Duration::from_secs(15);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 fn main() -> anyhow::Result<()> {
-    Kubernetes::with(async |cluster| {
-        open(cluster).await?;
-        table::head();
+    Kubernetes::exclusive(async |cluster| {
+        set_up(cluster).await?;
+        table::header();
         ready::compare(cluster).await?;
-        let mut plain = Side::open(cluster, PLAIN).await?;
-        let mut meshed = Side::open(cluster, MESHED).await?;
-        let mut envoy = Side::open(cluster, ENVOY).await?;
-        sleep(SETTLED).await;
+        let mut plain = Testbed::open(cluster, PLAIN).await?;
+        let mut meshed = Testbed::open(cluster, MESHED).await?;
+        let mut envoy = Testbed::open(cluster, ENVOY).await?;
+        sleep(SETTLE_TIME).await;
         admission::compare(cluster).await?;
-        memory::of_the_idle(&meshed)?;
-        calls::changes(&mut meshed, "").await?;
-        calls::changes(&mut envoy, ", with Envoys").await?;
-        calls::load(&mut plain, &mut meshed).await?;
+        memory::report_idle(&meshed)?;
+        calls::endpoint_latency(&mut meshed, "").await?;
+        calls::endpoint_latency(&mut envoy, ", with Envoys").await?;
+        calls::request_overhead(&mut plain, &mut meshed).await?;
         outage::run(cluster, &mut meshed, &mut envoy).await?;
         scale::run(cluster).await
     })
 }
 
 /// Installs the mesh, and makes the namespaces.
-async fn open(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
     cluster.load_envoy().await?;
     // An outage of all controllers is to cost nothing, so each has a volume.
     let claims = CONTROLLERS.map(|name| format!("data-{name}"));
     let claims = claims.each_ref().map(String::as_str);
-    cluster.provide(SYSTEM, &claims).await?;
+    cluster.create_volumes(SYSTEM, &claims).await?;
     let manifests = cluster.maille(&["install", VALUES]).await?;
     cluster.apply(&manifests).await?;
     cluster.maille(&["check", "--wait=100s"]).await?;
-    for (name, mark, sidecar) in [
+    for (name, inject, sidecar) in [
         (PLAIN, "disabled", "native"),
         (MESHED, "enabled", "native"),
         (ENVOY, "enabled", "envoy"),
     ] {
         let metadata = json!({
-            "name": name, "labels": {"maille.dev/inject": mark}, "annotations": {"maille.dev/sidecar": sidecar},
+            "name": name, "labels": {"maille.dev/inject": inject}, "annotations": {"maille.dev/sidecar": sidecar},
         });
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
         cluster.apply(&namespace.to_string()).await?;
-        let asked = ["-n", name, "get", "serviceaccount", "default"];
-        let found = async || cluster.kubectl(&asked).await;
-        wait::until("there is a service account", READY_LIMIT, found).await?;
+        let args = ["-n", name, "get", "serviceaccount", "default"];
+        let found = async || cluster.kubectl(&args).await;
+        wait::until("there is a service account", READY_TIMEOUT, found).await?;
     }
     Ok(())
 }
 
 /// The value below which `share` (0 to 1) of them stay, in milliseconds.
-fn quantile(times: &[Duration], share: f64) -> f64 {
+fn quantile(times: &[Duration], q: f64) -> f64 {
     let mut sorted = times.to_vec();
     sorted.sort();
-    let at = ((sorted.len().saturating_sub(1)) as f64 * share).round() as usize;
+    let index = ((sorted.len().saturating_sub(1)) as f64 * q).round() as usize;
     sorted
-        .get(at)
+        .get(index)
         .map_or(f64::NAN, |time| time.as_secs_f64() * 1_000.0)
 }

@@ -1,42 +1,42 @@
 //! What processes have for themselves, and with what is mapped from files.
 
-use maille_tests::kubernetes::program;
+use maille_tests::kubernetes::find_process;
 use maille_tests::proc_stats;
 
 use crate::CONTROLLERS;
 use crate::table::row;
-use crate::testbed::Side;
+use crate::testbed::Testbed;
 
 /// Bytes in a million of them.
 const MEGABYTE: f64 = 1e6;
 
 /// Of a program in a pod: its own memory, and all that is resident, in megabytes.
-pub(crate) fn of(pod: &str, name: &str) -> anyhow::Result<[f64; 2]> {
-    let pid = program(pod, name)?.as_raw_pid().unsigned_abs();
+pub(crate) fn usage(pod: &str, name: &str) -> anyhow::Result<[f64; 2]> {
+    let pid = find_process(pod, name)?.as_raw_pid().unsigned_abs();
     let kib = [proc_stats::anonymous(pid)?, proc_stats::memory(pid)?];
     Ok(kib.map(|kib| kib as f64 * 1024.0 / MEGABYTE))
 }
 
 /// Of a sidecar that has nothing to do, and of a controller in this small cluster.
-pub(crate) fn of_the_idle(side: &Side) -> anyhow::Result<()> {
-    let [own, all] = of(&side.idle(), "maille-proxy")?;
+pub(crate) fn report_idle(side: &Testbed) -> anyhow::Result<()> {
+    let [private, resident] = usage(&side.idle_pod(), "maille-proxy")?;
     let text = |megabytes: f64| format!("{megabytes:.1} MB");
     row(
         "own memory of an idle sidecar",
-        &text(own),
+        &text(private),
         "2.5 MB",
         "2.6 to 2.9 MB",
     );
     row(
         "  with what is mapped from files",
-        &text(all),
+        &text(resident),
         "8 MB",
         "21 to 23 MB",
     );
-    let [own, _] = of(CONTROLLERS[0], "maille-controller")?;
+    let [private, _] = usage(CONTROLLERS[0], "maille-controller")?;
     row(
         "own memory of a controller",
-        &text(own),
+        &text(private),
         "40 MB",
         "73 MB in all",
     );

@@ -13,18 +13,18 @@ use crate::ready::until_ready;
 use crate::{CONTROLLERS, SYSTEM};
 
 /// The ports for them.
-const CONTROLLER: u16 = 4704;
-const SIDECAR: u16 = 4791;
+const CONTROLLER_PORT: u16 = 4704;
+const SIDECAR_PORT: u16 = 4791;
 
 /// Where the metrics of all controllers are, once each is ready.
 pub(crate) async fn controllers(cluster: &Kubernetes) -> anyhow::Result<Vec<SocketAddr>> {
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SYSTEM);
-    let mut all = Vec::new();
+    let mut addresses = Vec::new();
     for name in CONTROLLERS {
         until_ready(&pods, name).await?;
-        all.push(address(&pods, name, CONTROLLER).await?);
+        addresses.push(address(&pods, name, CONTROLLER_PORT).await?);
     }
-    Ok(all)
+    Ok(addresses)
 }
 
 async fn address(pods: &Api<Pod>, name: &str, port: u16) -> anyhow::Result<SocketAddr> {
@@ -35,17 +35,19 @@ async fn address(pods: &Api<Pod>, name: &str, port: u16) -> anyhow::Result<Socke
 }
 
 /// A controller's, as text.
-pub(crate) async fn of(controller: SocketAddr) -> anyhow::Result<String> {
+pub(crate) async fn scrape(controller: SocketAddr) -> anyhow::Result<String> {
     Ok(client::get(controller, "/metrics").await?.body)
 }
 
 /// One figure of a controller's.
-pub(crate) fn figure<T>(metrics: &str, name: &str) -> anyhow::Result<T>
+pub(crate) fn value_of<T>(metrics: &str, name: &str) -> anyhow::Result<T>
 where
     T: FromStr<Err: std::error::Error + Send + Sync + 'static>,
 {
-    let start = format!("maille_controller_{name} ");
-    let mut values = metrics.lines().filter_map(|line| line.strip_prefix(&start));
+    let prefix = format!("maille_controller_{name} ");
+    let mut values = metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix(&prefix));
     let value = values.next();
     let value = value.with_context(|| format!("a controller does not say {name}"))?;
     Ok(value.parse()?)
@@ -53,16 +55,16 @@ where
 
 /// What says of a sidecar that it has had trouble.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Troubles {
+pub(crate) struct RetryCounts {
     /// Requests that it has sent once more.
-    pub(crate) repeated: u32,
+    pub(crate) retries: u32,
     /// Streams of an Envoy's that its agent has passed on: more than at first where some have ended.
     pub(crate) streams: u32,
 }
 
 /// Those of a pod's sidecar so far.
-pub(crate) async fn troubles(pods: &Api<Pod>, name: &str) -> anyhow::Result<Troubles> {
-    let metrics = of(address(pods, name, SIDECAR).await?).await?;
+pub(crate) async fn retry_counts(pods: &Api<Pod>, name: &str) -> anyhow::Result<RetryCounts> {
+    let metrics = scrape(address(pods, name, SIDECAR_PORT).await?).await?;
     let sum = |family: &str, label: &str| -> anyhow::Result<u32> {
         let lines = metrics.lines().filter(|line| line.starts_with(family));
         let values = lines.filter(|line| line.contains(label));
@@ -70,8 +72,8 @@ pub(crate) async fn troubles(pods: &Api<Pod>, name: &str) -> anyhow::Result<Trou
         let values = values.map(|(_, value)| value.parse::<u32>());
         Ok(values.sum::<Result<u32, _>>()?)
     };
-    Ok(Troubles {
-        repeated: sum("maille_retries_total{", "outcome=\"sent\"")?,
+    Ok(RetryCounts {
+        retries: sum("maille_retries_total{", "outcome=\"sent\"")?,
         streams: sum("maille_agent_calls_total{", "")?,
     })
 }

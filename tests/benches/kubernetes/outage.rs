@@ -7,124 +7,130 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
-use maille_tests::kubernetes::{Kubernetes, program};
+use maille_tests::kubernetes::{Kubernetes, find_process};
 use serde_json::Value;
 use tokio::time::{Instant, interval, sleep};
 
 use crate::ready::until_ready;
 use crate::table::row;
-use crate::testbed::{Side, Turn};
+use crate::testbed::{EndpointSwap, Testbed};
 use crate::{CONTROLLERS, MESHED, SYSTEM};
 
 /// Requests a second while a second endpoint takes its share, of which two fifths count as one.
 const RATE: usize = 150;
-const SHARE_LIMIT: Duration = Duration::from_secs(30);
-const AWAY: Duration = Duration::from_secs(30);
+const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
+const OUTAGE_DURATION: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
     cluster: &Kubernetes,
-    side: &mut Side,
-    envoy: &mut Side,
+    side: &mut Testbed,
+    envoy: &mut Testbed,
 ) -> anyhow::Result<()> {
-    let figure = |time: Duration| format!("{:.1} s", time.as_secs_f64());
-    let share = share(side).await?;
+    let format_secs = |time: Duration| format!("{:.1} s", time.as_secs_f64());
+    let share = time_to_share(side).await?;
     row(
         &format!("a second endpoint has its share of {RATE} requests a second after"),
-        &figure(share),
+        &format_secs(share),
         "5 s",
         "",
     );
-    let silent = silent(cluster, side).await?;
+    let partitioned = partition_controller(cluster, side).await?;
     row(
         "a change arrives though the caller's controller has gone silent, after",
-        &figure(silent.since_changed),
+        &format_secs(partitioned.since_changed),
         "5 s",
         "82 s",
     );
     let [native, envoy] = outage(cluster, [side, envoy]).await?;
     row(
         "a change made while all controllers are away arrives after the first is back",
-        &figure(native),
+        &format_secs(native),
         "2 s",
         "14 to 18 s",
     );
-    row("  with Envoys", &figure(envoy), "2 s", "");
+    row("  with Envoys", &format_secs(envoy), "2 s", "");
     Ok(())
 }
 
 /// From a second endpoint's beginning until it answers its share of the requests of a second.
-async fn share(side: &mut Side) -> anyhow::Result<Duration> {
-    let new = side.join().await?;
-    let begun = Instant::now();
+async fn time_to_share(side: &mut Testbed) -> anyhow::Result<Duration> {
+    let new = side.add_endpoint().await?;
+    let started = Instant::now();
     let mut tick = interval(Duration::from_secs(1) / RATE as u32);
-    let mut last = VecDeque::new();
+    let mut window = VecDeque::new();
     loop {
         tick.tick().await;
-        last.push_back(side.caller.call().await?.server == new);
-        if last.len() > RATE {
-            last.pop_front();
+        window.push_back(side.caller.call().await?.server == new);
+        if window.len() > RATE {
+            window.pop_front();
         }
-        let its = last.iter().filter(|by_new| **by_new).count();
-        if its * 5 >= RATE * 2 {
+        let served = window.iter().filter(|by_new| **by_new).count();
+        if served * 5 >= RATE * 2 {
             break;
         }
         ensure!(
-            begun.elapsed() < SHARE_LIMIT,
-            "{new} answers {its} of {RATE} requests"
+            started.elapsed() < SHARE_TIMEOUT,
+            "{new} answers {served} of {RATE} requests"
         );
     }
-    let took = begun.elapsed();
-    side.replace().await?;
-    Ok(took)
+    let elapsed = started.elapsed();
+    side.remove_old_endpoint().await?;
+    Ok(elapsed)
 }
 
 /// Nothing passes between the caller's controller and anybody.
-async fn silent(cluster: &Kubernetes, side: &mut Side) -> anyhow::Result<Turn> {
+async fn partition_controller(
+    cluster: &Kubernetes,
+    side: &mut Testbed,
+) -> anyhow::Result<EndpointSwap> {
     let proxies = cluster.maille(&["proxies", "-o", "json"]).await?;
     let proxies: Vec<Value> = serde_json::from_str(&proxies)?;
     let node = format!("{MESHED}/{MESHED}-caller");
     let found = proxies.iter().find(|proxy| proxy["node"] == node.as_str());
     let controller = found.and_then(|proxy| proxy["controller"].as_str());
     let controller = controller.with_context(|| format!("{node} is not connected"))?;
-    let target = program(controller, "maille-controller")?;
+    let target = find_process(controller, "maille-controller")?;
     let target = target.as_raw_pid().to_string();
     let rule = async |action: &str, chain: &str| {
-        let all = [
+        let args = [
             "--target", &target, "--net", "--", "iptables", action, chain, "-j", "DROP",
         ];
-        let done = cluster.on_node(Path::new("nsenter"), &all).await?;
-        ensure!(done.code == Some(0), "{}", done.err);
+        let output = cluster.on_node(Path::new("nsenter"), &args).await?;
+        ensure!(output.code == Some(0), "{}", output.stderr);
         anyhow::Ok(())
     };
     for chain in ["INPUT", "OUTPUT"] {
         rule("-I", chain).await?;
     }
     // It is over long before the kubelet takes the controller for dead.
-    let turn = side.turn().await;
+    let swap = side.swap_endpoint().await;
     for chain in ["INPUT", "OUTPUT"] {
         rule("-D", chain).await?;
     }
-    turn
+    swap
 }
 
 async fn outage(
     cluster: &Kubernetes,
-    [native, envoy]: [&mut Side; 2],
+    [native, envoy]: [&mut Testbed; 2],
 ) -> anyhow::Result<[Duration; 2]> {
     // Changes arrive as ever before they cannot.
-    native.turn().await?;
-    envoy.turn().await?;
+    native.swap_endpoint().await?;
+    envoy.swap_endpoint().await?;
     let scale = async |replicas: &str| {
         let set = "statefulset/maille-controller";
         let scale = ["-n", SYSTEM, "scale", set, replicas];
         cluster.kubectl(&scale).await
     };
     scale("--replicas=0").await?;
-    let gone = "wait --for=delete pod --all --timeout=60s";
-    let gone: Vec<&str> = ["-n", SYSTEM].into_iter().chain(gone.split(' ')).collect();
-    cluster.kubectl(&gone).await?;
-    let new = [native.join().await?, envoy.join().await?];
-    sleep(AWAY).await;
+    let wait_args = "wait --for=delete pod --all --timeout=60s";
+    let wait_args: Vec<&str> = ["-n", SYSTEM]
+        .into_iter()
+        .chain(wait_args.split(' '))
+        .collect();
+    cluster.kubectl(&wait_args).await?;
+    let new = [native.add_endpoint().await?, envoy.add_endpoint().await?];
+    sleep(OUTAGE_DURATION).await;
     scale("--replicas=3").await?;
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SYSTEM);
     let [a, b, c] = CONTROLLERS.map(|name| until_ready(&pods, name));
@@ -133,10 +139,13 @@ async fn outage(
         ready = b => ready?,
         ready = c => ready?,
     }
-    let back = Instant::now();
-    let answered = tokio::try_join!(native.caller.until(&new[0]), envoy.caller.until(&new[1]))?;
-    native.replace().await?;
-    envoy.replace().await?;
-    let first = [answered.0, answered.1];
-    Ok(first.map(|first| first.at.saturating_duration_since(back)))
+    let recovered = Instant::now();
+    let responses = tokio::try_join!(
+        native.caller.call_until(&new[0]),
+        envoy.caller.call_until(&new[1])
+    )?;
+    native.remove_old_endpoint().await?;
+    envoy.remove_old_endpoint().await?;
+    let first = [responses.0, responses.1];
+    Ok(first.map(|first| first.at.saturating_duration_since(recovered)))
 }

@@ -13,35 +13,35 @@ use maille_tests::{process, wait};
 use serde_json::{Value, json};
 
 use crate::table::row;
-use crate::{MESHED, PLAIN, READY_LIMIT, SYSTEM, quantile};
+use crate::{MESHED, PLAIN, READY_TIMEOUT, SYSTEM, quantile};
 
 const ROUNDS: usize = 15;
 /// How often the kubelet looks whether an init container has ended, or the pod before: rounds begin at all parts of that time.
-const TICK: Duration = Duration::from_secs(1);
+const KUBELET_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     let pod = pod();
-    let [plain, later] = in_turn(cluster, &pod, &pod).await?;
+    let [plain, added] = alternate(cluster, &pod, &pod).await?;
     row(
         &format!("a pod is ready later by its sidecar ({plain:.0} ms without), p50 of {ROUNDS}"),
-        &format!("{later:.0} ms"),
+        &format!("{added:.0} ms"),
         "600 ms",
         "2,800 ms",
     );
-    let [plain, later] = in_turn(cluster, &pod, &with_idle_init_container(&pod)).await?;
+    let [plain, added] = alternate(cluster, &pod, &with_idle_init_container(&pod)).await?;
     row(
         &format!("  by an init container that does nothing, no sidecar ({plain:.0} ms without)"),
-        &format!("{later:.0} ms"),
+        &format!("{added:.0} ms"),
         "",
         "",
     );
     cluster.install_cni(false).await?;
-    let redirected = redirected_by_its_node(cluster, &pod).await?;
-    let [plain, later] = in_turn(cluster, &pod, &redirected).await?;
+    let redirected = inject_for_cni(cluster, &pod).await?;
+    let [plain, added] = alternate(cluster, &pod, &redirected).await?;
     cluster.install_cni(true).await?;
     row(
         &format!("  where its node redirects ({plain:.0} ms without)"),
-        &format!("{later:.0} ms"),
+        &format!("{added:.0} ms"),
         "600 ms",
         "",
     );
@@ -66,46 +66,50 @@ fn with_idle_init_container(pod: &Value) -> Value {
 }
 
 /// The pod as the controllers would make it if they had been told that nodes redirect.
-async fn redirected_by_its_node(cluster: &Kubernetes, pod: &Value) -> anyhow::Result<Value> {
-    let told = r"jsonpath={.data.controller\.yaml}";
-    let asked = [
+async fn inject_for_cni(cluster: &Kubernetes, pod: &Value) -> anyhow::Result<Value> {
+    let text = r"jsonpath={.data.controller\.yaml}";
+    let args = [
         "-n",
         SYSTEM,
         "get",
         "configmap",
         "maille-config",
         "-o",
-        told,
+        text,
     ];
-    let told = cluster.kubectl(&asked).await?;
-    ensure!(told.contains("cni: false"), "{told}");
+    let text = cluster.kubectl(&args).await?;
+    ensure!(text.contains("cni: false"), "{text}");
     let [config, input] = ["cni.yaml", "pod.json"].map(|name| cluster.directory().join(name));
-    std::fs::write(&config, told.replace("cni: false", "cni: true"))?;
+    std::fs::write(&config, text.replace("cni: false", "cni: true"))?;
     std::fs::write(&input, pod.to_string())?;
     let arguments = [Path::new("inject"), Path::new("--config"), &config];
     let program = Binaries::get().controller();
-    let done = process::run_over(&input, &program, &arguments, READY_LIMIT).await?;
-    ensure!(done.code == Some(0), "{}", done.err);
-    Ok(serde_json::from_str(&done.out)?)
+    let output = process::run_with_stdin(&input, &program, &arguments, READY_TIMEOUT).await?;
+    ensure!(output.code == Some(0), "{}", output.stderr);
+    Ok(serde_json::from_str(&output.stdout)?)
 }
 
 /// Milliseconds until a pod without a sidecar is ready, and how much later one with a sidecar is.
-async fn in_turn(cluster: &Kubernetes, plain: &Value, meshed: &Value) -> anyhow::Result<[f64; 2]> {
+async fn alternate(
+    cluster: &Kubernetes,
+    plain: &Value,
+    meshed: &Value,
+) -> anyhow::Result<[f64; 2]> {
     let mut times = [Vec::new(), Vec::new()];
     for number in 0..ROUNDS {
         let name = format!("ready-{number}");
-        let part = TICK * u32::try_from(number)? / u32::try_from(ROUNDS)?;
+        let phase = KUBELET_PERIOD * u32::try_from(number)? / u32::try_from(ROUNDS)?;
         let sides = [(PLAIN, plain), (MESHED, meshed)];
         for ((namespace, pod), times) in sides.into_iter().zip(&mut times) {
-            tokio::time::sleep(part).await;
-            times.push(once(cluster, namespace, &name, pod).await?);
+            tokio::time::sleep(phase).await;
+            times.push(time_to_ready(cluster, namespace, &name, pod).await?);
         }
     }
     let [plain, meshed] = times.map(|times| quantile(&times, 0.5));
     Ok([plain, meshed - plain])
 }
 
-async fn once(
+async fn time_to_ready(
     cluster: &Kubernetes,
     namespace: &str,
     name: &str,
@@ -114,24 +118,28 @@ async fn once(
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, namespace);
     let mut pod: Pod = serde_json::from_value(pod.clone())?;
     pod.metadata.name = Some(name.to_owned());
-    let begun = Instant::now();
+    let started = Instant::now();
     pods.create(&PostParams::default(), &pod).await?;
     until_ready(&pods, name).await?;
-    let took = begun.elapsed();
+    let elapsed = started.elapsed();
     pods.delete(name, &DeleteParams::default()).await?;
     // What is left of it would be at work while the next one is measured.
-    wait::until("the pod is gone", READY_LIMIT, async || {
-        let left = pods.get_opt(name).await?;
-        ensure!(left.is_none(), "{:?}", left.and_then(|pod| pod.status));
+    wait::until("the pod is gone", READY_TIMEOUT, async || {
+        let remaining = pods.get_opt(name).await?;
+        ensure!(
+            remaining.is_none(),
+            "{:?}",
+            remaining.and_then(|pod| pod.status)
+        );
         Ok(())
     })
     .await?;
-    Ok(took)
+    Ok(elapsed)
 }
 
 /// Waits until a pod is ready; it may not be there yet.
 pub(crate) async fn until_ready(pods: &Api<Pod>, name: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{name} is ready"), READY_LIMIT, async || {
+    wait::until(&format!("{name} is ready"), READY_TIMEOUT, async || {
         let status = pods.get(name).await?.status.unwrap_or_default();
         let mut conditions = status.conditions.iter().flatten();
         let is_ready = conditions.any(|one| one.type_ == "Ready" && one.status == "True");

@@ -14,58 +14,61 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use crate::metrics::{self, controllers, figure};
+use crate::metrics::{self, controllers, value_of};
 use crate::table::row;
-use crate::{CONTROLLERS, ENVOY, READY_LIMIT, memory};
+use crate::{CONTROLLERS, ENVOY, READY_TIMEOUT, memory};
 
 const NAMESPACE: &str = "fleet";
 const SERVICES: usize = 1_000;
 const PODS: usize = 10_000;
 /// Requests to the API server that are under way at once.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 /// Twenty-one thousand writes, of which a busy machine takes two hundred a second.
-const MADE_LIMIT: Duration = Duration::from_secs(240);
-const KNOWN_LIMIT: Duration = Duration::from_secs(120);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(240);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(cluster: &mut Kubernetes) -> anyhow::Result<()> {
     // An Envoy would be told of every service, and be at work itself.
     let delete = ["delete", "namespace", ENVOY, "--timeout=100s"];
     cluster.kubectl(&delete).await?;
     cluster.kubectl(&["create", "namespace", NAMESPACE]).await?;
-    let asked = ["-n", NAMESPACE, "get", "serviceaccount", "default"];
-    let found = async || cluster.kubectl(&asked).await;
-    wait::until("there is a service account", READY_LIMIT, found).await?;
+    let args = ["-n", NAMESPACE, "get", "serviceaccount", "default"];
+    let found = async || cluster.kubectl(&args).await;
+    wait::until("there is a service account", READY_TIMEOUT, found).await?;
     // Each has to be back from the outage.
     let controllers = controllers(cluster).await?;
     // One would take away pods whose node is not there, one would write rules for every service, and one would look at every pod.
-    for part in ["kube-controller-manager", "kube-proxy", "kube-scheduler"] {
-        cluster.end(part).await?;
+    for component in ["kube-controller-manager", "kube-proxy", "kube-scheduler"] {
+        cluster.kill_component(component).await?;
     }
-    let before = known(&controllers).await?;
-    let made = Cell::new(0);
-    let making = timeout(MADE_LIMIT, make(cluster, &made)).await;
-    making.with_context(|| {
+    let before = mesh_counts(&controllers).await?;
+    let created = Cell::new(0);
+    let result = timeout(CREATE_TIMEOUT, create_objects(cluster, &created)).await;
+    result.with_context(|| {
         let all = SERVICES + PODS;
-        format!("{} of {all} objects within {MADE_LIMIT:?}", made.get())
+        format!(
+            "{} of {all} objects within {CREATE_TIMEOUT:?}",
+            created.get()
+        )
     })??;
-    let begun = Instant::now();
-    let after = wait::until("all of it is known", KNOWN_LIMIT, async || {
-        let now = known(&controllers).await?;
-        let is_all = now.iter().zip(&before).all(|(now, before)| {
+    let started = Instant::now();
+    let after = wait::until("all of it is known", SYNC_TIMEOUT, async || {
+        let now = mesh_counts(&controllers).await?;
+        let is_synced = now.iter().zip(&before).all(|(now, before)| {
             now.services >= before.services + SERVICES && now.pods >= before.pods + PODS
         });
-        ensure!(is_all, "{now:?}, and before {before:?}");
+        ensure!(is_synced, "{now:?}, and before {before:?}");
         anyhow::Ok(now)
     })
     .await?;
-    let took = begun.elapsed();
-    let entries = |all: &[Known]| all.iter().map(|one| one.observations).sum::<usize>();
+    let elapsed = started.elapsed();
+    let entries = |all: &[MeshCounts]| all.iter().map(|one| one.observations).sum::<usize>();
     let entries = entries(&after).saturating_sub(entries(&before));
     row(
         &format!(
             "{SERVICES} services and {PODS} pods are known to all controllers, after the last"
         ),
-        &format!("{:.1} s", took.as_secs_f64()),
+        &format!("{:.1} s", elapsed.as_secs_f64()),
         "",
         "",
     );
@@ -76,14 +79,14 @@ pub(crate) async fn run(cluster: &mut Kubernetes) -> anyhow::Result<()> {
         "",
     );
     for name in CONTROLLERS {
-        let [own, all] = memory::of(name, "maille-controller")?;
-        let what = format!("  own memory of {name} (resident {all:.0} MB)");
-        row(&what, &format!("{own:.0} MB"), "", "");
+        let [private, all] = memory::usage(name, "maille-controller")?;
+        let label = format!("  own memory of {name} (resident {all:.0} MB)");
+        row(&label, &format!("{private:.0} MB"), "", "");
     }
     Ok(())
 }
 
-async fn make(cluster: &Kubernetes, made: &Cell<usize>) -> anyhow::Result<()> {
+async fn create_objects(cluster: &Kubernetes, created: &Cell<usize>) -> anyhow::Result<()> {
     let client = cluster.client().await?;
     let services: Api<Service> = Api::namespaced(client.clone(), NAMESPACE);
     let pods: Api<Pod> = Api::namespaced(client, NAMESPACE);
@@ -94,10 +97,10 @@ async fn make(cluster: &Kubernetes, made: &Cell<usize>) -> anyhow::Result<()> {
         .map(|number| async move {
             let service = serde_json::from_value(service(number))?;
             services.create(create, &service).await?;
-            made.set(made.get() + 1);
+            created.set(created.get() + 1);
             anyhow::Ok(())
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .try_collect::<()>()
         .await?;
     stream::iter(0..PODS)
@@ -107,10 +110,10 @@ async fn make(cluster: &Kubernetes, made: &Cell<usize>) -> anyhow::Result<()> {
             let (name, status) = (format!("pod-{number}"), Patch::Merge(running(number)));
             pods.patch_status(&name, &PatchParams::default(), &status)
                 .await?;
-            made.set(made.get() + 1);
+            created.set(created.get() + 1);
             anyhow::Ok(())
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .try_collect::<()>()
         .await
 }
@@ -141,21 +144,21 @@ fn running(number: usize) -> Value {
 
 /// What a controller has of the mesh.
 #[derive(Debug)]
-struct Known {
+struct MeshCounts {
     services: usize,
     pods: usize,
     /// What it has had agreed on while it led.
     observations: usize,
 }
 
-async fn known(controllers: &[SocketAddr]) -> anyhow::Result<Vec<Known>> {
+async fn mesh_counts(controllers: &[SocketAddr]) -> anyhow::Result<Vec<MeshCounts>> {
     let mut all = Vec::new();
     for controller in controllers {
-        let metrics = metrics::of(*controller).await?;
-        all.push(Known {
-            services: figure(&metrics, "mesh_objects")?,
-            pods: figure(&metrics, "mesh_instances")?,
-            observations: figure(&metrics, "kubernetes_observations_total")?,
+        let metrics = metrics::scrape(*controller).await?;
+        all.push(MeshCounts {
+            services: value_of(&metrics, "mesh_objects")?,
+            pods: value_of(&metrics, "mesh_instances")?,
+            observations: value_of(&metrics, "kubernetes_observations_total")?,
         });
     }
     Ok(all)

@@ -1,6 +1,6 @@
 //! The figures, a line each as soon as it is known: what was measured here, what is aimed at, and what Linkerd needs on a cluster like this one.
 
-pub(crate) fn head() {
+pub(crate) fn header() {
     row("", "here", "goal", "Linkerd");
 }
 
@@ -10,6 +10,6 @@ pub(crate) fn note(text: &str) {
 }
 
 /// One line. What there is no figure of stays empty.
-pub(crate) fn row(what: &str, here: &str, goal: &str, linkerd: &str) {
-    println!("{what:<80}{here:>12}{goal:>12}{linkerd:>16}");
+pub(crate) fn row(label: &str, measured: &str, goal: &str, linkerd: &str) {
+    println!("{label:<80}{measured:>12}{goal:>12}{linkerd:>16}");
 }

@@ -7,10 +7,14 @@ use serde_json::{Value, json};
 
 use maille_tests::ports;
 
-use crate::pair::Pair;
+use crate::pair::ProxyPair;
 
 /// Starts the pair in front of `backend`.
-pub(crate) fn start(envoy: &Path, directory: &Path, backend: SocketAddr) -> anyhow::Result<Pair> {
+pub(crate) fn start(
+    envoy: &Path,
+    directory: &Path,
+    backend: SocketAddr,
+) -> anyhow::Result<ProxyPair> {
     let (http1, grpc) = (ports::free(), ports::free());
     let (mesh_http1, mesh_grpc) = (ports::free(), ports::free());
     let client = bootstrap(
@@ -30,7 +34,7 @@ pub(crate) fn start(envoy: &Path, directory: &Path, backend: SocketAddr) -> anyh
             cluster("grpc", backend, None, true),
         ],
     );
-    let mut pair = Pair::new("envoy", http1, grpc);
+    let mut pair = ProxyPair::new("envoy", http1, grpc);
     for (id, (name, bootstrap)) in [("server", server), ("client", client)].iter().enumerate() {
         let file: PathBuf = directory.join(format!("envoy-{name}.json"));
         std::fs::write(&file, serde_json::to_vec_pretty(bootstrap)?)?;

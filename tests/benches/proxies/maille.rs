@@ -7,16 +7,16 @@ use anyhow::Context;
 use maille_tests::cluster::Cluster;
 use maille_tests::ports;
 use maille_tests::process::Process;
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 
-use crate::pair::Pair;
+use crate::pair::ProxyPair;
 
 /// How often a sidecar is started for the time until it is ready.
 pub(crate) const STARTS: usize = 5;
 
 /// The running mesh.
 pub(crate) struct Maille {
-    pub(crate) pair: Pair,
+    pub(crate) pair: ProxyPair,
     /// Median, with a certificate on disk and a control plane at hand.
     pub(crate) ready_millis: f64,
     _cluster: Cluster,
@@ -25,8 +25,8 @@ pub(crate) struct Maille {
 
 /// Starts the mesh in front of `backend`, which serves both protocols.
 pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
-    let cluster = Cluster::found(3).await?;
-    let mut plan = Plan::caller("bench", "server");
+    let cluster = Cluster::bootstrap(3).await?;
+    let mut plan = SidecarSpec::client("bench", "server");
     for (name, port, protocol) in [("http1", 80, "http1"), ("grpc", 90, "grpc")] {
         plan.ports
             .push((name.into(), port, protocol.into(), backend));
@@ -34,7 +34,7 @@ pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
     let (http1, grpc) = (ports::free(), ports::free());
     cluster.apply(&objects(http1, grpc)).await?;
     let server = Sidecar::start(&cluster, plan).await?;
-    let mut client = Sidecar::start(&cluster, Plan::caller("bench", "client")).await?;
+    let mut client = Sidecar::start(&cluster, SidecarSpec::client("bench", "client")).await?;
 
     let mut times = Vec::new();
     for _ in 0..STARTS {
@@ -44,17 +44,17 @@ pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
             .context("the client's sidecar runs")?
             .kill()
             .await?;
-        let begin = Instant::now();
+        let started = Instant::now();
         client.restart().await?;
         client.ready().await?;
-        times.push(begin.elapsed().as_secs_f64() * 1e3);
+        times.push(started.elapsed().as_secs_f64() * 1e3);
     }
     times.sort_by(f64::total_cmp);
 
-    let mut pair = Pair::new("maille", http1, grpc);
+    let mut pair = ProxyPair::new("maille", http1, grpc);
     for sidecar in [&client, &server] {
         let pid = sidecar.process.as_ref().and_then(Process::pid);
-        pair.watch(pid.context("a sidecar has ended")?);
+        pair.track(pid.context("a sidecar has ended")?);
     }
     Ok(Maille {
         pair,

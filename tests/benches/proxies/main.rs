@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use maille_tests::backend::Backend;
-use maille_tests::load::{Kind, Load, Report};
+use maille_tests::load::{Load, LoadProtocol, LoadReport};
 
-use crate::pair::Pair;
+use crate::pair::ProxyPair;
 
 mod certificates;
 mod envoy;
@@ -20,13 +20,13 @@ mod relay;
 /// Rounds in which all pairs take turns; medians are over them.
 const ROUNDS: usize = 5;
 /// How long one load lasts.
-const LOAD: Duration = Duration::from_secs(3);
+const LOAD_DURATION: Duration = Duration::from_secs(3);
 /// How long a pair may take until it answers.
-const READY: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One figure of one pair under one load.
 #[derive(Clone, Copy)]
-struct Figure {
+struct Sample {
     cpu_millis: f64,
     rate: f64,
     p50: f64,
@@ -53,7 +53,7 @@ async fn main() -> anyhow::Result<()> {
         wait_until_ready(pair).await?;
         println!("{:<12} RSS at rest {} KiB", pair.name, pair.memory()?);
     }
-    for kind in [Kind::Http1, Kind::Grpc] {
+    for kind in [LoadProtocol::Http1, LoadProtocol::Grpc] {
         for workers in [16, 128] {
             compare(&pairs, kind, workers).await?;
         }
@@ -62,24 +62,24 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Lets the pairs take turns under one load and prints their medians, and each CPU figure's ratio to Envoy's.
-async fn compare(pairs: &[Pair], kind: Kind, workers: usize) -> anyhow::Result<()> {
-    let mut figures: Vec<Vec<Figure>> = vec![Vec::new(); pairs.len()];
+async fn compare(pairs: &[ProxyPair], kind: LoadProtocol, workers: usize) -> anyhow::Result<()> {
+    let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); pairs.len()];
     for _ in 0..ROUNDS {
-        for (pair, figures) in pairs.iter().zip(&mut figures) {
-            figures.push(measure(pair, kind, workers, LOAD).await?);
+        for (pair, samples) in pairs.iter().zip(&mut samples) {
+            samples.push(measure(pair, kind, workers, LOAD_DURATION).await?);
         }
     }
     println!(
         "\n{kind:?}, {workers} at once: CPU ms per 1,000 requests | requests/s | p50 µs | CPU to Envoy's"
     );
-    let base = median(&figures[0], |figure| figure.cpu_millis);
-    for (pair, figures) in pairs.iter().zip(&figures) {
-        let cpu = median(figures, |figure| figure.cpu_millis);
+    let base = median(&samples[0], |sample| sample.cpu_millis);
+    for (pair, samples) in pairs.iter().zip(&samples) {
+        let cpu = median(samples, |sample| sample.cpu_millis);
         println!(
             "{:<12} {cpu:>8.1} | {:>9.0} | {:>7.0} | {:.2}",
             pair.name,
-            median(figures, |figure| figure.rate),
-            median(figures, |figure| figure.p50),
+            median(samples, |sample| sample.rate),
+            median(samples, |sample| sample.p50),
             cpu / base,
         );
     }
@@ -87,11 +87,11 @@ async fn compare(pairs: &[Pair], kind: Kind, workers: usize) -> anyhow::Result<(
 }
 
 async fn measure(
-    pair: &Pair,
-    kind: Kind,
+    pair: &ProxyPair,
+    kind: LoadProtocol,
     workers: usize,
     time: Duration,
-) -> anyhow::Result<Figure> {
+) -> anyhow::Result<Sample> {
     let before = pair.cpu()?;
     let report = send(pair, kind, workers, time).await?;
     let spent = pair.cpu()?.saturating_sub(before);
@@ -102,23 +102,28 @@ async fn measure(
         report.failed,
         report.failed + report.succeeded
     );
-    Ok(Figure {
+    Ok(Sample {
         cpu_millis: spent.as_secs_f64() * 1e6 / report.succeeded as f64,
         rate: report.rate(),
         p50: report.quantile(0.5).into(),
     })
 }
 
-async fn send(pair: &Pair, kind: Kind, workers: usize, time: Duration) -> anyhow::Result<Report> {
+async fn send(
+    pair: &ProxyPair,
+    kind: LoadProtocol,
+    workers: usize,
+    time: Duration,
+) -> anyhow::Result<LoadReport> {
     let address = match kind {
-        Kind::Http1 => pair.http1,
-        Kind::Grpc => pair.grpc,
+        LoadProtocol::Http1 => pair.http1,
+        LoadProtocol::Grpc => pair.grpc,
     };
     let authority = pair.authority.clone();
     Load {
         kind,
         workers,
-        time,
+        duration: time,
         address,
         authority,
     }
@@ -127,9 +132,9 @@ async fn send(pair: &Pair, kind: Kind, workers: usize, time: Duration) -> anyhow
 }
 
 /// Waits until both protocols are answered.
-async fn wait_until_ready(pair: &Pair) -> anyhow::Result<()> {
+async fn wait_until_ready(pair: &ProxyPair) -> anyhow::Result<()> {
     let ready = async {
-        for kind in [Kind::Http1, Kind::Grpc] {
+        for kind in [LoadProtocol::Http1, LoadProtocol::Grpc] {
             loop {
                 let report = send(pair, kind, 1, Duration::from_millis(50)).await;
                 if report.is_ok_and(|report| report.succeeded > 0 && report.failed == 0) {
@@ -139,13 +144,13 @@ async fn wait_until_ready(pair: &Pair) -> anyhow::Result<()> {
             }
         }
     };
-    tokio::time::timeout(READY, ready)
+    tokio::time::timeout(READY_TIMEOUT, ready)
         .await
         .with_context(|| format!("{} does not answer", pair.name))
 }
 
-fn median(figures: &[Figure], of: impl Fn(&Figure) -> f64) -> f64 {
-    let mut values: Vec<f64> = figures.iter().map(of).collect();
+fn median(samples: &[Sample], field: impl Fn(&Sample) -> f64) -> f64 {
+    let mut values: Vec<f64> = samples.iter().map(field).collect();
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }

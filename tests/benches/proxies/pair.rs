@@ -9,7 +9,7 @@ use anyhow::Context;
 use maille_tests::proc_stats;
 
 /// A pair under measurement; its processes end with it.
-pub(crate) struct Pair {
+pub(crate) struct ProxyPair {
     pub(crate) name: &'static str,
     pub(crate) http1: SocketAddr,
     pub(crate) grpc: SocketAddr,
@@ -19,7 +19,7 @@ pub(crate) struct Pair {
     pids: Vec<u32>,
 }
 
-impl Pair {
+impl ProxyPair {
     pub(crate) fn new(name: &'static str, http1: SocketAddr, grpc: SocketAddr) -> Self {
         let authority = "bench.maille".into();
         Self {
@@ -45,7 +45,7 @@ impl Pair {
     }
 
     /// Counts a process that another owner started.
-    pub(crate) fn watch(&mut self, pid: u32) {
+    pub(crate) fn track(&mut self, pid: u32) {
         self.pids.push(pid);
     }
 
@@ -65,7 +65,7 @@ impl Pair {
     }
 }
 
-impl Drop for Pair {
+impl Drop for ProxyPair {
     fn drop(&mut self) {
         for child in &mut self.children {
             // Already gone is as good.

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use maille_tests::ports;
 
-use crate::pair::Pair;
+use crate::pair::ProxyPair;
 
 /// Starts both pairs in front of `backend`.
-pub(crate) fn start(directory: &Path, backend: SocketAddr) -> anyhow::Result<Pair> {
+pub(crate) fn start(directory: &Path, backend: SocketAddr) -> anyhow::Result<ProxyPair> {
     let program = Path::new(env!("CARGO_BIN_EXE_bare-relay"));
     let certificates = directory.to_string_lossy();
     let (http1, grpc) = (ports::free(), ports::free());
-    let mut pair = Pair::new("bare relay", http1, grpc);
+    let mut pair = ProxyPair::new("bare relay", http1, grpc);
     for (protocol, entry) in [("http1", http1), ("http2", grpc)] {
         let mesh = ports::free().to_string();
         let (backend, entry) = (backend.to_string(), entry.to_string());

@@ -30,28 +30,28 @@ use xds_api::google::protobuf::Any;
 use xds_api::type_url::TypeUrl;
 
 /// Responses on their way to the connection.
-const QUEUE: usize = 4;
+const RESPONSE_QUEUE: usize = 4;
 /// About what the endpoints of a small service are.
 const RESOURCE_BYTES: usize = 200;
 
 /// The server's process, as the bench sees it.
-pub(crate) struct Bare {
+pub(crate) struct BareServer {
     pub(crate) address: SocketAddr,
     child: Child,
 }
 
-impl Bare {
-    pub(crate) async fn start() -> anyhow::Result<Bare> {
+impl BareServer {
+    pub(crate) async fn start() -> anyhow::Result<BareServer> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg("bare")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let out = child.stdout.take().context("it is piped")?;
-        let line = BufReader::new(out).lines().next_line().await?;
+        let stdout = child.stdout.take().context("it is piped")?;
+        let line = BufReader::new(stdout).lines().next_line().await?;
         let address = line.context("the bare server has ended")?.parse()?;
-        Ok(Bare { address, child })
+        Ok(BareServer { address, child })
     }
 
     pub(crate) fn pid(&self) -> anyhow::Result<u32> {
@@ -60,8 +60,8 @@ impl Bare {
 
     /// Other endpoints for all.
     pub(crate) async fn change(&mut self) -> anyhow::Result<()> {
-        let orders = self.child.stdin.as_mut().context("it is piped")?;
-        Ok(orders.write_all(b"\n").await?)
+        let stdin = self.child.stdin.as_mut().context("it is piped")?;
+        Ok(stdin.write_all(b"\n").await?)
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     crate::generator::print(&listener.local_addr()?.to_string());
     let acceptor = TlsAcceptor::from(Arc::new(tls()?));
     let versions = watch::Sender::new(1);
-    let service = AggregatedDiscoveryServiceServer::new(Ads(versions.subscribe()));
+    let service = AggregatedDiscoveryServiceServer::new(BareAds(versions.subscribe()));
     std::thread::spawn(move || {
         for _ in std::io::stdin().lines() {
             versions.send_modify(|version| *version += 1);
@@ -86,13 +86,13 @@ pub(crate) async fn run() -> anyhow::Result<()> {
 }
 
 fn tls() -> anyhow::Result<ServerConfig> {
-    let own = rcgen::generate_simple_self_signed(["maille-controller".to_owned()])?;
-    let key = PrivateKeyDer::try_from(own.signing_key.serialize_der());
+    let generated = rcgen::generate_simple_self_signed(["maille-controller".to_owned()])?;
+    let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der());
     let key = key.map_err(anyhow::Error::msg)?;
     let versions = [&rustls::version::TLS13];
     let mut config = ServerConfig::builder_with_protocol_versions(&versions)
         .with_no_client_auth()
-        .with_single_cert(vec![own.cert.der().clone()], key)?;
+        .with_single_cert(vec![generated.cert.der().clone()], key)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
@@ -100,7 +100,7 @@ fn tls() -> anyhow::Result<ServerConfig> {
 async fn serve(
     acceptor: TlsAcceptor,
     socket: TcpStream,
-    service: AggregatedDiscoveryServiceServer<Ads>,
+    service: AggregatedDiscoveryServiceServer<BareAds>,
 ) -> anyhow::Result<()> {
     socket.set_nodelay(true)?;
     let io = TokioIo::new(acceptor.accept(socket).await?);
@@ -112,32 +112,32 @@ async fn serve(
     Ok(serving.await?)
 }
 
-type Sent = Result<discovery::DeltaDiscoveryResponse, Status>;
+type ResponseResult = Result<discovery::DeltaDiscoveryResponse, Status>;
 
 /// What it serves: one resource of each type, the endpoints in this version.
-struct Ads(watch::Receiver<u64>);
+struct BareAds(watch::Receiver<u64>);
 
 #[tonic::async_trait]
-impl AggregatedDiscoveryService for Ads {
-    type DeltaAggregatedResourcesStream = ReceiverStream<Sent>;
+impl AggregatedDiscoveryService for BareAds {
+    type DeltaAggregatedResourcesStream = ReceiverStream<ResponseResult>;
 
     async fn delta_aggregated_resources(
         &self,
         request: tonic::Request<Streaming<discovery::DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
-        let (out, responses) = mpsc::channel(QUEUE);
-        tokio::spawn(answer(request.into_inner(), self.0.clone(), out));
+        let (sender, responses) = mpsc::channel(RESPONSE_QUEUE);
+        tokio::spawn(serve_stream(request.into_inner(), self.0.clone(), sender));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 }
 
-async fn answer(
+async fn serve_stream(
     mut requests: Streaming<discovery::DeltaDiscoveryRequest>,
     mut versions: watch::Receiver<u64>,
-    out: mpsc::Sender<Sent>,
+    sender: mpsc::Sender<ResponseResult>,
 ) {
     loop {
-        let kind = tokio::select! {
+        let type_url = tokio::select! {
             request = requests.message() => match request {
                 Ok(Some(request)) if request.response_nonce.is_empty() => request.type_url,
                 Ok(Some(_)) => continue,
@@ -149,24 +149,24 @@ async fn answer(
             },
         };
         let version = *versions.borrow_and_update();
-        if out.send(Ok(response(kind, version))).await.is_err() {
+        if sender.send(Ok(response(type_url, version))).await.is_err() {
             return;
         }
     }
 }
 
-fn response(kind: String, version: u64) -> discovery::DeltaDiscoveryResponse {
+fn response(type_url: String, version: u64) -> discovery::DeltaDiscoveryResponse {
     let resource = discovery::Resource {
         name: "bench/app:80".to_owned(),
         version: version.to_string(),
         resource: Some(Any {
-            type_url: kind.clone(),
+            type_url: type_url.clone(),
             value: vec![0; RESOURCE_BYTES].into(),
         }),
         ..Default::default()
     };
     discovery::DeltaDiscoveryResponse {
-        type_url: kind,
+        type_url,
         nonce: version.to_string(),
         resources: vec![resource],
         ..Default::default()

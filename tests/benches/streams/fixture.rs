@@ -7,14 +7,14 @@ use maille_tests::cluster::Cluster;
 use maille_tests::identity;
 use maille_tests::proc_stats;
 use maille_tests::process::Process;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 /// The controller at which all streams are.
 pub(crate) const TARGET: usize = 0;
 
-pub(crate) struct Setting {
+pub(crate) struct Fixture {
     pub(crate) cluster: Cluster,
     pub(crate) envoys: Vec<Sidecar>,
     /// The generators' certificate.
@@ -22,30 +22,31 @@ pub(crate) struct Setting {
     changes: usize,
 }
 
-impl Setting {
-    pub(crate) async fn prepare(envoys: usize) -> anyhow::Result<Setting> {
+impl Fixture {
+    pub(crate) async fn prepare(envoys: usize) -> anyhow::Result<Fixture> {
         // All stay at the one: a push is measured, and not the handshakes of those that are sent on.
-        let stay = |config: &mut Value| config["moveStreamsAbove"] = json!(u32::MAX);
-        let cluster = Cluster::found_with(3, stay).await?;
+        let disable_rebalancing = |config: &mut Value| config["moveStreamsAbove"] = json!(u32::MAX);
+        let cluster = Cluster::bootstrap_with(3, disable_rebalancing).await?;
         let identity = cluster.path().join("generator.json");
         identity::obtain(&cluster, "bench", "client")
             .await?
             .save(&identity)?;
-        let mut setting = Setting {
+        let mut fixture = Fixture {
             cluster,
             envoys: Vec::new(),
             identity,
             changes: 0,
         };
-        setting.change().await?;
-        setting.cluster.apply(SERVICE).await?;
+        fixture.change().await?;
+        fixture.cluster.apply(SERVICE).await?;
         for number in 0..envoys {
-            let plan = Plan::caller("bench", &format!("envoy-{number}")).of(Kind::Envoy);
-            setting
+            let plan = SidecarSpec::client("bench", &format!("envoy-{number}"))
+                .with_kind(SidecarKind::Envoy);
+            fixture
                 .envoys
-                .push(Sidecar::start(&setting.cluster, plan).await?);
+                .push(Sidecar::start(&fixture.cluster, plan).await?);
         }
-        Ok(setting)
+        Ok(fixture)
     }
 
     /// The workload behind the service gets another address; answers the mesh index.

@@ -10,15 +10,15 @@ use maille_tests::proc_stats;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::generator::{Plan, Round};
+use crate::generator::{GeneratorPlan, RoundReport};
 
 /// A process may have 20,000 files here; half of that leaves room for the returning.
-const STREAMS_A_PROCESS: usize = 5000;
+const STREAMS_PER_PROCESS: usize = 5000;
 /// For everything that is waited for.
-const LIMIT: Duration = Duration::from_secs(180);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Streams, as many as were asked for; they end with this.
-pub(crate) struct Fleet {
+pub(crate) struct GeneratorFleet {
     generators: Vec<Generator>,
 }
 
@@ -27,42 +27,42 @@ struct Generator {
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Fleet {
+impl GeneratorFleet {
     /// Starts them.
     pub(crate) fn start(
         identity: &Path,
         servers: &[SocketAddr],
         streams: usize,
-    ) -> anyhow::Result<Fleet> {
-        let starts = (0..streams).step_by(STREAMS_A_PROCESS);
+    ) -> anyhow::Result<GeneratorFleet> {
+        let starts = (0..streams).step_by(STREAMS_PER_PROCESS);
         let generators = starts.map(|first| {
-            Generator::start(&Plan {
+            Generator::start(&GeneratorPlan {
                 identity: identity.to_owned(),
                 servers: servers.to_owned(),
                 first,
-                count: STREAMS_A_PROCESS.min(streams - first),
+                count: STREAMS_PER_PROCESS.min(streams - first),
             })
         });
-        Ok(Fleet {
+        Ok(GeneratorFleet {
             generators: generators.collect::<anyhow::Result<_>>()?,
         })
     }
 
     /// Waits until every stream has ended a round; answers when each did, in microseconds of Unix time.
     pub(crate) async fn round(&mut self, number: usize) -> anyhow::Result<Vec<u64>> {
-        let mut all = Vec::new();
+        let mut ack_times = Vec::new();
         for generator in &mut self.generators {
-            let line = tokio::time::timeout(LIMIT, generator.lines.next_line()).await;
+            let line = tokio::time::timeout(ROUND_TIMEOUT, generator.lines.next_line()).await;
             let line = line.with_context(|| format!("round {number} does not end"))??;
-            let round: Round = serde_json::from_str(&line.context("a generator has ended")?)?;
+            let round: RoundReport = serde_json::from_str(&line.context("a generator has ended")?)?;
             ensure!(
                 round.number == number,
                 "{} ended, not {number}",
                 round.number
             );
-            all.extend(round.acknowledged);
+            ack_times.extend(round.acknowledged);
         }
-        Ok(all)
+        Ok(ack_times)
     }
 
     /// CPU of all generators.
@@ -73,15 +73,15 @@ impl Fleet {
 }
 
 impl Generator {
-    fn start(plan: &Plan) -> anyhow::Result<Generator> {
+    fn start(plan: &GeneratorPlan) -> anyhow::Result<Generator> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["generate", &serde_json::to_string(plan)?])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let out = child.stdout.take().context("it is piped")?;
-        let lines = BufReader::new(out).lines();
+        let stdout = child.stdout.take().context("it is piped")?;
+        let lines = BufReader::new(stdout).lines();
         Ok(Generator { child, lines })
     }
 }

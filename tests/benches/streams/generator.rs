@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
-use maille_tests::identity::Caller;
-use maille_tests::xds_stream::{self, Stream};
+use maille_tests::identity::TestIdentity;
+use maille_tests::xds_stream::{self, XdsStream};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -21,20 +21,20 @@ use xds_api::type_url::TypeUrl;
 /// The listener that leads to the service whose endpoints change.
 const LISTENER: &str = "out/app.bench:80";
 /// What one listener's closure is made of.
-const CLOSURE: [TypeUrl; 4] = [
+const RESOURCE_TYPES: [TypeUrl; 4] = [
     TypeUrl::Listener,
     TypeUrl::Cluster,
     TypeUrl::Endpoints,
     TypeUrl::Route,
 ];
 /// Opened side by side at first: only the return after a controller's death is a storm.
-const OPENING: usize = 64;
+const OPEN_CONCURRENCY: usize = 64;
 /// Between two attempts, with jitter: what the sidecar's own backoff is after some failures.
-const PAUSE_MS: std::ops::Range<u64> = 50..1000;
+const BACKOFF_MS: std::ops::Range<u64> = 50..1000;
 
 /// What a generator is to do.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Plan {
+pub(crate) struct GeneratorPlan {
     /// The file with certificate and key.
     pub(crate) identity: PathBuf,
     /// Whom to call, the first first.
@@ -47,65 +47,65 @@ pub(crate) struct Plan {
 
 /// A round is over: every stream has acknowledged once more. Round 0 is the closure, each further one a change of endpoints.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Round {
+pub(crate) struct RoundReport {
     pub(crate) number: usize,
     /// Microseconds of Unix time at which each acknowledgement was given to its connection.
     pub(crate) acknowledged: Vec<u64>,
 }
 
 /// Runs until it is killed.
-pub(crate) fn run(plan: &Plan) -> anyhow::Result<()> {
-    let tls = Caller::load(&plan.identity)?.tls(b"h2")?;
+pub(crate) fn run(plan: &GeneratorPlan) -> anyhow::Result<()> {
+    let tls = TestIdentity::load(&plan.identity)?.tls(b"h2")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let local = LocalSet::new();
     local.block_on(&runtime, async {
-        let gate = Arc::new(Semaphore::new(OPENING));
-        let board = Rc::new(RefCell::new(Board::new(plan.count)));
+        let open_limit = Arc::new(Semaphore::new(OPEN_CONCURRENCY));
+        let tracker = Rc::new(RefCell::new(AckTracker::new(plan.count)));
         let mut streams = JoinSet::new();
         for number in 0..plan.count {
-            let sidecar = Sidecar {
+            let sidecar = FakeSidecar {
                 tls: tls.clone(),
                 servers: plan.servers.clone(),
                 node: format!("bench/client-{}", plan.first + number),
-                held: Default::default(),
+                versions: Default::default(),
                 round: None,
-                board: board.clone(),
+                tracker: tracker.clone(),
             };
-            streams.spawn_local(sidecar.live(gate.clone()));
+            streams.spawn_local(sidecar.run(open_limit.clone()));
         }
         match streams.join_next().await {
-            Some(ended) => ended?,
+            Some(result) => result?,
             None => bail!("it has no streams"),
         }
     })
 }
 
 /// Who has acknowledged what.
-struct Board {
+struct AckTracker {
     count: usize,
     rounds: Vec<Vec<u64>>,
     /// Whether an end of a stream was told; ten thousand say the same.
-    told: bool,
+    logged: bool,
 }
 
-impl Board {
+impl AckTracker {
     fn new(count: usize) -> Self {
         Self {
             count,
             rounds: Vec::new(),
-            told: false,
+            logged: false,
         }
     }
 
-    fn ended(&mut self, failure: &anyhow::Error) {
-        if !std::mem::replace(&mut self.told, true) {
+    fn log_close(&mut self, failure: &anyhow::Error) {
+        if !std::mem::replace(&mut self.logged, true) {
             eprintln!("the first stream to end: {failure:#}");
         }
     }
 
-    fn note(&mut self, number: usize) -> anyhow::Result<()> {
+    fn record_ack(&mut self, number: usize) -> anyhow::Result<()> {
         if self.rounds.len() <= number {
             self.rounds.resize_with(number + 1, Vec::new);
         }
@@ -113,7 +113,7 @@ impl Board {
         self.rounds[number].push(u64::try_from(now)?);
         if self.rounds[number].len() == self.count {
             let acknowledged = std::mem::take(&mut self.rounds[number]);
-            let round = Round {
+            let round = RoundReport {
                 number,
                 acknowledged,
             };
@@ -132,86 +132,86 @@ pub(crate) fn print(line: &str) {
 }
 
 /// One client, through all of its streams.
-struct Sidecar {
+struct FakeSidecar {
     tls: Arc<ClientConfig>,
     servers: Vec<SocketAddr>,
     node: String,
     /// Name and version of what it holds, by type, in the order of `CLOSURE`.
-    held: [Option<(String, String)>; CLOSURE.len()],
+    versions: [Option<(String, String)>; RESOURCE_TYPES.len()],
     /// The last round that it has ended.
     round: Option<usize>,
-    board: Rc<RefCell<Board>>,
+    tracker: Rc<RefCell<AckTracker>>,
 }
 
-impl Sidecar {
-    async fn live(mut self, gate: Arc<Semaphore>) -> anyhow::Result<()> {
-        let mut permit = Some(gate.acquire_owned().await?);
+impl FakeSidecar {
+    async fn run(mut self, open_limit: Arc<Semaphore>) -> anyhow::Result<()> {
+        let mut permit = Some(open_limit.acquire_owned().await?);
         let mut server = self.servers[0];
         loop {
             // An end is what this bench makes: the next server is asked.
-            if let Err(failure) = self.converse(server, &mut permit).await {
-                self.board.borrow_mut().ended(&failure);
+            if let Err(failure) = self.run_stream(server, &mut permit).await {
+                self.tracker.borrow_mut().log_close(&failure);
             }
-            let pause = rand::random_range(PAUSE_MS);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let backoff = rand::random_range(BACKOFF_MS);
+            tokio::time::sleep(Duration::from_millis(backoff)).await;
             // As a sidecar draws.
             server = self.servers[rand::random_range(0..self.servers.len())];
         }
     }
 
     /// One stream, until it ends.
-    async fn converse(
+    async fn run_stream(
         &mut self,
         server: SocketAddr,
         permit: &mut Option<OwnedSemaphorePermit>,
     ) -> anyhow::Result<()> {
-        let mut stream = Stream::open(self.tls.clone(), server).await?;
-        for request in self.opening() {
+        let mut stream = XdsStream::open(self.tls.clone(), server).await?;
+        for request in self.initial_requests() {
             stream.send(&request)?;
         }
         loop {
             let response = stream.response().await?;
             stream.send(&xds_stream::ack(&response))?;
-            if self.take(&response) {
+            if self.apply(&response) {
                 let next = self.round.map_or(0, |round| round + 1);
                 self.round = Some(next);
-                self.board.borrow_mut().note(next)?;
+                self.tracker.borrow_mut().record_ack(next)?;
                 permit.take();
             }
         }
     }
 
     /// Its first requests, with what it holds.
-    fn opening(&self) -> Vec<DeltaDiscoveryRequest> {
-        let request = |(place, kind): (usize, &TypeUrl)| {
-            let named: &[&str] = match kind {
+    fn initial_requests(&self) -> Vec<DeltaDiscoveryRequest> {
+        let request = |(index, kind): (usize, &TypeUrl)| {
+            let names: &[&str] = match kind {
                 TypeUrl::Listener => &[LISTENER],
                 _ => &[],
             };
             DeltaDiscoveryRequest {
-                node: (place == 0).then(|| xds_stream::node(&self.node, "client")),
-                initial_resource_versions: self.held[place].iter().cloned().collect(),
-                ..xds_stream::subscribe(*kind, named)
+                node: (index == 0).then(|| xds_stream::node(&self.node, "client")),
+                initial_resource_versions: self.versions[index].iter().cloned().collect(),
+                ..xds_stream::subscribe(*kind, names)
             }
         };
-        CLOSURE.iter().enumerate().map(request).collect()
+        RESOURCE_TYPES.iter().enumerate().map(request).collect()
     }
 
     /// Takes a response. Whether it ends a round: it completes the closure, or brings other endpoints.
-    fn take(&mut self, response: &DeltaDiscoveryResponse) -> bool {
-        let place = CLOSURE
+    fn apply(&mut self, response: &DeltaDiscoveryResponse) -> bool {
+        let index = RESOURCE_TYPES
             .iter()
             .position(|kind| kind.as_str() == response.type_url);
-        let (Some(place), Some(resource)) = (place, response.resources.first()) else {
+        let (Some(index), Some(resource)) = (index, response.resources.first()) else {
             return false;
         };
         let new = Some((resource.name.clone(), resource.version.clone()));
-        let changed = self.held[place] != new;
-        self.held[place] = new;
-        let whole = self.held.iter().all(Option::is_some);
+        let changed = self.versions[index] != new;
+        self.versions[index] = new;
+        let complete = self.versions.iter().all(Option::is_some);
         match self.round {
-            None => whole,
-            Some(_) => changed && CLOSURE[place] == TypeUrl::Endpoints,
+            None => complete,
+            Some(_) => changed && RESOURCE_TYPES[index] == TypeUrl::Endpoints,
         }
     }
 }

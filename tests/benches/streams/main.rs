@@ -12,8 +12,8 @@ mod fixture;
 
 use anyhow::Context;
 
-use crate::fixture::Setting;
-use crate::measure::Figures;
+use crate::fixture::Fixture;
+use crate::measure::StreamResults;
 
 /// The controller's, so that the bare server has the same.
 #[global_allocator]
@@ -42,25 +42,28 @@ fn main() -> anyhow::Result<()> {
 async fn bench() -> anyhow::Result<()> {
     fixture::raise_open_files()?;
     let sizes = std::env::var("STREAMS").unwrap_or_else(|_| SIZES.to_owned());
-    let (envoys, changes) = (number("ENVOYS", ENVOYS)?, number("CHANGES", CHANGES)?);
-    let mut setting = Setting::prepare(envoys).await?;
+    let (envoys, changes) = (
+        env_number("ENVOYS", ENVOYS)?,
+        env_number("CHANGES", CHANGES)?,
+    );
+    let mut fixture = Fixture::prepare(envoys).await?;
     println!(
         "Delta streams over mutual TLS at one of three controllers, {envoys} Envoys beside them; medians over {changes} changes of one endpoint"
     );
-    println!("{}", Figures::HEAD);
+    println!("{}", StreamResults::HEADER);
     for size in sizes.split(',') {
         let size = size.trim().parse().context("STREAMS are numbers")?;
-        let figures = measure::run(&mut setting, size, changes).await?;
+        let figures = measure::run(&mut fixture, size, changes).await?;
         println!("{}", figures.line(size));
-        println!("{}", measure::bare(&setting, size, changes).await?);
+        println!("{}", measure::bare(&fixture, size, changes).await?);
     }
-    println!("{}", references::OTHERS);
+    println!("{}", references::REFERENCE_FIGURES);
     Ok(())
 }
 
-fn number(name: &str, otherwise: usize) -> anyhow::Result<usize> {
+fn env_number(name: &str, default: usize) -> anyhow::Result<usize> {
     match std::env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name} is a number")),
-        Err(_) => Ok(otherwise),
+        Err(_) => Ok(default),
     }
 }

@@ -1,6 +1,6 @@
 //! What others have published or what was measured of them: not on this machine, and with other work a push. They show the order of magnitude.
 
-pub(crate) const OTHERS: &str = "
+pub(crate) const REFERENCE_FIGURES: &str = "
 Figures of others (their machines, their work; none publishes acknowledgements above 5,000 streams, or a reconnect storm):
   tonic alone, no TLS, 2,000 streams of 1.2 KB here   16 µs a push, p50 34 ms, p99 95 ms, 23 to 32 KiB a stream
   Consul, 5,000 streams on 2 cores                    250 updates a second is called safe

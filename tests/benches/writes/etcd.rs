@@ -13,7 +13,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
 /// A new cluster elects within two seconds; a busy machine takes longer.
-const READY_LIMIT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `etcdserverpb.PutRequest`, as far as it is used.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -34,7 +34,7 @@ struct StatusRequest {}
 
 /// `etcdserverpb.ResponseHeader`, as far as it is used.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Header {
+struct ResponseHeader {
     #[prost(uint64, tag = "2")]
     member: u64,
 }
@@ -43,7 +43,7 @@ struct Header {
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusResponse {
     #[prost(message, optional, tag = "1")]
-    header: Option<Header>,
+    header: Option<ResponseHeader>,
     #[prost(uint64, tag = "4")]
     leader: u64,
 }
@@ -52,10 +52,10 @@ struct StatusResponse {
 pub(crate) struct Etcd {
     program: PathBuf,
     directory: PathBuf,
-    members: Vec<Member>,
+    members: Vec<EtcdMember>,
 }
 
-struct Member {
+struct EtcdMember {
     name: String,
     client: SocketAddr,
     arguments: Vec<String>,
@@ -94,23 +94,23 @@ impl Etcd {
             let arguments = flags
                 .map(|(flag, value)| format!("--{flag}={value}"))
                 .into();
-            cluster.members.push(Member {
+            cluster.members.push(EtcdMember {
                 name,
                 client: *client,
                 arguments,
                 process: None,
             });
         }
-        for place in 0..cluster.members.len() {
-            cluster.restart(place)?;
+        for index in 0..cluster.members.len() {
+            cluster.restart(index)?;
         }
         cluster.leader().await?;
         Ok(cluster)
     }
 
     /// Starts a member that does not run.
-    pub(crate) fn restart(&mut self, place: usize) -> anyhow::Result<()> {
-        let member = &mut self.members[place];
+    pub(crate) fn restart(&mut self, index: usize) -> anyhow::Result<()> {
+        let member = &mut self.members[index];
         let name = format!("etcd-{}", member.name);
         let process = Process::start(&name, &self.directory, &self.program, &member.arguments)?;
         member.process = Some(process);
@@ -119,15 +119,15 @@ impl Etcd {
 
     /// The place of the member that leads, once all agree on one.
     pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
-        wait::until("etcd has a leader", READY_LIMIT, async || {
-            for (place, member) in self.members.iter().enumerate() {
+        wait::until("etcd has a leader", READY_TIMEOUT, async || {
+            for (index, member) in self.members.iter().enumerate() {
                 if member.process.is_none() {
                     continue;
                 }
                 let status = status(member.client).await?;
-                let own = status.header.context("no header")?.member;
-                if own == status.leader {
-                    return Ok(place);
+                let member_id = status.header.context("no header")?.member;
+                if member_id == status.leader {
+                    return Ok(index);
                 }
             }
             anyhow::bail!("no member leads")
@@ -136,9 +136,9 @@ impl Etcd {
     }
 
     /// A connection to one member, once it listens: it may have been restarted a moment ago.
-    pub(crate) async fn client(&self, place: usize) -> anyhow::Result<Client> {
-        wait::until("etcd listens", READY_LIMIT, async || {
-            connect(self.members[place].client).await
+    pub(crate) async fn client(&self, index: usize) -> anyhow::Result<EtcdClient> {
+        wait::until("etcd listens", READY_TIMEOUT, async || {
+            connect(self.members[index].client).await
         })
         .await
     }
@@ -146,13 +146,13 @@ impl Etcd {
     /// Every member that runs.
     pub(crate) fn running(&self) -> Vec<usize> {
         (0..self.members.len())
-            .filter(|place| self.members[*place].process.is_some())
+            .filter(|index| self.members[*index].process.is_some())
             .collect()
     }
 
     /// Kills one member.
-    pub(crate) async fn kill(&mut self, place: usize) -> anyhow::Result<()> {
-        match self.members[place].process.take() {
+    pub(crate) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        match self.members[index].process.take() {
             Some(process) => process.kill().await,
             None => Ok(()),
         }
@@ -161,9 +161,9 @@ impl Etcd {
 
 /// A writer.
 #[derive(Clone)]
-pub(crate) struct Client(tonic::client::Grpc<Channel>);
+pub(crate) struct EtcdClient(tonic::client::Grpc<Channel>);
 
-impl Client {
+impl EtcdClient {
     /// One durable write.
     pub(crate) async fn put(&mut self, key: String, value: Bytes) -> anyhow::Result<()> {
         self.0.ready().await?;
@@ -178,12 +178,12 @@ impl Client {
     }
 }
 
-async fn connect(address: SocketAddr) -> anyhow::Result<Client> {
+async fn connect(address: SocketAddr) -> anyhow::Result<EtcdClient> {
     let channel = Channel::from_shared(format!("http://{address}"))?
         .timeout(Duration::from_secs(10))
         .connect()
         .await?;
-    Ok(Client(tonic::client::Grpc::new(channel)))
+    Ok(EtcdClient(tonic::client::Grpc::new(channel)))
 }
 
 async fn status(address: SocketAddr) -> anyhow::Result<StatusResponse> {

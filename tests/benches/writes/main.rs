@@ -10,7 +10,7 @@ use maille_tests::cluster::Cluster;
 use maille_tests::wait;
 use tokio::task::JoinSet;
 
-use crate::subject::{Contestant, Writer};
+use crate::subject::{BenchWriter, Subject};
 
 mod subject;
 mod etcd;
@@ -18,7 +18,7 @@ mod etcd;
 /// Rounds in which both take turns; medians are over them.
 const ROUNDS: usize = 3;
 /// How long one load lasts.
-const LOAD: Duration = Duration::from_secs(6);
+const LOAD_DURATION: Duration = Duration::from_secs(6);
 /// How many leaders are killed.
 const KILLS: usize = 10;
 /// What is written: 256 bytes, as in etcd's own benchmark.
@@ -26,30 +26,30 @@ const VALUE_BYTES: usize = 256;
 /// Each client writes over so many keys.
 const KEYS: u64 = 1000;
 /// A failover takes less than two seconds.
-const FAILOVER_LIMIT: Duration = Duration::from_secs(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let program = PathBuf::from(std::env::var_os("ETCD").context("ETCD must name etcd's binary")?);
     let directory = tempfile::tempdir()?;
-    let mut contestants = [
-        Contestant::Maille(Box::new(Cluster::found(3).await?)),
-        Contestant::Etcd(etcd::Etcd::start(&program, directory.path()).await?),
+    let mut subjects = [
+        Subject::Maille(Box::new(Cluster::bootstrap(3).await?)),
+        Subject::Etcd(etcd::Etcd::start(&program, directory.path()).await?),
     ];
     for clients in [1, 16, 128] {
-        compare(&mut contestants, clients).await?;
+        compare(&mut subjects, clients).await?;
     }
     println!("\nfailover, ms from kill -9 of the leader to the next acknowledged write");
-    for contestant in &mut contestants {
+    for subject in &mut subjects {
         let mut times = Vec::new();
         for _ in 0..KILLS {
-            times.push(failover(contestant).await?.as_secs_f64() * 1e3);
+            times.push(failover(subject).await?.as_secs_f64() * 1e3);
         }
         times.sort_by(f64::total_cmp);
         let (first, last) = (times[0], times[KILLS - 1]);
         println!(
             "{:<10} {:>6.0} (from {first:.0} to {last:.0})",
-            contestant.name(),
+            subject.name(),
             times[KILLS / 2]
         );
     }
@@ -57,24 +57,24 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Lets both take turns and prints the medians, and the ratio to the last.
-async fn compare(contestants: &mut [Contestant; 2], clients: usize) -> anyhow::Result<()> {
+async fn compare(subjects: &mut [Subject; 2], clients: usize) -> anyhow::Result<()> {
     let mut rates = [Vec::new(), Vec::new()];
     let mut latencies = [Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
-        for (place, contestant) in contestants.iter_mut().enumerate() {
-            let (rate, p50) = load(contestant, clients).await?;
-            rates[place].push(rate);
-            latencies[place].push(p50);
+        for (index, subject) in subjects.iter_mut().enumerate() {
+            let (rate, p50) = load(subject, clients).await?;
+            rates[index].push(rate);
+            latencies[index].push(p50);
         }
     }
     println!("\n{clients} clients: durable writes/s | p50 ms | to etcd's");
     let base = median(&mut rates[1]);
-    for (place, contestant) in contestants.iter().enumerate() {
-        let rate = median(&mut rates[place]);
-        let p50 = median(&mut latencies[place]);
+    for (index, subject) in subjects.iter().enumerate() {
+        let rate = median(&mut rates[index]);
+        let p50 = median(&mut latencies[index]);
         println!(
             "{:<10} {rate:>7.0} | {p50:>6.2} | {:.2}",
-            contestant.name(),
+            subject.name(),
             rate / base
         );
     }
@@ -82,30 +82,34 @@ async fn compare(contestants: &mut [Contestant; 2], clients: usize) -> anyhow::R
 }
 
 /// Acknowledged writes a second, and the median latency in milliseconds.
-async fn load(contestant: &mut Contestant, clients: usize) -> anyhow::Result<(f64, f64)> {
-    let leader = contestant.leader().await?;
+async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<(f64, f64)> {
+    let leader = subject.leader().await?;
     let mut writers = JoinSet::new();
     let mut ready = Vec::new();
     for _ in 0..clients {
-        ready.push(contestant.writer(leader).await?);
+        ready.push(subject.writer(leader).await?);
     }
-    let begin = Instant::now();
+    let started = Instant::now();
     for (id, writer) in ready.into_iter().enumerate() {
-        writers.spawn(write_until(writer, id, begin + LOAD));
+        writers.spawn(write_until(writer, id, started + LOAD_DURATION));
     }
     let mut times = Vec::new();
-    while let Some(done) = writers.join_next().await {
-        times.extend(done??);
+    while let Some(result) = writers.join_next().await {
+        times.extend(result??);
     }
-    let rate = times.len() as f64 / begin.elapsed().as_secs_f64();
+    let rate = times.len() as f64 / started.elapsed().as_secs_f64();
     Ok((rate, median(&mut times)))
 }
 
-async fn write_until(mut writer: Writer, id: usize, until: Instant) -> anyhow::Result<Vec<f64>> {
+async fn write_until(
+    mut writer: BenchWriter,
+    id: usize,
+    deadline: Instant,
+) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     for count in 0_u64.. {
-        let begin = Instant::now();
-        if begin >= until {
+        let started = Instant::now();
+        if started >= deadline {
             break;
         }
         let (key, value) = (
@@ -113,28 +117,28 @@ async fn write_until(mut writer: Writer, id: usize, until: Instant) -> anyhow::R
             format!("{count:0>VALUE_BYTES$}"),
         );
         writer.write(&key, &value).await?;
-        times.push(begin.elapsed().as_secs_f64() * 1e3);
+        times.push(started.elapsed().as_secs_f64() * 1e3);
     }
     Ok(times)
 }
 
-async fn failover(contestant: &mut Contestant) -> anyhow::Result<Duration> {
-    let leader = contestant.leader().await?;
+async fn failover(subject: &mut Subject) -> anyhow::Result<Duration> {
+    let leader = subject.leader().await?;
     let mut survivors = Vec::new();
-    for place in contestant
+    for index in subject
         .running()
         .into_iter()
-        .filter(|place| *place != leader)
+        .filter(|index| *index != leader)
     {
-        let mut writer = contestant.writer(place).await?;
+        let mut writer = subject.writer(index).await?;
         writer.write("failover", "before").await?;
         survivors.push(writer);
     }
-    contestant.kill(leader).await?;
-    let begin = Instant::now();
+    subject.kill(leader).await?;
+    let started = Instant::now();
     wait::until(
         "a write after the leader's death",
-        FAILOVER_LIMIT,
+        FAILOVER_TIMEOUT,
         async || {
             let mut last = Ok(());
             for writer in &mut survivors {
@@ -149,10 +153,10 @@ async fn failover(contestant: &mut Contestant) -> anyhow::Result<Duration> {
         },
     )
     .await?;
-    let took = begin.elapsed();
-    contestant.restart(leader)?;
-    contestant.leader().await?;
-    Ok(took)
+    let elapsed = started.elapsed();
+    subject.restart(leader)?;
+    subject.leader().await?;
+    Ok(elapsed)
 }
 
 fn median(values: &mut [f64]) -> f64 {

@@ -7,22 +7,22 @@ use xds_api::generated::maille::v1 as api;
 use crate::etcd::{self, Etcd};
 
 /// One of the two clusters.
-pub(crate) enum Contestant {
+pub(crate) enum Subject {
     Maille(Box<Cluster>),
     Etcd(Etcd),
 }
 
 /// One writer, with a connection of its own.
-pub(crate) enum Writer {
+pub(crate) enum BenchWriter {
     Maille {
         client: Box<maille_tests::admin::Client>,
         name: String,
         sequence: u64,
     },
-    Etcd(etcd::Client),
+    Etcd(etcd::EtcdClient),
 }
 
-impl Contestant {
+impl Subject {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Maille(_) => "maille",
@@ -46,33 +46,33 @@ impl Contestant {
         }
     }
 
-    pub(crate) async fn kill(&mut self, place: usize) -> anyhow::Result<()> {
+    pub(crate) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         match self {
-            Self::Maille(cluster) => cluster.kill(place).await,
-            Self::Etcd(cluster) => cluster.kill(place).await,
+            Self::Maille(cluster) => cluster.kill(index).await,
+            Self::Etcd(cluster) => cluster.kill(index).await,
         }
     }
 
-    pub(crate) fn restart(&mut self, place: usize) -> anyhow::Result<()> {
+    pub(crate) fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         match self {
-            Self::Maille(cluster) => cluster.start(place),
-            Self::Etcd(cluster) => cluster.restart(place),
+            Self::Maille(cluster) => cluster.start(index),
+            Self::Etcd(cluster) => cluster.restart(index),
         }
     }
 
-    pub(crate) async fn writer(&self, place: usize) -> anyhow::Result<Writer> {
+    pub(crate) async fn writer(&self, index: usize) -> anyhow::Result<BenchWriter> {
         Ok(match self {
-            Self::Maille(cluster) => Writer::Maille {
-                client: Box::new(cluster.admin(place).await?),
-                name: maille_tests::cluster::writer(),
+            Self::Maille(cluster) => BenchWriter::Maille {
+                client: Box::new(cluster.admin(index).await?),
+                name: maille_tests::cluster::new_writer_id(),
                 sequence: 0,
             },
-            Self::Etcd(cluster) => Writer::Etcd(cluster.client(place).await?),
+            Self::Etcd(cluster) => BenchWriter::Etcd(cluster.client(index).await?),
         })
     }
 }
 
-impl Writer {
+impl BenchWriter {
     /// One acknowledged write of `value` under `key`: an object for Maille, a key for etcd.
     pub(crate) async fn write(&mut self, key: &str, value: &str) -> anyhow::Result<()> {
         match self {

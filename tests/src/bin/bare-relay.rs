@@ -128,13 +128,13 @@ async fn serve_http1(relay: Arc<Relay>, io: Io) -> anyhow::Result<()> {
 }
 
 async fn serve_http2(relay: Arc<Relay>, io: Io) -> anyhow::Result<()> {
-    let make = || async {
+    let dial = || async {
         let io = connect(&relay).await?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await?;
         tokio::spawn(connection);
         anyhow::Ok(sender)
     };
-    let sender = relay.shared.get_or_try_init(make).await?.clone();
+    let sender = relay.shared.get_or_try_init(dial).await?.clone();
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         let mut sender = sender.clone();
         async move {

@@ -20,7 +20,7 @@ impl Cluster {
     /// # Errors
     /// They are refused.
     pub async fn apply(&self, yaml: &str) -> anyhow::Result<u64> {
-        apply(&mut self.any().await?, yaml).await
+        apply(&mut self.any_admin().await?, yaml).await
     }
 
     /// Makes a workload's join token.
@@ -32,12 +32,12 @@ impl Cluster {
             purpose: api::create_token_request::Purpose::Workload.into(),
             namespace: namespace.into(),
             service_account: account.into(),
-            client: writer(),
+            client: new_writer_id(),
             sequence: 1,
             ..Default::default()
         };
         Ok(self
-            .any()
+            .any_admin()
             .await?
             .create_token(request)
             .await?
@@ -47,7 +47,7 @@ impl Cluster {
 }
 
 /// A writer's name that no other has.
-pub fn writer() -> String {
+pub fn new_writer_id() -> String {
     format!("test-{:032x}", rand::random::<u128>())
 }
 
@@ -56,7 +56,7 @@ pub fn writer() -> String {
 /// # Errors
 /// They are refused; the error holds every problem.
 pub async fn apply(client: &mut Client, yaml: &str) -> anyhow::Result<u64> {
-    apply_as(client, (&writer(), 1), yaml).await
+    apply_as(client, (&new_writer_id(), 1), yaml).await
 }
 
 /// Writes objects as this writer's change of this number: however often and wherever it is tried, it is made once, and never after a later one of
@@ -66,7 +66,7 @@ pub async fn apply(client: &mut Client, yaml: &str) -> anyhow::Result<u64> {
 /// They are refused; the error holds every problem.
 pub async fn apply_as(
     client: &mut Client,
-    (writer, number): (&str, u64),
+    (writer, sequence): (&str, u64),
     yaml: &str,
 ) -> anyhow::Result<u64> {
     let request = api::ApplyRequest {
@@ -75,14 +75,14 @@ pub async fn apply_as(
             text: yaml.into(),
         }],
         client: writer.into(),
-        sequence: number,
+        sequence,
         ..Default::default()
     };
-    let answer = client
+    let response = client
         .apply(request)
         .await
         .with_context(|| format!("applying\n{yaml}"))?;
-    Ok(answer.into_inner().index)
+    Ok(response.into_inner().index)
 }
 
 /// Deletes an object; answers the mesh index.
@@ -99,11 +99,11 @@ pub async fn delete(
         kind: kind.into(),
         namespace: namespace.into(),
         name: name.into(),
-        client: writer(),
+        client: new_writer_id(),
         sequence: 1,
         ..Default::default()
     };
-    let answer = client.delete(request).await;
-    let answer = answer.with_context(|| format!("deleting {kind} {namespace}/{name}"))?;
-    Ok(answer.into_inner().index)
+    let response = client.delete(request).await;
+    let response = response.with_context(|| format!("deleting {kind} {namespace}/{name}"))?;
+    Ok(response.into_inner().index)
 }

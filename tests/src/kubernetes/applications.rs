@@ -12,7 +12,7 @@ const PORT: u16 = 8080;
 
 /// A server: a service account, a deployment and a service of one name, at port 80.
 pub fn server(name: &str, replicas: u32) -> Vec<Value> {
-    let mut container = serving();
+    let mut container = server_container();
     container["readinessProbe"] =
         json!({"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 1});
     let service = json!({
@@ -27,11 +27,11 @@ pub fn server(name: &str, replicas: u32) -> Vec<Value> {
 pub fn server_pod(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
-        "spec": {"containers": [serving()]},
+        "spec": {"containers": [server_container()]},
     })
 }
 
-fn serving() -> Value {
+fn server_container() -> Value {
     let listen = format!("--listen=[::]:{PORT}");
     let mut container = container(&["api", &listen, "--name=$(POD_NAME)"]);
     container["ports"] = json!([{"name": "http", "containerPort": PORT}]);
@@ -73,12 +73,12 @@ fn deployment(name: &str, replicas: u32, container: Value) -> [Value; 2] {
 }
 
 /// Objects of one namespace, as kubectl takes them.
-pub fn placed(namespace: &str, objects: Vec<Value>) -> Value {
-    let placed = objects.into_iter().map(|mut object| {
+pub fn namespaced_list(namespace: &str, objects: Vec<Value>) -> Value {
+    let items = objects.into_iter().map(|mut object| {
         object["metadata"]["namespace"] = json!(namespace);
         object
     });
-    json!({"apiVersion": "v1", "kind": "List", "items": placed.collect::<Vec<_>>()})
+    json!({"apiVersion": "v1", "kind": "List", "items": items.collect::<Vec<_>>()})
 }
 
 impl Kubernetes {
@@ -87,17 +87,18 @@ impl Kubernetes {
     /// # Errors
     /// They are refused.
     pub async fn apply_in(&self, namespace: &str, objects: Vec<Value>) -> anyhow::Result<()> {
-        self.apply(&placed(namespace, objects).to_string()).await
+        self.apply(&namespaced_list(namespace, objects).to_string())
+            .await
     }
 
     /// What a caller has counted so far: `sent`, `failed`, `refused`, `servers`, `identities`, `errors`.
     ///
     /// # Errors
     /// It has not printed anything yet.
-    pub async fn counted(&self, namespace: &str, caller: &str) -> anyhow::Result<Value> {
+    pub async fn client_tally(&self, namespace: &str, caller: &str) -> anyhow::Result<Value> {
         let caller = format!("deployment/{caller}");
-        let asked = ["-n", namespace, "logs", &caller, "-c", "app", "--tail=1"];
-        let line: Value = serde_json::from_str(&self.kubectl(&asked).await?)
+        let args = ["-n", namespace, "logs", &caller, "-c", "app", "--tail=1"];
+        let line: Value = serde_json::from_str(&self.kubectl(&args).await?)
             .context("the caller has not counted yet")?;
         Ok(line["tally"].clone())
     }
@@ -106,8 +107,8 @@ impl Kubernetes {
     ///
     /// # Errors
     /// It is not within two minutes; the error describes its pods.
-    pub async fn rolled_out(&self, namespace: &str, workload: &str) -> anyhow::Result<()> {
-        let asked = [
+    pub async fn await_rollout(&self, namespace: &str, workload: &str) -> anyhow::Result<()> {
+        let args = [
             "-n",
             namespace,
             "rollout",
@@ -115,7 +116,7 @@ impl Kubernetes {
             workload,
             "--timeout=110s",
         ];
-        let Err(error) = self.kubectl(&asked).await else {
+        let Err(error) = self.kubectl(&args).await else {
             return Ok(());
         };
         let pods = self.kubectl(&["-n", namespace, "describe", "pods"]).await;

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 
 /// Every program that a cluster consists of.
 #[derive(Debug)]
-pub(super) struct Kubernetes {
+pub(super) struct KubeBinaries {
     pub(super) etcd: PathBuf,
     pub(super) apiserver: PathBuf,
     pub(super) controller_manager: PathBuf,
@@ -21,34 +21,34 @@ pub(super) struct Kubernetes {
     pub(super) busybox: PathBuf,
 }
 
-impl Kubernetes {
+impl KubeBinaries {
     /// Finds them all.
-    pub(super) fn find() -> anyhow::Result<Kubernetes> {
-        Ok(Kubernetes {
-            etcd: built("etcd")?,
-            apiserver: built("kube-apiserver")?,
-            controller_manager: built("kube-controller-manager")?,
-            scheduler: built("kube-scheduler")?,
-            kubelet: built("kubelet")?,
-            proxy: built("kube-proxy")?,
-            kubectl: built("kubectl")?,
-            coredns: built("coredns")?,
-            containerd: installed("containerd")?,
-            ctr: installed("ctr")?,
-            busybox: installed("busybox")?,
+    pub(super) fn find() -> anyhow::Result<KubeBinaries> {
+        Ok(KubeBinaries {
+            etcd: find_fetched("etcd")?,
+            apiserver: find_fetched("kube-apiserver")?,
+            controller_manager: find_fetched("kube-controller-manager")?,
+            scheduler: find_fetched("kube-scheduler")?,
+            kubelet: find_fetched("kubelet")?,
+            proxy: find_fetched("kube-proxy")?,
+            kubectl: find_fetched("kubectl")?,
+            coredns: find_fetched("coredns")?,
+            containerd: find_installed("containerd")?,
+            ctr: find_installed("ctr")?,
+            busybox: find_installed("busybox")?,
         })
     }
 }
 
-fn built(name: &str) -> anyhow::Result<PathBuf> {
+fn find_fetched(name: &str) -> anyhow::Result<PathBuf> {
     let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/peers");
-    let named = std::env::var_os("KUBEBUILDER_ASSETS").map(PathBuf::from);
-    let places = named.into_iter().chain([
+    let assets = std::env::var_os("KUBEBUILDER_ASSETS").map(PathBuf::from);
+    let dirs = assets.into_iter().chain([
         peers.join("kubernetes"),
         peers.join("kubernetes-prebuilt/bin"),
         peers,
     ]);
-    let mut found = places.map(|place| place.join(name));
+    let mut found = dirs.map(|dir| dir.join(name));
     let found = found.find(|path| path.is_file());
     let found = found.with_context(|| {
         format!("{name} is nowhere: run tests/peers/fetch kubernetes etcd coredns")
@@ -56,10 +56,10 @@ fn built(name: &str) -> anyhow::Result<PathBuf> {
     found.canonicalize().context("it was just seen")
 }
 
-fn installed(name: &str) -> anyhow::Result<PathBuf> {
+fn find_installed(name: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let places = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    let mut found = places.map(|place| place.join(name));
+    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
+    let mut found = dirs.map(|dir| dir.join(name));
     match found.find(|path| path.is_file()) {
         Some(found) => Ok(found),
         None => bail!("{name} is not installed: run tests/setup system"),

@@ -5,16 +5,16 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::Api;
 
 use super::Kubernetes;
-use super::settings::{NODE_ADDRESS, SERVICES, SERVICES_6};
+use super::settings::{NODE_ADDRESS, SERVICE_CIDR, SERVICE_CIDR_V6};
 
 const ETCD: &str = "http://127.0.0.1:2379";
 const ETCD_PEER: &str = "http://127.0.0.1:2380";
 
 impl Kubernetes {
     /// What the API server keeps everything in.
-    pub(super) fn start_store(&mut self) -> anyhow::Result<()> {
-        let directory = self.ground.directory();
-        let etcd = arguments(&[
+    pub(super) fn start_etcd(&mut self) -> anyhow::Result<()> {
+        let directory = self.sandbox.directory();
+        let etcd = to_flags(&[
             ("name", "only"),
             ("data-dir", &directory.join("etcd").to_string_lossy()),
             ("listen-client-urls", ETCD),
@@ -24,22 +24,22 @@ impl Kubernetes {
             ("initial-cluster", &format!("only={ETCD_PEER}")),
             ("unsafe-no-fsync", "true"),
         ]);
-        self.part("etcd", &self.programs.etcd.clone(), &etcd)
+        self.spawn_component("etcd", &self.programs.etcd.clone(), &etcd)
     }
 
     /// Waits for the API server, and starts who works with it.
     pub(super) async fn start_control_plane(&mut self) -> anyhow::Result<()> {
-        let directory = self.ground.directory().to_owned();
+        let directory = self.sandbox.directory().to_owned();
         let client = self.client().await?;
         self.ready("the API server answers", async |_| {
-            let ask = http::Request::get("/readyz").body(Vec::new())?;
-            Ok(client.request_text(ask).await.map(drop)?)
+            let request = http::Request::get("/readyz").body(Vec::new())?;
+            Ok(client.request_text(request).await.map(drop)?)
         })
         .await?;
-        let own = |name: &str| self.pki.kubeconfig(name).to_string_lossy().into_owned();
-        let (manager, scheduler) = (own("controller-manager"), own("scheduler"));
+        let kubeconfig = |name: &str| self.pki.kubeconfig(name).to_string_lossy().into_owned();
+        let (manager, scheduler) = (kubeconfig("controller-manager"), kubeconfig("scheduler"));
         let file = |name: &str| self.pki.file(name).to_string_lossy().into_owned();
-        let manager = arguments(&[
+        let manager = to_flags(&[
             ("kubeconfig", &manager),
             ("authentication-kubeconfig", &manager),
             ("authorization-kubeconfig", &manager),
@@ -63,7 +63,7 @@ impl Kubernetes {
             ("kube-api-qps", "300"),
             ("kube-api-burst", "600"),
         ]);
-        let scheduler = arguments(&[
+        let scheduler = to_flags(&[
             ("kubeconfig", &scheduler),
             ("authentication-kubeconfig", &scheduler),
             ("authorization-kubeconfig", &scheduler),
@@ -71,8 +71,8 @@ impl Kubernetes {
             ("leader-elect", "false"),
         ]);
         let program = self.programs.controller_manager.clone();
-        self.part("kube-controller-manager", &program, &manager)?;
-        self.part(
+        self.spawn_component("kube-controller-manager", &program, &manager)?;
+        self.spawn_component(
             "kube-scheduler",
             &self.programs.scheduler.clone(),
             &scheduler,
@@ -80,7 +80,7 @@ impl Kubernetes {
     }
 
     /// Waits for what every pod needs of the controllers.
-    pub(super) async fn await_accounts(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn await_default_account(&mut self) -> anyhow::Result<()> {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client().await?, "default");
         self.ready("the default service account is there", async |_| {
             Ok(accounts.get("default").await.map(drop)?)
@@ -94,14 +94,14 @@ impl Kubernetes {
     /// It cannot be started.
     pub fn start_api_server(&mut self) -> anyhow::Result<()> {
         let file = |name: &str| self.pki.file(name).to_string_lossy().into_owned();
-        let api = arguments(&[
+        let api = to_flags(&[
             ("bind-address", "0.0.0.0"),
             ("secure-port", "6443"),
             ("advertise-address", NODE_ADDRESS),
             ("etcd-servers", ETCD),
             (
                 "service-cluster-ip-range",
-                &format!("{SERVICES},{SERVICES_6}"),
+                &format!("{SERVICE_CIDR},{SERVICE_CIDR_V6}"),
             ),
             ("allow-privileged", "true"),
             ("authorization-mode", "Node,RBAC"),
@@ -128,25 +128,29 @@ impl Kubernetes {
             ("kubelet-preferred-address-types", "InternalIP"),
             ("profiling", "false"),
         ]);
-        self.part("kube-apiserver", &self.programs.apiserver.clone(), &api)
+        self.spawn_component("kube-apiserver", &self.programs.apiserver.clone(), &api)
     }
 
     /// Ends a part of the cluster as `kill -9` does.
     ///
     /// # Errors
     /// There is none of the name, or the system refuses.
-    pub async fn end(&mut self, name: &str) -> anyhow::Result<()> {
-        let found = self.parts.iter().position(|part| part.name() == name);
+    pub async fn kill_component(&mut self, name: &str) -> anyhow::Result<()> {
+        let found = self
+            .components
+            .iter()
+            .position(|component| component.name() == name);
         ensure!(found.is_some(), "no part of the cluster is called {name}");
         match found {
-            Some(at) => self.parts.remove(at).kill().await,
+            Some(index) => self.components.remove(index).kill().await,
             None => Ok(()),
         }
     }
 }
 
-pub(super) fn arguments(all: &[(&str, &str)]) -> Vec<String> {
-    all.iter()
+pub(super) fn to_flags(pairs: &[(&str, &str)]) -> Vec<String> {
+    pairs
+        .iter()
         .map(|(name, value)| format!("--{name}={value}"))
         .collect()
 }

@@ -7,25 +7,25 @@ use crate::binaries::repository;
 
 /// Whose kinds.
 #[derive(Clone, Copy, Debug)]
-pub enum Definitions {
+pub enum Crds {
     /// Gateway API's, of its standard channel.
     GatewayApi,
     /// The mesh's.
-    Own,
+    Maille,
 }
 
-impl Definitions {
-    fn folder(self) -> anyhow::Result<String> {
-        let folder = repository(match self {
+impl Crds {
+    fn directory(self) -> anyhow::Result<String> {
+        let directory = repository(match self {
             Self::GatewayApi => "target/peers/gateway-api",
-            Self::Own => "charts/maille-crds/templates",
+            Self::Maille => "charts/maille-crds/templates",
         });
         ensure!(
-            folder.is_dir(),
+            directory.is_dir(),
             "{} is not there; run tests/peers/fetch gateway-api",
-            folder.display()
+            directory.display()
         );
-        Ok(folder.to_string_lossy().into_owned())
+        Ok(directory.to_string_lossy().into_owned())
     }
 }
 
@@ -34,10 +34,10 @@ impl Kubernetes {
     ///
     /// # Errors
     /// The definitions are not there, or refused.
-    pub async fn define(&self, definitions: Definitions) -> anyhow::Result<()> {
-        let folder = definitions.folder()?;
+    pub async fn install_crds(&self, crds: Crds) -> anyhow::Result<()> {
+        let directory = crds.directory()?;
         // What is applied by the client is kept in an annotation, and these are too long for one.
-        self.kubectl(&["apply", "--server-side", "-f", &folder])
+        self.kubectl(&["apply", "--server-side", "-f", &directory])
             .await?;
         let wait = ["wait", "--for=condition=Established", "crd", "--all"];
         self.kubectl(&wait).await.map(drop)

@@ -40,13 +40,17 @@ impl Image {
     /// # Errors
     /// `ldd` does not say which these are.
     pub fn program(mut self, from: &Path, to: &str) -> anyhow::Result<Image> {
-        let said = Command::new("ldd").arg(from).output()?;
-        ensure!(said.status.success(), "ldd {}: {said:?}", from.display());
-        let said = String::from_utf8(said.stdout)?;
-        let libraries = said.split_ascii_whitespace();
+        let output = Command::new("ldd").arg(from).output()?;
+        ensure!(
+            output.status.success(),
+            "ldd {}: {output:?}",
+            from.display()
+        );
+        let output = String::from_utf8(output.stdout)?;
+        let libraries = output.split_ascii_whitespace();
         for library in libraries.filter(|word| word.starts_with('/')) {
-            let inside = library.trim_start_matches('/');
-            self.files.push((library.into(), inside.into()));
+            let dest = library.trim_start_matches('/');
+            self.files.push((library.into(), dest.into()));
         }
         Ok(self.file(from, to))
     }
@@ -56,9 +60,9 @@ impl Image {
     /// # Errors
     /// It does not say what it can do.
     pub fn busybox(mut self, busybox: &Path) -> anyhow::Result<Image> {
-        let said = Command::new(busybox).arg("--list").output()?;
-        ensure!(said.status.success(), "busybox --list: {}", said.status);
-        for applet in String::from_utf8(said.stdout)?.lines() {
+        let output = Command::new(busybox).arg("--list").output()?;
+        ensure!(output.status.success(), "busybox --list: {}", output.status);
+        for applet in String::from_utf8(output.stdout)?.lines() {
             if applet != "busybox" {
                 let link = Path::new("bin").join(applet);
                 self.links.push((link, "busybox".into()));
@@ -79,10 +83,10 @@ impl Image {
             std::fs::create_dir_all(to.parent().context("it is below the root")?)?;
             std::fs::copy(from, &to).with_context(|| format!("copying {}", from.display()))?;
         }
-        for (link, leads) in &self.links {
+        for (link, target) in &self.links {
             let link = root.path().join(link);
             std::fs::create_dir_all(link.parent().context("it is below the root")?)?;
-            symlink(leads, link)?;
+            symlink(target, link)?;
         }
         let temporary = root.path().join("tmp");
         std::fs::create_dir_all(&temporary)?;
@@ -91,15 +95,15 @@ impl Image {
         let name = self.reference.replace(['/', ':'], "-");
         let archive = directory.join(format!("{name}.tar"));
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/packaging/oci");
-        let made = Command::new(script)
+        let status = Command::new(script)
             .arg(root.path())
             .arg(&self.reference)
             .arg(&archive)
             .args(&self.entrypoint)
             .status()?;
         ensure!(
-            made.success(),
-            "the image {} cannot be made: {made}",
+            status.success(),
+            "the image {} cannot be made: {status}",
             self.reference
         );
         Ok(archive)

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 
 use super::Kubernetes;
-use super::control::arguments;
+use super::control::to_flags;
 use super::image::Image;
 use super::settings::{self, NODE, NODE_ADDRESS};
 
@@ -22,8 +22,8 @@ const KUBELET_CONFIG: &str = "configuration/kubelet.json";
 
 impl Kubernetes {
     /// The container runtime, with the images that every cluster has.
-    pub(super) async fn start_containers(&mut self) -> anyhow::Result<()> {
-        let directory = self.ground.directory().to_owned();
+    pub(super) async fn start_containerd(&mut self) -> anyhow::Result<()> {
+        let directory = self.sandbox.directory().to_owned();
         let configuration = directory.join("configuration");
         let file = configuration.join("containerd.toml");
         std::fs::write(&file, settings::containerd(&directory))?;
@@ -33,14 +33,14 @@ impl Kubernetes {
         // What a test adds to them stays out of the machine's own.
         let plugins = configuration.join("plugins");
         std::fs::create_dir_all(&plugins)?;
-        let installed = std::fs::read_dir(settings::PLUGINS)
+        let installed = std::fs::read_dir(settings::CNI_PLUGIN_DIR)
             .context("there are no network plugins: run tests/setup kubernetes")?;
         for plugin in installed {
             let plugin = plugin?;
             symlink(plugin.path(), plugins.join(plugin.file_name()))?;
         }
-        let told = ["--config".to_owned(), file.to_string_lossy().into_owned()];
-        self.part("containerd", &self.programs.containerd.clone(), &told)?;
+        let args = ["--config".to_owned(), file.to_string_lossy().into_owned()];
+        self.spawn_component("containerd", &self.programs.containerd.clone(), &args)?;
         let images = directory.join("images");
         let busybox = &self.programs.busybox;
         let pause = Image::new(PAUSE_IMAGE, &["/busybox", "sleep", "2147483647"])
@@ -50,27 +50,27 @@ impl Kubernetes {
             .busybox(busybox)?
             .archive(&images)?;
         self.ready("containerd answers", async |cluster| {
-            let asked = ["-a", SOCKET, "version"];
-            let done = cluster.on_node(&cluster.programs.ctr, &asked).await?;
-            ensure!(done.code == Some(0), "{}", done.err);
+            let args = ["-a", SOCKET, "version"];
+            let output = cluster.on_node(&cluster.programs.ctr, &args).await?;
+            ensure!(output.code == Some(0), "{}", output.stderr);
             Ok(())
         })
         .await?;
-        self.load(&pause).await?;
-        self.load(&base).await
+        self.load_image(&pause).await?;
+        self.load_image(&base).await
     }
 
     fn start_kubelet(&mut self) -> anyhow::Result<()> {
-        let directory = self.ground.directory();
+        let directory = self.sandbox.directory();
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let kubelet = arguments(&[
+        let kubelet = to_flags(&[
             ("config", &text(&directory.join(KUBELET_CONFIG))),
             ("kubeconfig", &text(&self.pki.kubeconfig("node"))),
             ("root-dir", &text(&directory.join("kubelet"))),
             ("hostname-override", NODE),
             ("node-ip", NODE_ADDRESS),
         ]);
-        self.part("kubelet", &self.programs.kubelet.clone(), &kubelet)
+        self.spawn_component("kubelet", &self.programs.kubelet.clone(), &kubelet)
     }
 
     /// Restarts the kubelet with one field of its configuration changed.
@@ -78,8 +78,8 @@ impl Kubernetes {
     /// # Errors
     /// The cluster has no kubelet, or it cannot be started.
     pub async fn restart_kubelet(&mut self, field: &str, value: &str) -> anyhow::Result<()> {
-        self.end("kubelet").await?;
-        let file = self.ground.directory().join(KUBELET_CONFIG);
+        self.kill_component("kubelet").await?;
+        let file = self.sandbox.directory().join(KUBELET_CONFIG);
         let mut config: serde_json::Value = serde_json::from_slice(&std::fs::read(&file)?)?;
         config[field] = value.into();
         std::fs::write(file, config.to_string())?;
@@ -88,25 +88,25 @@ impl Kubernetes {
 
     /// The kubelet, until its node is ready; then what makes services reachable by address and by name.
     pub(super) async fn start_node(&mut self) -> anyhow::Result<()> {
-        let directory = self.ground.directory().to_owned();
+        let directory = self.sandbox.directory().to_owned();
         let configuration = directory.join("configuration");
         // An empty one would be filled with the machine's own.
         let resolver = format!("nameserver {NODE_ADDRESS}\n");
         std::fs::write(configuration.join("resolv.conf"), resolver)?;
-        let told = settings::kubelet(&directory, self.pki.directory(), &self.ground.cgroup());
+        let config = settings::kubelet(&directory, self.pki.directory(), &self.sandbox.cgroup());
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        std::fs::write(directory.join(KUBELET_CONFIG), told.to_string())?;
+        std::fs::write(directory.join(KUBELET_CONFIG), config.to_string())?;
         self.start_kubelet()?;
         let file = configuration.join("proxy.json");
-        let told = settings::proxy(&self.pki.kubeconfig("proxy"));
-        std::fs::write(&file, told.to_string())?;
-        let proxy = arguments(&[("config", &text(&file))]);
-        self.part("kube-proxy", &self.programs.proxy.clone(), &proxy)?;
+        let config = settings::proxy(&self.pki.kubeconfig("proxy"));
+        std::fs::write(&file, config.to_string())?;
+        let proxy = to_flags(&[("config", &text(&file))]);
+        self.spawn_component("kube-proxy", &self.programs.proxy.clone(), &proxy)?;
         let file = configuration.join("Corefile");
         std::fs::write(&file, settings::coredns(&self.pki.kubeconfig("admin")))?;
-        let names = ["-conf".to_owned(), text(&file)];
-        self.part("coredns", &self.programs.coredns.clone(), &names)?;
-        self.await_accounts().await?;
+        let coredns = ["-conf".to_owned(), text(&file)];
+        self.spawn_component("coredns", &self.programs.coredns.clone(), &coredns)?;
+        self.await_default_account().await?;
         let nodes: Api<Node> = Api::all(self.client().await?);
         self.ready("the node is ready", async |_| {
             let status = nodes.get(NODE).await?.status.unwrap_or_default();

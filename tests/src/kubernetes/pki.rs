@@ -10,7 +10,7 @@ use rcgen::{
 };
 use serde_json::json;
 
-use super::settings::{API_SERVICE, NODE, NODE_ADDRESS};
+use super::settings::{API_SERVICE_IP, NODE, NODE_ADDRESS};
 
 /// The directory with all of them.
 #[derive(Debug)]
@@ -19,41 +19,41 @@ pub(super) struct Pki {
 }
 
 /// Whom a certificate is for.
-struct Subject<'a> {
+struct CertSubject<'a> {
     name: &'a str,
     group: Option<&'a str>,
     /// Names and addresses of a server; a client has none.
-    at: &'a [&'a str],
+    sans: &'a [&'a str],
 }
 
 impl Pki {
     /// Makes them all.
-    pub(super) fn make(directory: &Path) -> anyhow::Result<Pki> {
+    pub(super) fn generate(directory: &Path) -> anyhow::Result<Pki> {
         let pki = Pki {
             directory: directory.to_owned(),
         };
         let ca = pki.authority("ca")?;
         let front = pki.authority("front")?;
         let node = format!("system:node:{NODE}");
-        let client = |name, group| Subject {
+        let client = |name, group| CertSubject {
             name,
             group,
-            at: &[],
+            sans: &[],
         };
         let api = [
             "127.0.0.1",
             NODE_ADDRESS,
-            API_SERVICE,
+            API_SERVICE_IP,
             "localhost",
             "kubernetes",
             "kubernetes.default",
             "kubernetes.default.svc",
             "kubernetes.default.svc.cluster.local",
         ];
-        let server = |name, at| Subject {
+        let server = |name, sans| CertSubject {
             name,
             group: None,
-            at,
+            sans,
         };
         let masters = Some("system:masters");
         pki.leaf("apiserver", &ca, &server("kube-apiserver", &api))?;
@@ -119,7 +119,7 @@ impl Pki {
         &self,
         file: &str,
         issuer: &Issuer<'static, KeyPair>,
-        subject: &Subject<'_>,
+        subject: &CertSubject<'_>,
     ) -> anyhow::Result<()> {
         let mut params = CertificateParams::default();
         params
@@ -130,14 +130,14 @@ impl Pki {
                 .distinguished_name
                 .push(DnType::OrganizationName, group);
         }
-        for at in subject.at {
-            params.subject_alt_names.push(match at.parse::<IpAddr>() {
+        for san in subject.sans {
+            params.subject_alt_names.push(match san.parse::<IpAddr>() {
                 Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName((*at).try_into()?),
+                Err(_) => SanType::DnsName((*san).try_into()?),
             });
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![match subject.at {
+        params.extended_key_usages = vec![match subject.sans {
             [] => ExtendedKeyUsagePurpose::ClientAuth,
             _ => ExtendedKeyUsagePurpose::ServerAuth,
         }];
@@ -156,7 +156,7 @@ impl Pki {
             "client-key": self.file(&format!("{name}.key")),
         });
         let cluster = json!({"server": server, "certificate-authority": self.file("ca.crt")});
-        let whole = json!({
+        let kubeconfig = json!({
             "apiVersion": "v1",
             "kind": "Config",
             "clusters": [{"name": "test", "cluster": cluster}],
@@ -164,6 +164,6 @@ impl Pki {
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": name}}],
             "current-context": "test",
         });
-        self.write(&format!("{name}.json"), &whole.to_string())
+        self.write(&format!("{name}.json"), &kubeconfig.to_string())
     }
 }

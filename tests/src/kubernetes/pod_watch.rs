@@ -16,28 +16,28 @@ use tokio::time::{Instant, timeout_at};
 use super::Kubernetes;
 
 /// Pods by their names. Those that are gone are here as they were last.
-pub struct Pods {
-    all: Api<v1::Pod>,
-    news: News,
+pub struct PodWatcher {
+    api: Api<v1::Pod>,
+    events: PodEvents,
     /// Up to where they have come.
-    version: String,
-    seen: BTreeMap<String, Pod>,
+    resource_version: String,
+    pods: BTreeMap<String, WatchedPod>,
 }
 
-type News = BoxStream<'static, kube::Result<WatchEvent<v1::Pod>>>;
+type PodEvents = BoxStream<'static, kube::Result<WatchEvent<v1::Pod>>>;
 
 /// One of them.
 #[derive(Debug)]
-pub struct Pod {
+pub struct WatchedPod {
     /// All that Kubernetes has of it.
     pub object: Value,
     /// Whether it has been deleted, and nothing of it runs any more.
-    pub is_gone: bool,
+    pub is_deleted: bool,
 }
 
-impl fmt::Debug for Pods {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_map().entries(&self.seen).finish()
+impl fmt::Debug for PodWatcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(&self.pods).finish()
     }
 }
 
@@ -46,24 +46,24 @@ impl Kubernetes {
     ///
     /// # Errors
     /// The API server does not want to tell.
-    pub async fn pods(&self, namespace: &str) -> anyhow::Result<Pods> {
-        let all: Api<v1::Pod> = Api::namespaced(self.client().await?, namespace);
-        let version = "0".to_owned();
-        Ok(Pods {
-            news: watch(&all, &version).await?,
-            all,
-            version,
-            seen: BTreeMap::new(),
+    pub async fn watch_pods(&self, namespace: &str) -> anyhow::Result<PodWatcher> {
+        let api: Api<v1::Pod> = Api::namespaced(self.client().await?, namespace);
+        let resource_version = "0".to_owned();
+        Ok(PodWatcher {
+            events: watch(&api, &resource_version).await?,
+            api,
+            resource_version,
+            pods: BTreeMap::new(),
         })
     }
 }
 
-async fn watch(all: &Api<v1::Pod>, version: &str) -> kube::Result<News> {
-    let news = all.watch(&WatchParams::default(), version).await?;
-    Ok(news.boxed())
+async fn watch(api: &Api<v1::Pod>, resource_version: &str) -> kube::Result<PodEvents> {
+    let events = api.watch(&WatchParams::default(), resource_version).await?;
+    Ok(events.boxed())
 }
 
-impl Pods {
+impl PodWatcher {
     /// Takes in what happens until a look succeeds.
     ///
     /// # Errors
@@ -72,29 +72,31 @@ impl Pods {
         &mut self,
         what: &str,
         limit: Duration,
-        look: impl Fn(&Pods) -> anyhow::Result<()>,
+        condition: impl Fn(&PodWatcher) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let deadline = Instant::now() + limit;
-        while let Err(last) = look(self) {
-            let Ok(event) = timeout_at(deadline, self.news.next()).await else {
+        while let Err(last) = condition(self) {
+            let Ok(event) = timeout_at(deadline, self.events.next()).await else {
                 return Err(last.context(format!("{what}: not within {limit:?}")));
             };
             let Some(event) = event else {
                 // The API server ends every watch after some minutes.
-                self.news = watch(&self.all, &self.version).await?;
+                self.events = watch(&self.api, &self.resource_version).await?;
                 continue;
             };
             let event = event?;
-            let is_gone = matches!(event, WatchEvent::Deleted(_));
+            let is_deleted = matches!(event, WatchEvent::Deleted(_));
             match event {
                 WatchEvent::Added(pod) | WatchEvent::Modified(pod) | WatchEvent::Deleted(pod) => {
                     let name = pod.metadata.name.clone().context("a pod has a name")?;
-                    let version = pod.metadata.resource_version.clone();
-                    self.version = version.context("a pod has a version")?;
+                    let resource_version = pod.metadata.resource_version.clone();
+                    self.resource_version = resource_version.context("a pod has a version")?;
                     let object = serde_json::to_value(pod)?;
-                    self.seen.insert(name, Pod { object, is_gone });
+                    self.pods.insert(name, WatchedPod { object, is_deleted });
                 }
-                WatchEvent::Bookmark(mark) => self.version = mark.metadata.resource_version,
+                WatchEvent::Bookmark(bookmark) => {
+                    self.resource_version = bookmark.metadata.resource_version
+                }
                 WatchEvent::Error(error) => bail!("{error:?}"),
             }
         }
@@ -102,24 +104,26 @@ impl Pods {
     }
 
     /// Those with this label `app`.
-    pub fn of<'a>(&'a self, app: &'a str) -> impl Iterator<Item = &'a Pod> {
-        let all = self.seen.values();
-        all.filter(move |pod| pod.object["metadata"]["labels"]["app"] == app)
+    pub fn with_app<'a>(&'a self, app: &'a str) -> impl Iterator<Item = &'a WatchedPod> {
+        let pods = self.pods.values();
+        pods.filter(move |pod| pod.object["metadata"]["labels"]["app"] == app)
     }
 
     /// Waits until all are gone.
     ///
     /// # Errors
     /// One stays for longer than `limit`, or a container did not end by itself and with 0.
-    pub async fn end(&mut self, limit: Duration) -> anyhow::Result<()> {
-        let gone = |pods: &Pods| {
-            let mut left = pods.seen.iter().filter(|(_, pod)| !pod.is_gone);
-            let left = left.next().map(|(name, pod)| (name, &pod.object["status"]));
-            ensure!(left.is_none(), "{left:?} is there");
+    pub async fn await_clean_exit(&mut self, limit: Duration) -> anyhow::Result<()> {
+        let all_deleted = |pods: &PodWatcher| {
+            let mut remaining = pods.pods.iter().filter(|(_, pod)| !pod.is_deleted);
+            let remaining = remaining
+                .next()
+                .map(|(name, pod)| (name, &pod.object["status"]));
+            ensure!(remaining.is_none(), "{remaining:?} is there");
             Ok(())
         };
-        self.until("all pods go", limit, gone).await?;
-        for (name, pod) in &self.seen {
+        self.until("all pods go", limit, all_deleted).await?;
+        for (name, pod) in &self.pods {
             for container in pod.containers() {
                 let code = &container["state"]["terminated"]["exitCode"];
                 ensure!(*code == 0, "{name}: {container}");
@@ -129,11 +133,11 @@ impl Pods {
     }
 }
 
-impl Pod {
+impl WatchedPod {
     /// How each of its containers is.
     pub fn containers(&self) -> impl Iterator<Item = &Value> {
         let lists = ["initContainerStatuses", "containerStatuses"];
-        let all = lists.map(|list| self.object["status"][list].as_array());
-        all.into_iter().flatten().flatten()
+        let statuses = lists.map(|list| self.object["status"][list].as_array());
+        statuses.into_iter().flatten().flatten()
     }
 }

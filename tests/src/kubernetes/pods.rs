@@ -7,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustix::process::Pid;
 
-use super::sandbox::Network;
+use super::sandbox::NetNamespace;
 
 /// Everything is on one node: what takes longer goes nowhere.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A program in the pod whose name begins so.
 ///
 /// # Errors
 /// It does not run there.
-pub fn program(pod: &str, program: &str) -> anyhow::Result<Pid> {
+pub fn find_process(pod: &str, program: &str) -> anyhow::Result<Pid> {
     let host = format!("HOSTNAME={pod}");
     for entry in fs::read_dir("/proc")? {
         let path = entry?.path();
@@ -24,8 +24,8 @@ pub fn program(pod: &str, program: &str) -> anyhow::Result<Pid> {
         let read = |name: &str| fs::read(path.join(name)).unwrap_or_default();
         let mut environment = read("environ");
         environment.insert(0, 0);
-        let is_there = String::from_utf8_lossy(&environment).contains(&format!("\0{host}"));
-        if is_there
+        let is_in_pod = String::from_utf8_lossy(&environment).contains(&format!("\0{host}"));
+        if is_in_pod
             && String::from_utf8_lossy(&read("comm")).trim() == &program[..program.len().min(15)]
         {
             let pid = path
@@ -42,10 +42,10 @@ pub fn program(pod: &str, program: &str) -> anyhow::Result<Pid> {
 /// # Errors
 /// The pod is gone, or nobody takes the connection.
 pub fn connect_from(pid: Pid, to: SocketAddr) -> anyhow::Result<TcpStream> {
-    let network = Network::from(File::open(format!("/proc/{}/ns/net", pid.as_raw_pid()))?);
+    let network = NetNamespace::from(File::open(format!("/proc/{}/ns/net", pid.as_raw_pid()))?);
     let open = || {
         network.enter()?;
-        TcpStream::connect_timeout(&to, CONNECT_LIMIT)
+        TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)
     };
     // A thread's network is its own: the caller stays where it is.
     let opened = std::thread::scope(|scope| scope.spawn(open).join());

@@ -8,9 +8,9 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use super::{CALL_LIMIT, Image, Kubernetes};
+use super::{COMMAND_TIMEOUT, Image, Kubernetes};
 use crate::binaries::{Binaries, repository};
-use crate::process::{self, Finished};
+use crate::process::{self, ProcessOutput};
 
 /// What stands before and behind the images' names.
 const REGISTRY: &str = "localhost";
@@ -22,9 +22,9 @@ impl Kubernetes {
     /// # Errors
     /// An image cannot be made, or the container runtime refuses it.
     pub async fn load_product(&self) -> anyhow::Result<()> {
-        static MADE: OnceCell<Vec<PathBuf>> = OnceCell::const_new();
-        let archives = MADE.get_or_try_init(product).await?.iter();
-        let loading = archives.map(|archive| self.load(archive));
+        static ARCHIVES: OnceCell<Vec<PathBuf>> = OnceCell::const_new();
+        let archives = ARCHIVES.get_or_try_init(build_product_images).await?.iter();
+        let loading = archives.map(|archive| self.load_image(archive));
         try_join_all(loading).await.map(drop)
     }
 
@@ -33,8 +33,9 @@ impl Kubernetes {
     /// # Errors
     /// The image cannot be made, or the container runtime refuses it.
     pub async fn load_envoy(&self) -> anyhow::Result<()> {
-        static MADE: OnceCell<PathBuf> = OnceCell::const_new();
-        self.load(MADE.get_or_try_init(envoy).await?).await
+        static ARCHIVES: OnceCell<PathBuf> = OnceCell::const_new();
+        self.load_image(ARCHIVES.get_or_try_init(build_envoy_image).await?)
+            .await
     }
 
     /// Runs the command line on the node, as an administrator with a kubeconfig would; answers what it printed.
@@ -43,17 +44,17 @@ impl Kubernetes {
     /// It fails; the error has all that it said.
     pub async fn maille(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
-        let mut all = vec![kubeconfig.as_str()];
-        all.extend(arguments);
-        let done = self.on_node(&Binaries::get().cli(), &all).await?;
-        let told = arguments.join(" ");
+        let mut args = vec![kubeconfig.as_str()];
+        args.extend(arguments);
+        let output = self.on_node(&Binaries::get().cli(), &args).await?;
+        let command_line = arguments.join(" ");
         ensure!(
-            done.code == Some(0),
-            "maille {told}:\n{}{}",
-            done.out,
-            done.err
+            output.code == Some(0),
+            "maille {command_line}:\n{}{}",
+            output.stdout,
+            output.stderr
         );
-        Ok(done.out)
+        Ok(output.stdout)
     }
 
     /// Runs the same program as somebody who types `kubectl maille`, and is an administrator of another mesh, too.
@@ -67,12 +68,16 @@ impl Kubernetes {
         let [home, path] = ["HOME", "PATH"].map(|name| format!("{name}={}", home.path().display()));
         let kubeconfig = format!("KUBECONFIG={}", self.kubeconfig().display());
         let kubectl = self.programs.kubectl.to_string_lossy();
-        let mut all = vec![home.as_str(), &path, &kubeconfig, &kubectl, "maille"];
-        all.extend(arguments);
-        let done = self.on_node(Path::new("env"), &all).await?;
-        let told = arguments.join(" ");
-        ensure!(done.code == Some(0), "kubectl maille {told}: {}", done.err);
-        Ok(done.out)
+        let mut args = vec![home.as_str(), &path, &kubeconfig, &kubectl, "maille"];
+        args.extend(arguments);
+        let output = self.on_node(Path::new("env"), &args).await?;
+        let command_line = arguments.join(" ");
+        ensure!(
+            output.code == Some(0),
+            "kubectl maille {command_line}: {}",
+            output.stderr
+        );
+        Ok(output.stdout)
     }
 
     /// Puts the plugin that redirects into the node's network, or takes it out of there: `remove`.
@@ -80,14 +85,15 @@ impl Kubernetes {
     /// # Errors
     /// The node is not so within two minutes.
     pub async fn install_cni(&self, remove: bool) -> anyhow::Result<()> {
-        let place = self.directory().join("configuration");
-        let place = place.display();
+        let dir = self.directory().join("configuration");
+        let dir = dir.display();
         let set = format!(
-            "--set=image.tag=dev,image.pullPolicy=Never,binDir={place}/plugins,confDir={place}/cni,remove={remove}"
+            "--set=image.tag=dev,image.pullPolicy=Never,binDir={dir}/plugins,confDir={dir}/cni,remove={remove}"
         );
         let manifests = self.maille(&["install-cni", &set]).await?;
         self.apply(&manifests).await?;
-        self.rolled_out("maille-cni", "daemonset/maille-cni").await
+        self.await_rollout("maille-cni", "daemonset/maille-cni")
+            .await
     }
 
     /// Has Helm do something with this cluster: `tests/peers/helm/helm.py` says what there is.
@@ -95,55 +101,63 @@ impl Kubernetes {
     /// # Errors
     /// Helm refuses; the error is its own.
     pub async fn helm(&self, action: &str, arguments: Value) -> anyhow::Result<Value> {
-        let (python, all) = call(&self.kubeconfig(), action, &arguments)?;
-        let all: Vec<&str> = all.iter().map(String::as_str).collect();
-        said(action, self.on_node(&python, &all).await?)
+        let (python, args) = helm_command(&self.kubeconfig(), action, &arguments)?;
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        helm_result(action, self.on_node(&python, &args).await?)
     }
 }
 
 /// Makes the product's archives, of binaries without what only a debugger reads: it is more than half of them, and every cluster has a copy.
-async fn product() -> anyhow::Result<Vec<PathBuf>> {
-    let binaries = binaries()?;
+async fn build_product_images() -> anyhow::Result<Vec<PathBuf>> {
+    let binaries = binaries_dir()?;
     let work = tempfile::tempdir_in(&binaries)?;
     for name in ["maille", "maille-controller", "maille-proxy", "maille-init"] {
-        let (whole, stripped) = (binaries.join(name), work.path().join(name));
+        let (original, stripped) = (binaries.join(name), work.path().join(name));
         let arguments = [
             Path::new("--strip-debug"),
             Path::new("-o"),
             &stripped,
-            &whole,
+            &original,
         ];
-        let done = process::run(Path::new("strip"), &arguments, CALL_LIMIT).await?;
-        ensure!(done.code == Some(0), "stripping {name}: {}", done.err);
+        let output = process::run(Path::new("strip"), &arguments, COMMAND_TIMEOUT).await?;
+        ensure!(
+            output.code == Some(0),
+            "stripping {name}: {}",
+            output.stderr
+        );
     }
     let archives = work.path().join("images");
     let (registry, tag) = (Path::new(REGISTRY), Path::new(TAG));
     let arguments = [work.path(), &archives, registry, tag];
     let script = repository("cli/packaging/images");
-    let made = process::run(&script, &arguments, CALL_LIMIT).await?;
-    ensure!(made.code == Some(0), "making images: {}", made.err);
-    made.out.lines().map(|one| keep(Path::new(one))).collect()
+    let output = process::run(&script, &arguments, COMMAND_TIMEOUT).await?;
+    ensure!(output.code == Some(0), "making images: {}", output.stderr);
+    output
+        .stdout
+        .lines()
+        .map(|one| cache_archive(Path::new(one)))
+        .collect()
 }
 
 /// Makes Envoy's.
-async fn envoy() -> anyhow::Result<PathBuf> {
-    let work = tempfile::tempdir_in(binaries()?)?;
+async fn build_envoy_image() -> anyhow::Result<PathBuf> {
+    let work = tempfile::tempdir_in(binaries_dir()?)?;
     let image = Image::new("localhost/envoy:dev", &["/usr/bin/envoy"]);
     let image = image.program(&Binaries::get().envoy(), "usr/bin/envoy")?;
-    keep(&image.archive(work.path())?)
+    cache_archive(&image.archive(work.path())?)
 }
 
 /// Puts an archive where it is there for every cluster of this process. Another process may read the one of before: that one keeps its file.
-fn keep(archive: &Path) -> anyhow::Result<PathBuf> {
-    let directory = binaries()?.join("images");
+fn cache_archive(archive: &Path) -> anyhow::Result<PathBuf> {
+    let directory = binaries_dir()?.join("images");
     std::fs::create_dir_all(&directory)?;
-    let kept = directory.join(archive.file_name().context("an archive has a name")?);
-    std::fs::rename(archive, &kept)?;
-    Ok(kept)
+    let cached = directory.join(archive.file_name().context("an archive has a name")?);
+    std::fs::rename(archive, &cached)?;
+    Ok(cached)
 }
 
 /// Where cargo has put the product's binaries.
-fn binaries() -> anyhow::Result<PathBuf> {
+fn binaries_dir() -> anyhow::Result<PathBuf> {
     let controller = Binaries::get().controller();
     let directory = controller.parent().context("a binary is in a directory")?;
     Ok(directory.to_owned())
@@ -154,12 +168,12 @@ fn binaries() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// Helm refuses; the error is its own.
 pub async fn helm(action: &str, arguments: Value) -> anyhow::Result<Value> {
-    let (python, all) = call(Path::new("-"), action, &arguments)?;
-    said(action, process::run(&python, &all, CALL_LIMIT).await?)
+    let (python, args) = helm_command(Path::new("-"), action, &arguments)?;
+    helm_result(action, process::run(&python, &args, COMMAND_TIMEOUT).await?)
 }
 
 /// The program, and what it is told.
-fn call(
+fn helm_command(
     kubeconfig: &Path,
     action: &str,
     arguments: &Value,
@@ -174,18 +188,19 @@ fn call(
     ensure!(python.exists(), missing());
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let script = text(&repository("tests/peers/helm/helm.py"));
-    let all = [
+    let args = [
         script,
         text(kubeconfig),
         action.to_owned(),
         arguments.to_string(),
     ];
-    Ok((python, all))
+    Ok((python, args))
 }
 
-fn said(action: &str, done: Finished) -> anyhow::Result<Value> {
-    ensure!(done.code == Some(0), "{}", done.err.trim());
-    serde_json::from_str(&done.out).with_context(|| format!("helm {action}: {}", done.out))
+fn helm_result(action: &str, output: ProcessOutput) -> anyhow::Result<Value> {
+    ensure!(output.code == Some(0), "{}", output.stderr.trim());
+    serde_json::from_str(&output.stdout)
+        .with_context(|| format!("helm {action}: {}", output.stdout))
 }
 
 /// A chart of the repository.

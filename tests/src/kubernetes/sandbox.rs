@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::settings::{NODE_ADDRESS, SERVICES};
+use super::settings::{NODE_ADDRESS, SERVICE_CIDR};
 
 /// What every name begins with; the test's pid and a number follow.
 const PREFIX: &str = "maille-k8s-";
@@ -23,14 +23,14 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// What Kubernetes counts for one processor in control groups of version 1.
 const CPU_SHARES: usize = 1_024;
 /// How long processes may take to go, once killed.
-const GOING_LIMIT: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(50);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes the namespace what a node needs, says so, and holds it. `$1` is the directory, `$2` the node's address, `$3` the services' range.
 ///
 /// A kubelet sets six kernel parameters that belong to the whole machine: it finds files that say already what it wants. Without a route to the
 /// services' range there is no way that kube-proxy's rules could change.
-const HOLD: &str = r#"
+const SETUP_SCRIPT: &str = r#"
 set -eu
 ip link set lo up
 ip link add node0 type bridge
@@ -63,7 +63,7 @@ exec sleep infinity
 
 /// The namespaces, the control group and the directory of one cluster. They are taken away when it is dropped.
 #[derive(Debug)]
-pub(super) struct Ground {
+pub(super) struct Sandbox {
     name: String,
     directory: PathBuf,
     holder: Child,
@@ -71,39 +71,39 @@ pub(super) struct Ground {
 
 /// A network namespace that threads can enter.
 #[derive(Debug)]
-pub(super) struct Network(File);
+pub(super) struct NetNamespace(File);
 
-impl From<File> for Network {
+impl From<File> for NetNamespace {
     /// The namespace that the file is.
-    fn from(file: File) -> Network {
-        Network(file)
+    fn from(file: File) -> NetNamespace {
+        NetNamespace(file)
     }
 }
 
-impl Network {
+impl NetNamespace {
     /// Moves the calling thread there; what it opens and starts from now on is in it.
     pub(super) fn enter(&self) -> std::io::Result<()> {
         let kind = Some(LinkNameSpaceType::Network);
         Ok(move_into_link_name_space(self.0.as_fd(), kind)?)
     }
 
-    pub(super) fn try_clone(&self) -> std::io::Result<Network> {
-        self.0.try_clone().map(Network)
+    pub(super) fn try_clone(&self) -> std::io::Result<NetNamespace> {
+        self.0.try_clone().map(NetNamespace)
     }
 }
 
-impl Ground {
+impl Sandbox {
     /// Makes them, and takes away what killed tests have left of theirs.
-    pub(super) fn make() -> anyhow::Result<Ground> {
-        sweep();
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let number = MADE.fetch_add(1, Ordering::Relaxed);
-        make(format!("{PREFIX}{}-{number}", std::process::id()))
+    pub(super) fn create() -> anyhow::Result<Sandbox> {
+        remove_abandoned();
+        static NEXT_ID: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        create(format!("{PREFIX}{}-{number}", std::process::id()))
     }
 
     /// Its network.
-    pub(super) fn network(&self) -> std::io::Result<Network> {
-        File::open(Path::new("/run/netns").join(&self.name)).map(Network)
+    pub(super) fn network(&self) -> std::io::Result<NetNamespace> {
+        File::open(Path::new("/run/netns").join(&self.name)).map(NetNamespace)
     }
 
     /// Where the cluster keeps everything.
@@ -112,7 +112,7 @@ impl Ground {
     }
 
     /// The process that holds it.
-    pub(super) fn holder(&self) -> u32 {
+    pub(super) fn holder_pid(&self) -> u32 {
         self.holder.id()
     }
 
@@ -122,7 +122,7 @@ impl Ground {
     }
 
     /// What to start, and with which first arguments, so that `program` runs in it.
-    pub(super) fn entered(&self, program: &Path) -> (PathBuf, Vec<OsString>) {
+    pub(super) fn nsenter_command(&self, program: &Path) -> (PathBuf, Vec<OsString>) {
         let holder = self.holder.id().to_string();
         let mut arguments: Vec<OsString> = Vec::new();
         arguments.extend(["--target", &holder, "--net", "--mount", "--"].map(Into::into));
@@ -131,7 +131,7 @@ impl Ground {
     }
 }
 
-impl Drop for Ground {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         remove(&self.name);
         if let Err(error) = self.holder.wait() {
@@ -140,31 +140,31 @@ impl Drop for Ground {
     }
 }
 
-fn make(name: String) -> anyhow::Result<Ground> {
+fn create(name: String) -> anyhow::Result<Sandbox> {
     let directory = directory(&name);
-    for part in ["log", "pki", "configuration"] {
-        std::fs::create_dir_all(directory.join(part))?;
+    for subdir in ["log", "pki", "configuration"] {
+        std::fs::create_dir_all(directory.join(subdir))?;
     }
     for hierarchy in hierarchies() {
-        let own = hierarchy.join(&name);
-        std::fs::create_dir_all(&own).with_context(|| format!("making {}", own.display()))?;
+        let cgroup = hierarchy.join(&name);
+        std::fs::create_dir_all(&cgroup).with_context(|| format!("making {}", cgroup.display()))?;
         // A new one of version 1 has no processors and no memory: nothing could run in it.
         for file in ["cpuset.cpus", "cpuset.mems"] {
-            let above = std::fs::read(hierarchy.join(file));
-            if let Ok(value) = above {
-                std::fs::write(own.join(file), value)?;
+            let parent_value = std::fs::read(hierarchy.join(file));
+            if let Ok(value) = parent_value {
+                std::fs::write(cgroup.join(file), value)?;
             }
         }
         // On a node, pods weigh as much as it has processors. A new group weighs as much as a single thread of the programs beside it.
-        let shares = own.join("cpu.shares");
+        let shares = cgroup.join("cpu.shares");
         if shares.exists() {
             let processors = std::thread::available_parallelism()?.get();
             std::fs::write(shares, (processors * CPU_SHARES).to_string())?;
         }
     }
-    let made = Command::new("ip").args(["netns", "add", &name]).status()?;
+    let status = Command::new("ip").args(["netns", "add", &name]).status()?;
     ensure!(
-        made.success(),
+        status.success(),
         "a network namespace cannot be made: this needs root"
     );
     let mut holder = Command::new("nsenter")
@@ -176,23 +176,24 @@ fn make(name: String) -> anyhow::Result<Ground> {
             "private",
             "sh",
             "-c",
-            HOLD,
+            SETUP_SCRIPT,
             "hold",
         ])
         .arg(&directory)
-        .args([NODE_ADDRESS, SERVICES])
+        .args([NODE_ADDRESS, SERVICE_CIDR])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()?;
-    let said = holder.stdout.take().map(|mut out| out.read_exact(&mut [0]));
-    let ground = Ground {
+    let ready = holder.stdout.take().map(|mut out| out.read_exact(&mut [0]));
+    let sandbox = Sandbox {
         name,
         directory,
         holder,
     };
-    said.context("its output is piped")?
+    ready
+        .context("its output is piped")?
         .context("the node's file systems and network cannot be set up")?;
-    Ok(ground)
+    Ok(sandbox)
 }
 
 fn directory(name: &str) -> PathBuf {
@@ -206,13 +207,13 @@ fn hierarchies() -> Vec<PathBuf> {
     if root.join("cgroup.controllers").exists() {
         return vec![root];
     }
-    let inside = std::fs::read_dir(root).into_iter().flatten().flatten();
-    let all = inside.map(|entry| entry.path());
-    all.filter(|path| path.is_dir()).collect()
+    let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
+    let entries = entries.map(|entry| entry.path());
+    entries.filter(|path| path.is_dir()).collect()
 }
 
 /// Takes away what tests have left that live no more.
-fn sweep() {
+fn remove_abandoned() {
     let found = std::fs::read_dir("/run/netns")
         .into_iter()
         .flatten()
@@ -233,7 +234,7 @@ fn sweep() {
 
 /// Ends every process of the cluster, and removes what it stood on. What does not go is named.
 fn remove(name: &str) {
-    let deadline = Instant::now() + GOING_LIMIT;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         let processes = processes(name);
         for pid in &processes {
@@ -249,15 +250,15 @@ fn remove(name: &str) {
             eprintln!("{name}: processes {processes:?} do not end");
             break;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let deleted = Command::new("ip").args(["netns", "delete", name]).status();
     if !deleted.is_ok_and(|status| status.success()) {
         eprintln!("{name}: the network namespace stays");
     }
     for hierarchy in hierarchies() {
-        while remove_groups(&hierarchy.join(name)).is_err() && Instant::now() < deadline {
-            std::thread::sleep(PAUSE);
+        while remove_cgroup(&hierarchy.join(name)).is_err() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     if let Err(error) = std::fs::remove_dir_all(directory(name)) {
@@ -269,32 +270,34 @@ fn remove(name: &str) {
 fn processes(name: &str) -> Vec<i32> {
     let network = std::fs::metadata(Path::new("/run/netns").join(name)).map(|one| one.st_ino());
     let group = format!("/{name}");
-    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     pids.filter(|pid| {
-        let place = PathBuf::from(format!("/proc/{pid}"));
-        let own = std::fs::metadata(place.join("ns/net")).map(|one| one.st_ino());
-        let groups = std::fs::read_to_string(place.join("cgroup")).unwrap_or_default();
-        let grouped = groups.lines().any(|line| {
+        let proc_dir = PathBuf::from(format!("/proc/{pid}"));
+        let netns = std::fs::metadata(proc_dir.join("ns/net")).map(|one| one.st_ino());
+        let groups = std::fs::read_to_string(proc_dir.join("cgroup")).unwrap_or_default();
+        let in_cgroup = groups.lines().any(|line| {
             let path = line.splitn(3, ':').nth(2).unwrap_or_default();
             path == group || path.starts_with(&format!("{group}/"))
         });
-        let ended =
-            std::fs::read_to_string(place.join("stat")).is_ok_and(|stat| stat.contains(") Z "));
-        !ended && (grouped || matches!((&own, &network), (Ok(own), Ok(network)) if own == network))
+        let is_zombie =
+            std::fs::read_to_string(proc_dir.join("stat")).is_ok_and(|stat| stat.contains(") Z "));
+        !is_zombie
+            && (in_cgroup
+                || matches!((&netns, &network), (Ok(netns), Ok(network)) if netns == network))
     })
     .collect()
 }
 
 /// Removes a group with all that is below it.
-fn remove_groups(group: &Path) -> std::io::Result<()> {
+fn remove_cgroup(group: &Path) -> std::io::Result<()> {
     if !group.exists() {
         return Ok(());
     }
     for entry in std::fs::read_dir(group)? {
         let path = entry?.path();
         if path.is_dir() {
-            remove_groups(&path)?;
+            remove_cgroup(&path)?;
         }
     }
     std::fs::remove_dir(group)

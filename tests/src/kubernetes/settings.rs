@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 pub(super) const NODE: &str = "node1";
 /// Where the node is reached.
 pub const NODE_ADDRESS: &str = "10.99.0.1";
-pub(super) const PODS: &str = "10.244.77.0/24";
-const PODS_6: &str = "fd00:77::/64";
-pub(super) const SERVICES: &str = "10.96.0.0/16";
+pub(super) const POD_CIDR: &str = "10.244.77.0/24";
+const POD_CIDR_V6: &str = "fd00:77::/64";
+pub(super) const SERVICE_CIDR: &str = "10.96.0.0/16";
 /// For services that ask for both families.
-pub(super) const SERVICES_6: &str = "fd00:96::/112";
+pub(super) const SERVICE_CIDR_V6: &str = "fd00:96::/112";
 /// The first address of the former: the API server's.
-pub(super) const API_SERVICE: &str = "10.96.0.1";
+pub(super) const API_SERVICE_IP: &str = "10.96.0.1";
 /// Debian's place for network plugins.
-pub(super) const PLUGINS: &str = "/usr/lib/cni";
+pub(super) const CNI_PLUGIN_DIR: &str = "/usr/lib/cni";
 
 /// The container runtime's, in TOML.
 pub(super) fn containerd(directory: &Path) -> String {
@@ -55,7 +55,7 @@ pub(super) fn network() -> Value {
                 "type": "bridge", "bridge": "pod0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
                 "ipam": {
                     "type": "host-local",
-                    "ranges": [[{"subnet": PODS}], [{"subnet": PODS_6}]],
+                    "ranges": [[{"subnet": POD_CIDR}], [{"subnet": POD_CIDR_V6}]],
                     "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}],
                 },
             },
@@ -65,8 +65,8 @@ pub(super) fn network() -> Value {
 }
 
 /// The kubelet's. `files` holds its certificates, `cgroup` must exist.
-pub(super) fn kubelet(directory: &Path, files: &Path, cgroup: &str) -> Value {
-    let room = json!({
+pub(super) fn kubelet(directory: &Path, pki_dir: &Path, cgroup: &str) -> Value {
+    let eviction = json!({
         "memory.available": "50Mi",
         "nodefs.available": "1%",
         "imagefs.available": "1%",
@@ -81,11 +81,11 @@ pub(super) fn kubelet(directory: &Path, files: &Path, cgroup: &str) -> Value {
         "authentication": {
             "anonymous": {"enabled": false},
             "webhook": {"enabled": true},
-            "x509": {"clientCAFile": files.join("ca.crt")},
+            "x509": {"clientCAFile": pki_dir.join("ca.crt")},
         },
         "authorization": {"mode": "Webhook"},
-        "tlsCertFile": files.join("kubelet.crt"),
-        "tlsPrivateKeyFile": files.join("kubelet.key"),
+        "tlsCertFile": pki_dir.join("kubelet.crt"),
+        "tlsPrivateKeyFile": pki_dir.join("kubelet.key"),
         // From 1.35 on it refuses the first version of control groups else.
         "failCgroupV1": false,
         "cgroupDriver": "cgroupfs",
@@ -96,7 +96,7 @@ pub(super) fn kubelet(directory: &Path, files: &Path, cgroup: &str) -> Value {
         "clusterDomain": "cluster.local",
         "clusterDNS": [NODE_ADDRESS],
         "resolvConf": directory.join("configuration/resolv.conf"),
-        "evictionHard": room,
+        "evictionHard": eviction,
         "imageGCHighThresholdPercent": 100,
         "makeIPTablesUtilChains": false,
         "volumePluginDir": directory.join("volume-plugins"),
@@ -112,7 +112,7 @@ pub(super) fn proxy(kubeconfig: &Path) -> Value {
         "kind": "KubeProxyConfiguration",
         "clientConnection": {"kubeconfig": kubeconfig},
         "mode": "iptables",
-        "clusterCIDR": PODS,
+        "clusterCIDR": POD_CIDR,
         "hostnameOverride": NODE,
         "bindAddress": NODE_ADDRESS,
         "conntrack": {

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::Kubernetes;
 
 /// Whom the controllers' images run as.
-const USER: u32 = 2741;
+const CONTROLLER_UID: u32 = 2741;
 /// What is made in them belongs to the pod's group, too: a kubelet makes folders as root.
 const MODE: u32 = 0o2770;
 
@@ -17,12 +17,12 @@ impl Kubernetes {
     ///
     /// # Errors
     /// A directory cannot be made, or the API server refuses.
-    pub async fn provide(&self, namespace: &str, claims: &[&str]) -> anyhow::Result<()> {
+    pub async fn create_volumes(&self, namespace: &str, claims: &[&str]) -> anyhow::Result<()> {
         let mut volumes = Vec::new();
         for claim in claims {
             let path = self.directory().join("volumes").join(claim);
             fs::create_dir_all(&path)?;
-            chown(&path, Some(USER), Some(USER))?;
+            chown(&path, Some(CONTROLLER_UID), Some(CONTROLLER_UID))?;
             fs::set_permissions(&path, Permissions::from_mode(MODE))?;
             volumes.push(json!({
                 "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": claim},

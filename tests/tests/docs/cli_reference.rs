@@ -48,19 +48,19 @@ fn render(tree: &[Help]) -> String {
 
 /// Removes trailing spaces, repeated empty lines, and headings with nothing below them.
 fn tidy(text: &str) -> String {
-    let mut kept: Vec<&str> = Vec::new();
+    let mut lines: Vec<&str> = Vec::new();
     for line in text.lines().map(str::trim_end).rev() {
-        let next = kept.iter().rev().find(|next| !next.is_empty());
+        let next = lines.iter().rev().find(|next| !next.is_empty());
         let is_heading = line.ends_with(':') && !line.starts_with(' ');
         let is_empty_section = is_heading && next.is_none_or(|next| !next.starts_with(' '));
-        if is_heading && kept.last() == Some(&"") && !is_empty_section {
-            kept.pop();
+        if is_heading && lines.last() == Some(&"") && !is_empty_section {
+            lines.pop();
         }
-        let is_repeated = line.is_empty() && kept.last().is_none_or(|last| last.is_empty());
+        let is_repeated = line.is_empty() && lines.last().is_none_or(|last| last.is_empty());
         if !is_empty_section && !is_repeated {
-            kept.push(line);
+            lines.push(line);
         }
     }
-    kept.reverse();
-    kept.join("\n")
+    lines.reverse();
+    lines.join("\n")
 }

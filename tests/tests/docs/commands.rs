@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 
 use crate::page::Page;
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Ends the background jobs of a script that fails or is stopped before its own clean-up.
 const PRELUDE: &str = "trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT";
 
@@ -71,9 +71,9 @@ async fn check(script: &str, expected: &[&str]) -> anyhow::Result<()> {
         Binaries::get().directory(),
     ];
     let mut shell = Process::start("shell", directory.path(), Path::new("bash"), &arguments)?;
-    let Ok(status) = shell.ended(LIMIT).await else {
+    let Ok(status) = shell.wait_exit(TIMEOUT).await else {
         let output = shell.log();
-        shell.stop(LIMIT).await?;
+        shell.stop(TIMEOUT).await?;
         anyhow::bail!("the commands hang:\n{output}");
     };
     let output = shell.log();

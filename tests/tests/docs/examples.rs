@@ -33,11 +33,11 @@ const FOREIGN_KINDS: [&str; 7] = [
     "RoleBinding",
     "ServiceAccount",
 ];
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_yaml_example_is_valid() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+    let cluster = Cluster::bootstrap(1).await?;
     for (name, port) in SERVICES {
         let spec = json!({"selector": {"app": name}, "ports": [{"port": port}]});
         cluster.apply(&object("Service", name, &spec)).await?;
@@ -63,16 +63,17 @@ async fn validate(cluster: &Cluster, block: &Block) -> anyhow::Result<()> {
     std::fs::write(&file, &block.text)?;
     let path = file.to_str().context("a temporary path is UTF-8")?;
     let check_config = ["check-config", "--config", path];
-    let done = match block.check.as_deref() {
+    let output = match block.check.as_deref() {
         Some("syntax") => return Ok(()),
-        Some("proxy") => process::run(&binaries.proxy(), &check_config, LIMIT).await?,
-        Some("controller") => process::run(&binaries.controller(), &check_config, LIMIT).await?,
+        Some("proxy") => process::run(&binaries.proxy(), &check_config, TIMEOUT).await?,
+        Some("controller") => process::run(&binaries.controller(), &check_config, TIMEOUT).await?,
         Some("values") => {
-            process::run(&binaries.cli(), &["install", "--values", path], LIMIT).await?
+            process::run(&binaries.cli(), &["install", "--values", path], TIMEOUT).await?
         }
         Some(other) => bail!("unknown check `{other}`"),
         None => {
-            let is_ours = |one: &&Value| !FOREIGN_KINDS.iter().any(|kind| one["kind"] == *kind);
+            let is_ours =
+                |document: &&Value| !FOREIGN_KINDS.iter().any(|kind| document["kind"] == *kind);
             let ours = documents.iter().filter(is_ours).map(Value::to_string);
             let ours: Vec<String> = ours.collect();
             if ours.is_empty() {
@@ -82,6 +83,6 @@ async fn validate(cluster: &Cluster, block: &Block) -> anyhow::Result<()> {
             cluster.cli(&["apply", "--dry-run", "-f", path]).await?
         }
     };
-    ensure!(done.code == Some(0), "{}", done.err);
+    ensure!(output.code == Some(0), "{}", output.stderr);
     Ok(())
 }

@@ -15,7 +15,7 @@ fn every_relative_link_resolves() -> anyhow::Result<()> {
                 "" => page.path.clone(),
                 file => page.path.with_file_name(file),
             };
-            let has_anchor = |target: Page| target.anchors.iter().any(|one| one == anchor);
+            let has_anchor = |target: Page| target.anchors.iter().any(|heading| heading == anchor);
             if !target.exists() || !(anchor.is_empty() || has_anchor(Page::read(&target)?)) {
                 broken.push(format!("{}: {link}", page.path.display()));
             }

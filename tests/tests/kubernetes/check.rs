@@ -29,7 +29,7 @@ async fn apply(
 
 /// Creates a namespace and waits until it accepts pods.
 async fn namespace(cluster: &Kubernetes, name: &str, labels: &str) -> anyhow::Result<()> {
-    crate::injection::make_namespace(&cluster.client().await?, name, json!({})).await?;
+    crate::injection::create_namespace(&cluster.client().await?, name, json!({})).await?;
     kubectl(cluster, &format!("label namespace {name} {labels}")).await
 }
 

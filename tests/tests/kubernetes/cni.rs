@@ -4,87 +4,87 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::kubernetes::{Kubernetes, caller, program, server, server_pod};
+use maille_tests::kubernetes::{Kubernetes, caller, find_process, server, server_pod};
 use maille_tests::wait;
 use serde_json::{Value, json};
 
-use crate::calls::getting_started::{NOBODY, answered, identity};
+use crate::calls::getting_started::{NO_IDENTITY, identity, wait_for_responses};
 
 const SHOP: &str = "shop";
 /// Nobody marks it.
 const DESK: &str = "desk";
 const CNI: &str = "maille-cni";
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The configuration of the pods' network.
-fn network(cluster: &Kubernetes) -> PathBuf {
+fn cni_config_path(cluster: &Kubernetes) -> PathBuf {
     cluster
         .directory()
         .join("configuration/cni/10-pod.conflist")
 }
 
 /// Has a pod ask for no more than the strictest level of pod security allows.
-fn confine(pod: &mut Value) {
+fn restrict(pod: &mut Value) {
     pod["spec"]["containers"][0]["securityContext"] = json!({
         "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
         "runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"},
     });
 }
 
-fn confine_deployments(objects: &mut [Value]) {
+fn restrict_deployments(objects: &mut [Value]) {
     let deployments = objects.iter_mut();
-    for one in deployments.filter(|one| one["kind"] == "Deployment") {
-        confine(&mut one["spec"]["template"]);
+    for object in deployments.filter(|object| object["kind"] == "Deployment") {
+        restrict(&mut object["spec"]["template"]);
     }
 }
 
 /// A marked namespace that takes only what the strictest level of pod security allows.
-async fn open_shop(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn deploy_shop(cluster: &Kubernetes) -> anyhow::Result<()> {
     let labels =
         json!({"maille.dev/inject": "enabled", "pod-security.kubernetes.io/enforce": "restricted"});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": SHOP, "labels": labels}});
     cluster.apply(&namespace.to_string()).await?;
     let mut shop = server("api", 1);
     shop.extend(caller("web", "api.shop:80", 20.0, false));
-    confine_deployments(&mut shop);
+    restrict_deployments(&mut shop);
     cluster.apply_in(SHOP, shop).await?;
     for workload in ["deployment/api", "deployment/web"] {
-        cluster.rolled_out(SHOP, workload).await?;
+        cluster.await_rollout(SHOP, workload).await?;
     }
-    let seen = answered(cluster, [SHOP, "web"], &identity(SHOP, "web"), 0).await;
-    seen.map(drop)
+    let result = wait_for_responses(cluster, [SHOP, "web"], &identity(SHOP, "web"), 0).await;
+    result.map(drop)
 }
 
 /// The pod of this label.
 async fn pod(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::Result<Value> {
     let app = format!("app={app}");
-    let asked = ["-n", namespace, "get", "pods", "-l", &app, "-o", "json"];
-    let pods: Value = serde_json::from_str(&cluster.kubectl(&asked).await?)?;
+    let args = ["-n", namespace, "get", "pods", "-l", &app, "-o", "json"];
+    let pods: Value = serde_json::from_str(&cluster.kubectl(&args).await?)?;
     Ok(pods["items"][0].clone())
 }
 
 /// What redirects in the network of a deployment's pod.
-async fn rules(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::Result<String> {
+async fn nat_rules(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::Result<String> {
     let pod = pod(cluster, namespace, app).await?;
     // By its whole name, which no other cluster's pod has.
     let name = pod["metadata"]["name"].as_str();
-    let pid = program(name.context("there is a pod")?, "maille")?;
+    let pid = find_process(name.context("there is a pod")?, "maille")?;
     let target = format!("--target={}", pid.as_raw_nonzero());
     let save = ["--net", &target, "iptables-save", "-t", "nat"];
     let saved = cluster.on_node(Path::new("nsenter"), &save).await?;
-    ensure!(saved.code == Some(0), "{}", saved.err);
-    Ok(saved.out)
+    ensure!(saved.code == Some(0), "{}", saved.stderr);
+    Ok(saved.stdout)
 }
 
 /// Whoever is not in the mesh keeps the network that the pod would have had.
-async fn leave_others_alone(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_unmeshed_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", DESK]).await?;
     let guest = caller("guest", "api.shop:80", 20.0, false);
     cluster.apply_in(DESK, guest).await?;
-    answered(cluster, [DESK, "guest"], NOBODY, 0).await?;
+    wait_for_responses(cluster, [DESK, "guest"], NO_IDENTITY, 0).await?;
     let (meshed, other) = (
-        rules(cluster, SHOP, "web").await?,
-        rules(cluster, DESK, "guest").await?,
+        nat_rules(cluster, SHOP, "web").await?,
+        nat_rules(cluster, DESK, "guest").await?,
     );
     ensure!(meshed.contains("MAILLE_INBOUND"), "{meshed}");
     ensure!(!other.contains("MAILLE"), "{other}");
@@ -92,68 +92,68 @@ async fn leave_others_alone(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// A pod whose network was made without the plugin never gets as far as its application, and its status says what to do.
-async fn refuse_the_unredirected(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_unredirected_pod_is_blocked(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut late = server_pod("late");
-    confine(&mut late);
+    restrict(&mut late);
     cluster.apply_in(SHOP, vec![late]).await?;
-    wait::patiently("the pod says why it does not start", LIMIT, async || {
+    wait::until_slow("the pod says why it does not start", TIMEOUT, async || {
         let status = pod(cluster, SHOP, "late").await?["status"].take();
         let init = &status["initContainerStatuses"][0];
-        let ends = ["state", "lastState"].map(|when| &init[when]["terminated"]["message"]);
-        let mut said = ends.iter().filter_map(|text| text.as_str());
-        let is_told = said.any(|text| text.contains("delete the pod"));
-        ensure!(is_told, "{status}");
+        let terminations = ["state", "lastState"].map(|when| &init[when]["terminated"]["message"]);
+        let mut messages = terminations.iter().filter_map(|text| text.as_str());
+        let has_hint = messages.any(|text| text.contains("delete the pod"));
+        ensure!(has_hint, "{status}");
         let application = &status["containerStatuses"][0]["state"];
-        let waits = application["waiting"]["reason"] == "PodInitializing";
-        ensure!(waits, "{application}");
+        let is_waiting = application["waiting"]["reason"] == "PodInitializing";
+        ensure!(is_waiting, "{application}");
         anyhow::Ok(())
     })
     .await
 }
 
 /// The same of a pod that somebody makes anew: it makes room until there is one that is redirected.
-async fn replace_the_unredirected(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_unredirected_pod_is_evicted(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut hasty = server("hasty", 1);
-    confine_deployments(&mut hasty);
+    restrict_deployments(&mut hasty);
     cluster.apply_in(SHOP, hasty).await?;
-    wait::patiently("a pod is evicted", LIMIT, async || {
-        let asked = ["-n", SHOP, "get", "events", "--field-selector"];
-        let asked = [&asked[..], &["reason=NotRedirected", "-o", "name"]].concat();
-        let events = cluster.kubectl(&asked).await?;
+    wait::until_slow("a pod is evicted", TIMEOUT, async || {
+        let args = ["-n", SHOP, "get", "events", "--field-selector"];
+        let args = [&args[..], &["reason=NotRedirected", "-o", "name"]].concat();
+        let events = cluster.kubectl(&args).await?;
         ensure!(events.contains("hasty"), "{events}");
         anyhow::Ok(())
     })
     .await?;
     cluster.install_cni(false).await?;
-    cluster.rolled_out(SHOP, "deployment/hasty").await
+    cluster.await_rollout(SHOP, "deployment/hasty").await
 }
 
 #[test]
-fn without_any_privilege_pods_are_in_the_mesh_where_their_nodes_redirect() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+fn unprivileged_pods_join_the_mesh_with_the_cni_plugin() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
         cluster.load_product().await?;
-        let network = network(cluster);
+        let network = cni_config_path(cluster);
         let before = std::fs::read_to_string(&network)?;
         cluster.install_cni(false).await?;
         let set = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,cni.enabled=true";
         let manifests = cluster.maille(&["install", set]).await?;
         cluster.apply(&manifests).await?;
         cluster.maille(&["check"]).await?;
-        open_shop(cluster).await?;
+        deploy_shop(cluster).await?;
         // What looks whether the pod is redirected lets nothing start before.
         let web = pod(cluster, SHOP, "web").await?;
         let inits = web["spec"]["initContainers"].as_array();
         let names: Vec<_> = inits
             .into_iter()
             .flatten()
-            .map(|one| &one["name"])
+            .map(|object| &object["name"])
             .collect();
         ensure!(names == ["maille-init", "maille-proxy"], "{names:?}");
-        leave_others_alone(cluster).await?;
+        check_unmeshed_pods(cluster).await?;
 
         // Whoever brings the node its network knows nothing of the plugin.
         std::fs::write(&network, &before)?;
-        wait::until("the plugin is put in again", LIMIT, async || {
+        wait::until("the plugin is put in again", TIMEOUT, async || {
             let now = std::fs::read_to_string(&network)?;
             ensure!(now.contains(CNI), "{now}");
             Ok::<_, anyhow::Error>(())
@@ -163,13 +163,13 @@ fn without_any_privilege_pods_are_in_the_mesh_where_their_nodes_redirect() -> an
         cluster.install_cni(true).await?;
         let after = std::fs::read_to_string(&network)?;
         ensure!(after == before, "it was {before}, and is {after}");
-        let told = cluster.maille(&["check"]).await.err();
-        let told = told.context("no node redirects")?.to_string();
-        ensure!(told.contains("the CNI plugin is not ready"), "{told}");
+        let error = cluster.maille(&["check"]).await.err();
+        let error = error.context("no node redirects")?.to_string();
+        ensure!(error.contains("the CNI plugin is not ready"), "{error}");
         let pods = ["-n", DESK, "delete", "pods", "--all"];
         cluster.kubectl(&pods).await?;
-        cluster.rolled_out(DESK, "deployment/guest").await?;
-        refuse_the_unredirected(cluster).await?;
-        replace_the_unredirected(cluster).await
+        cluster.await_rollout(DESK, "deployment/guest").await?;
+        check_unredirected_pod_is_blocked(cluster).await?;
+        check_unredirected_pod_is_evicted(cluster).await
     })
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS, connect_from, program};
+use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS, connect_from, find_process};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,9 +14,9 @@ const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=
 /// The namespaces, named after their sidecars. Each has one pod.
 const SIDECARS: [&str; 2] = ["native", "envoy"];
 const SERVER: &str = "native";
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// One request on one node.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves the client's identity, and keeps running after SIGTERM.
 const SCRIPT: &str = r#"mkdir -p /tmp/w/cgi-bin
@@ -27,13 +27,13 @@ exec sleep 1000000"#;
 
 #[test]
 fn sidecars_follow_kube_proxy() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+    Kubernetes::shared(async |cluster| {
         install(cluster).await?;
         let service = json!({"selector": {"app": SERVER}, "type": "LoadBalancer", "externalIPs": ["10.96.200.9"]});
         let web = create_service(cluster, SERVER, "web", service).await?;
         eventually(cluster, &web, Expected::Served).await?;
         external_addresses(cluster).await?;
-        written_slices(cluster).await?;
+        manual_slices(cluster).await?;
         readiness(cluster, &web).await
     })
 }
@@ -54,7 +54,7 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
         let container = json!({"name": "app", "image": "localhost/busybox:1", "imagePullPolicy": "Never", "command": ["/bin/sh", "-c", SCRIPT], "ports": [{"containerPort": 8080}]});
         let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 300, "readinessGates": [{"conditionType": "test/ready"}]});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": pod_name(name), "labels": {"app": name}}, "spec": spec});
-        wait::patiently("the pod is created", LIMIT, async || {
+        wait::until_slow("the pod is created", TIMEOUT, async || {
             cluster.apply_in(name, vec![pod.clone()]).await
         })
         .await?;
@@ -89,7 +89,7 @@ async fn external_addresses(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// A Service whose selector matches nothing reaches a pod in another namespace through a slice.
-async fn written_slices(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn manual_slices(cluster: &Kubernetes) -> anyhow::Result<()> {
     let spec = json!({"selector": {"app": "nobody"}});
     let alias = create_service(cluster, "envoy", "alias", spec).await?;
     let address = field(
@@ -124,11 +124,11 @@ async fn readiness(cluster: &Kubernetes, web: &str) -> anyhow::Result<()> {
             "--wait=false",
         ])
         .await?;
-    wait::patiently("the mesh sees the pod terminate", LIMIT, async || {
-        let shown = cluster
+    wait::until_slow("the mesh sees the pod terminate", TIMEOUT, async || {
+        let output = cluster
             .maille(&["get", "services", "-n", SERVER, "-o", "json"])
             .await?;
-        ensure!(shown.contains(r#""unhealthy""#), "{shown}");
+        ensure!(output.contains(r#""unhealthy""#), "{output}");
         anyhow::Ok(())
     })
     .await?;
@@ -145,9 +145,9 @@ enum Expected {
 /// Waits until the application in each pod gets the expected response from an address.
 async fn eventually(cluster: &Kubernetes, address: &str, expected: Expected) -> anyhow::Result<()> {
     for client in SIDECARS {
-        let what = format!("{address} is {expected:?} for {client}");
-        let outcome = wait::patiently(&what, LIMIT, async || {
-            let response = tokio::time::timeout(REQUEST_LIMIT, get(client, address)).await??;
+        let condition = format!("{address} is {expected:?} for {client}");
+        let result = wait::until_slow(&condition, TIMEOUT, async || {
+            let response = tokio::time::timeout(REQUEST_TIMEOUT, get(client, address)).await??;
             let is_expected = match expected {
                 Expected::Served => {
                     response.contains(&format!("URI=spiffe://cluster.local/ns/{client}/"))
@@ -157,7 +157,7 @@ async fn eventually(cluster: &Kubernetes, address: &str, expected: Expected) -> 
             ensure!(is_expected, "{response}");
             anyhow::Ok(())
         });
-        if let Err(error) = outcome.await {
+        if let Err(error) = result.await {
             let services = cluster
                 .maille(&["get", "services", "-A", "-o", "yaml"])
                 .await;
@@ -173,7 +173,10 @@ fn pod_name(namespace: &str) -> String {
 }
 
 async fn get(namespace: &str, address: &str) -> anyhow::Result<String> {
-    let stream = connect_from(program(&pod_name(namespace), "sleep")?, address.parse()?)?;
+    let stream = connect_from(
+        find_process(&pod_name(namespace), "sleep")?,
+        address.parse()?,
+    )?;
     let mut stream = TcpStream::from_std(stream)?;
     let request = "GET /cgi-bin/who HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n";
     stream.write_all(request.as_bytes()).await?;

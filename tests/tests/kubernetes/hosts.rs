@@ -21,7 +21,7 @@ const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=
 const UPSTREAM: &str = "127.0.0.1:7000";
 /// Where it says whether it is ready.
 const METRICS: &str = "127.0.0.1:4791";
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The control plane, a server of pods, and what Kubernetes is told of the host.
 async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
@@ -32,36 +32,36 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
     let manifests = cluster.maille(&["install", VALUES]).await?;
     cluster.apply(&manifests).await?;
     cluster.maille(&["check"]).await?;
-    let mut all = server("api", 1);
-    all.push(json!({
+    let mut objects = server("api", 1);
+    objects.push(json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": HOST},
         "spec": {"selector": {"app": HOST}, "ports": [{"name": "http", "port": 80, "targetPort": 8080}]},
     }));
-    all.push(json!({
+    objects.push(json!({
         "apiVersion": "maille.dev/v1alpha1", "kind": "Workload", "metadata": {"name": HOST},
         "spec": {"serviceAccount": HOST, "upstreams": [{"listen": UPSTREAM, "service": {"name": "api", "port": 80}}]},
     }));
-    cluster.apply_in(SHOP, all).await?;
-    cluster.rolled_out(SHOP, "deployment/api").await
+    cluster.apply_in(SHOP, objects).await?;
+    cluster.await_rollout(SHOP, "deployment/api").await
 }
 
 /// A token that leads through the node's port, as for a host that knows nothing of the cluster's names.
 async fn token(cluster: &Kubernetes) -> anyhow::Result<String> {
     let port = "jsonpath={.spec.ports[0].nodePort}";
     let port = ["-n", SYSTEM, "get", "service", "maille-hosts", "-o", port];
-    let way = format!("{NODE_ADDRESS}:{}", cluster.kubectl(&port).await?);
+    let address = format!("{NODE_ADDRESS}:{}", cluster.kubectl(&port).await?);
     let mut create = vec!["token", "create", "--namespace", SHOP];
-    create.extend(["--service-account", HOST, "--at", &way]);
+    create.extend(["--service-account", HOST, "--at", &address]);
     cluster.maille(&create).await
 }
 
 /// The host's sidecar, once it is ready.
 async fn join(home: &Path, token: &str, application: &Application) -> anyhow::Result<Process> {
     std::fs::create_dir_all(home)?;
-    let (written, file) = (home.join("token"), home.join("proxy.yaml"));
-    std::fs::write(&written, token)?;
+    let (token_file, file) = (home.join("token"), home.join("proxy.yaml"));
+    std::fs::write(&token_file, token)?;
     let config = json!({
-        "joinTokenFile": written,
+        "joinTokenFile": token_file,
         "dataDir": home.join("data"),
         "workload": {
             "namespace": SHOP, "name": HOST, "labels": {"app": HOST}, "addresses": [NODE_ADDRESS],
@@ -71,10 +71,10 @@ async fn join(home: &Path, token: &str, application: &Application) -> anyhow::Re
     std::fs::write(&file, config.to_string())?;
     let arguments = [Path::new("run"), Path::new("--config"), &file];
     let mut sidecar = Process::start("host", home, &Binaries::get().proxy(), &arguments)?;
-    let ready = wait::until("the host's sidecar is ready", LIMIT, async || {
-        sidecar.alive()?;
-        let answer = client::get(METRICS.parse()?, "/ready").await?;
-        ensure!(answer.status == 200, "{answer:?}");
+    let ready = wait::until("the host's sidecar is ready", TIMEOUT, async || {
+        sidecar.ensure_alive()?;
+        let response = client::get(METRICS.parse()?, "/ready").await?;
+        ensure!(response.status == 200, "{response:?}");
         Ok::<_, anyhow::Error>(())
     });
     ready.await.with_context(|| sidecar.tail())?;
@@ -82,9 +82,8 @@ async fn join(home: &Path, token: &str, application: &Application) -> anyhow::Re
 }
 
 #[test]
-fn a_host_joins_from_outside_and_pods_and_it_call_each_other_over_mutual_tls() -> anyhow::Result<()>
-{
-    Kubernetes::beside(async |cluster| {
+fn an_external_host_joins_and_talks_to_pods_over_mtls() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
         install(cluster).await?;
         let application = Application::start(HOST).await?;
         let home = cluster.directory().join("host");
@@ -94,15 +93,18 @@ fn a_host_joins_from_outside_and_pods_and_it_call_each_other_over_mutual_tls() -
         let mut fetch = vec!["-n", SHOP, "exec", "deployment/api", "-c", "app", "--"];
         fetch.extend(["/usr/bin/maille", "dev-app", "fetch", "--path=/"]);
         fetch.extend([address.as_str(), "--limit=60"]);
-        let seen = cluster.kubectl(&fetch).await?;
-        let answer: Value = serde_json::from_str(&seen)?;
-        let caller = "spiffe://cluster.local/ns/shop/sa/api";
-        ensure!(answer["server"] == HOST && seen.contains(caller), "{seen}");
+        let body = cluster.kubectl(&fetch).await?;
+        let response: Value = serde_json::from_str(&body)?;
+        let client_id = "spiffe://cluster.local/ns/shop/sa/api";
+        ensure!(
+            response["server"] == HOST && body.contains(client_id),
+            "{body}"
+        );
 
-        wait::until("the host calls pods", LIMIT, async || {
-            let answer = client::get(UPSTREAM.parse()?, "/").await?;
-            let caller = "spiffe://cluster.local/ns/shop/sa/legacy";
-            ensure!(answer.body.contains(caller), "{answer:?}");
+        wait::until("the host calls pods", TIMEOUT, async || {
+            let response = client::get(UPSTREAM.parse()?, "/").await?;
+            let client_id = "spiffe://cluster.local/ns/shop/sa/legacy";
+            ensure!(response.body.contains(client_id), "{response:?}");
             Ok::<_, anyhow::Error>(())
         })
         .await

@@ -17,14 +17,14 @@ use tonic::{Code, Status};
 use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
 
 use crate::install::SYSTEM;
-use crate::sync::SETTLE_LIMIT;
+use crate::sync::SETTLE_TIMEOUT;
 
 const SHOP: &str = "shop";
 const OTHER_HOST: &str = "other.shop";
 const FIRST: &str = "maille-controller-0";
 
 /// A namespace with two accounts, and a pod of the first. No kubelet has to run it: tokens are the API server's.
-async fn furnish(client: &Client) -> anyhow::Result<()> {
+async fn create_accounts_and_pods(client: &Client) -> anyhow::Result<()> {
     let create = PostParams::default();
     let named = |name: &str| json!({"metadata": {"name": name}});
     let namespace = serde_json::from_value(named(SHOP))?;
@@ -57,10 +57,10 @@ async fn token(client: &Client, audience: &str, pod: Option<&str>) -> anyhow::Re
     let request =
         json!({"spec": {"audiences": [audience], "boundObjectRef": bound.unwrap_or(Value::Null)}});
     let request: TokenRequest = serde_json::from_value(request)?;
-    let answer = accounts
+    let response = accounts
         .create_token_request("web", &PostParams::default(), &request)
         .await?;
-    Ok(answer.status.context("a token has a status")?.token)
+    Ok(response.status.context("a token has a status")?.token)
 }
 
 fn identity_of(account: &str) -> String {
@@ -84,7 +84,7 @@ async fn certify_as(
     account: &str,
 ) -> anyhow::Result<Result<CertifyResponse, Status>> {
     // DNS names mean nothing.
-    let csr = identity::request_naming(&identity_of(account), OTHER_HOST)?;
+    let csr = identity::csr_with_sans(&identity_of(account), OTHER_HOST)?;
     let request = CertifyRequest {
         csr: csr.into(),
         service_account_token: token.to_owned(),
@@ -95,15 +95,17 @@ async fn certify_as(
 }
 
 /// A pod that asks for another account's certificate gets none, and is told whose it may have.
-async fn refuses_anothers_name(controller: SocketAddr, token: &str) -> anyhow::Result<()> {
-    let answer = certify_as(controller, token, "shop/web-1", "other").await?;
-    let status = answer
+async fn check_other_account_is_denied(controller: SocketAddr, token: &str) -> anyhow::Result<()> {
+    let response = certify_as(controller, token, "shop/web-1", "other").await?;
+    let status = response
         .err()
         .context("another account's name: it got a certificate")?;
     let (own, other) = (identity_of("web"), identity_of("other"));
-    let said = status.message();
+    let message = status.message();
     ensure!(
-        status.code() == Code::PermissionDenied && said.contains(&own) && said.contains(&other),
+        status.code() == Code::PermissionDenied
+            && message.contains(&own)
+            && message.contains(&other),
         "another account's name: {status}"
     );
     Ok(())
@@ -118,15 +120,15 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<SocketAddr> {
     cluster.apply(&manifests).await?;
     cluster.maille(&["check"]).await?;
     let address = "jsonpath={.status.podIP}";
-    let asked = ["-n", SYSTEM, "get", "pod", FIRST, "-o", address];
+    let args = ["-n", SYSTEM, "get", "pod", FIRST, "-o", address];
     Ok(SocketAddr::new(
-        cluster.kubectl(&asked).await?.parse()?,
+        cluster.kubectl(&args).await?.parse()?,
         4700,
     ))
 }
 
 /// What the controllers' account may do is what they need, and no more.
-async fn is_bounded(client: &Client) -> anyhow::Result<()> {
+async fn check_least_privilege(client: &Client) -> anyhow::Result<()> {
     let reviews: Api<SubjectAccessReview> = Api::all(client.clone());
     for (verb, resource, name, namespace, expected) in [
         ("list", "pods", "", SHOP, true),
@@ -138,10 +140,10 @@ async fn is_bounded(client: &Client) -> anyhow::Result<()> {
         ("create", "serviceaccounts", "", SHOP, false),
         ("get", "configmaps", "any", SHOP, false),
     ] {
-        let wanted =
+        let attributes =
             json!({"verb": verb, "resource": resource, "name": name, "namespace": namespace});
         let user = format!("system:serviceaccount:{SYSTEM}:maille-controller");
-        let spec = json!({"user": user, "resourceAttributes": wanted});
+        let spec = json!({"user": user, "resourceAttributes": attributes});
         let review = serde_json::from_value(json!({"spec": spec}))?;
         let review = reviews.create(&PostParams::default(), &review).await?;
         let allowed = review.status.is_some_and(|status| status.allowed);
@@ -154,29 +156,29 @@ async fn is_bounded(client: &Client) -> anyhow::Result<()> {
 }
 
 /// A certificate that is near its end, or past it, is replaced in the administrator's Secret by one that works.
-async fn administrator_is_renewed(
+async fn check_admin_renewal(
     cluster: &Kubernetes,
     client: &Client,
     controller: SocketAddr,
 ) -> anyhow::Result<()> {
     const NAME: &str = "maille-admin";
-    let mut late = CertificateParams::new(Vec::new())?;
-    late.not_after = date_time_ymd(2030, 1, 1);
-    let late = late.self_signed(&KeyPair::generate()?)?.pem();
+    let mut expiring = CertificateParams::new(Vec::new())?;
+    expiring.not_after = date_time_ymd(2030, 1, 1);
+    let expiring = expiring.self_signed(&KeyPair::generate()?)?.pem();
     let secrets: Api<Secret> = Api::namespaced(client.clone(), SYSTEM);
-    let patch = Patch::Merge(json!({"stringData": {"client.crt": late}}));
+    let patch = Patch::Merge(json!({"stringData": {"client.crt": expiring}}));
     secrets.patch(NAME, &PatchParams::default(), &patch).await?;
-    wait::until("it is made anew", SETTLE_LIMIT, async || {
-        let kept = secrets.get(NAME).await.map_err(|error| error.to_string())?;
-        let now = kept.data.unwrap_or_default().remove("client.crt");
-        let is_new = now.is_some_and(|now| now.0 != late.as_bytes());
+    wait::until("it is made anew", SETTLE_TIMEOUT, async || {
+        let secret = secrets.get(NAME).await.map_err(|error| error.to_string())?;
+        let now = secret.data.unwrap_or_default().remove("client.crt");
+        let is_new = now.is_some_and(|now| now.0 != expiring.as_bytes());
         wait::ensure(is_new, "it is still there")
     })
     .await?;
-    let kept = secrets.get(NAME).await?.data.unwrap_or_default();
+    let secret = secrets.get(NAME).await?.data.unwrap_or_default();
     let directory = cluster.directory().join("administrator");
     std::fs::create_dir(&directory)?;
-    for (name, content) in kept {
+    for (name, content) in secret {
         std::fs::write(directory.join(name), content.0)?;
     }
     let directory = directory.to_string_lossy();
@@ -187,16 +189,16 @@ async fn administrator_is_renewed(
 
 #[test]
 fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+    Kubernetes::shared(async |cluster| {
         let controller = install(cluster).await?;
         let client = cluster.client().await?;
-        is_bounded(&client).await?;
-        administrator_is_renewed(cluster, &client, controller).await?;
-        furnish(&client).await?;
-        let good = token(&client, "maille", Some("web-1")).await?;
-        let certified = wait::until("a certificate", SETTLE_LIMIT, async || {
-            let answer = certify(controller, &good, "shop/web-1").await;
-            answer
+        check_least_privilege(&client).await?;
+        check_admin_renewal(cluster, &client, controller).await?;
+        create_accounts_and_pods(&client).await?;
+        let valid = token(&client, "maille", Some("web-1")).await?;
+        let certified = wait::until("a certificate", SETTLE_TIMEOUT, async || {
+            let response = certify(controller, &valid, "shop/web-1").await;
+            response
                 .map_err(|error| error.to_string())?
                 .map_err(|status| status.to_string())
         })
@@ -208,56 +210,56 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         );
         let named = |name: &str| {
             let chain = certified.chain.iter();
-            let mut all = chain.flat_map(|one| one.windows(name.len()));
-            all.any(|part| part == name.as_bytes())
+            let mut windows = chain.flat_map(|der| der.windows(name.len()));
+            windows.any(|part| part == name.as_bytes())
         };
         ensure!(
             named(&identity_of("web")) && !named(&identity_of("other")) && !named(OTHER_HOST),
             "its certificate has another's name"
         );
-        refuses_anothers_name(controller, &good).await?;
+        check_other_account_is_denied(controller, &valid).await?;
 
-        let refused = async |what: &str, token: &str, workload: &str, words: &str| {
-            let answer = certify(controller, token, workload).await?;
-            let status = answer
+        let expect_rejected = async |case: &str, token: &str, workload: &str, expected: &str| {
+            let response = certify(controller, token, workload).await?;
+            let status = response
                 .err()
-                .with_context(|| format!("{what}: it got a certificate"))?;
-            let said = status.message();
+                .with_context(|| format!("{case}: it got a certificate"))?;
+            let message = status.message();
             ensure!(
-                status.code() == Code::Unauthenticated && said.contains(words),
-                "{what}: {status}"
+                status.code() == Code::Unauthenticated && message.contains(expected),
+                "{case}: {status}"
             );
             Ok::<_, anyhow::Error>(())
         };
-        refused(
+        expect_rejected(
             "another pod's name",
-            &good,
+            &valid,
             "shop/web-2",
             "belongs to shop/web-1, not shop/web-2",
         )
         .await?;
-        refused("no token", "nonsense", "shop/web-1", "rejected").await?;
+        expect_rejected("no token", "nonsense", "shop/web-1", "rejected").await?;
         let foreign = token(&client, "vault", Some("web-1")).await?;
-        refused("another audience", &foreign, "shop/web-1", "rejected").await?;
-        let loose = token(&client, "maille", None).await?;
-        refused(
+        expect_rejected("another audience", &foreign, "shop/web-1", "rejected").await?;
+        let unbound = token(&client, "maille", None).await?;
+        expect_rejected(
             "bound to no pod",
-            &loose,
+            &unbound,
             "shop/web-1",
             "not bound to a pod",
         )
         .await?;
         let pods: Api<Pod> = Api::namespaced(client.clone(), SHOP);
-        let at_once = DeleteParams::default().grace_period(0);
-        pods.delete("web-1", &at_once).await?;
+        let immediately = DeleteParams::default().grace_period(0);
+        pods.delete("web-1", &immediately).await?;
         // The API server remembers for a few seconds that the token was good.
         wait::until(
             "a deleted pod's token is refused",
-            SETTLE_LIMIT,
-            async || refused("a deleted pod's", &good, "shop/web-1", "rejected").await,
+            SETTLE_TIMEOUT,
+            async || expect_rejected("a deleted pod's", &valid, "shop/web-1", "rejected").await,
         )
         .await?;
-        wait::patiently("refusals are on record", SETTLE_LIMIT, async || {
+        wait::until_slow("refusals are on record", SETTLE_TIMEOUT, async || {
             let log = cluster.kubectl(&["-n", SYSTEM, "logs", FIRST]).await?;
             let audited =
                 |line: &&str| line.contains("audit") && line.contains("service account token");
@@ -268,9 +270,9 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
                 "not every refusal is in the log: {audited:#?}"
             );
             let other = identity_of("other");
-            let on_record = |line: &str| line.contains("audit") && line.contains(&other);
+            let is_audited = |line: &str| line.contains("audit") && line.contains(&other);
             ensure!(
-                log.lines().any(on_record),
+                log.lines().any(is_audited),
                 "who asked for another account's certificate is not in the log"
             );
             anyhow::Ok(())
@@ -278,14 +280,16 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         .await?;
 
         let other = token(&client, "maille", Some("web-2")).await?;
-        cluster.end("kube-apiserver").await?;
-        let answer = certify(controller, &other, "shop/web-2").await?;
-        let status = answer.err().context("nobody could have known the token")?;
+        cluster.kill_component("kube-apiserver").await?;
+        let response = certify(controller, &other, "shop/web-2").await?;
+        let status = response
+            .err()
+            .context("nobody could have known the token")?;
         ensure!(status.code() == Code::Unavailable, "{status}");
         cluster.start_api_server()?;
-        wait::until("it is good again", SETTLE_LIMIT, async || {
-            let answer = certify(controller, &other, "shop/web-2").await;
-            answer
+        wait::until("it is good again", SETTLE_TIMEOUT, async || {
+            let response = certify(controller, &other, "shop/web-2").await;
+            response
                 .map_err(|error| error.to_string())?
                 .map_err(|status| status.to_string())
         })

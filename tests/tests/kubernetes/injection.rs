@@ -18,19 +18,19 @@ use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS};
 use maille_tests::{process, wait};
 use serde_json::{Value, json};
 
-use crate::sync::SETTLE_LIMIT;
+use crate::sync::SETTLE_TIMEOUT;
 
 /// Random pods.
 const PODS: usize = 1_000;
 /// Of a hundred, so many at least are to be good as they are: else little is shown.
-const GOOD: usize = 70;
-const AT_ONCE: usize = 16;
-const FILTER_LIMIT: Duration = Duration::from_secs(60);
+const MIN_VALID_PERCENT: usize = 70;
+const CONCURRENCY: usize = 16;
+const FILTER_TIMEOUT: Duration = Duration::from_secs(60);
 const SHOP: &str = "shop";
 const SYSTEM: &str = "maille-system";
 
 /// What pods get, as it stands in the controllers' configuration.
-fn injection() -> Value {
+fn injection_config() -> Value {
     json!({
         "proxyImage": "localhost/maille-proxy:dev",
         "initImage": "localhost/maille-init:dev",
@@ -39,29 +39,29 @@ fn injection() -> Value {
 }
 
 /// `maille-controller inject` or `uninject` over a list of pods.
-async fn filter(directory: &Path, command: &str, pods: &[Value]) -> anyhow::Result<Vec<Value>> {
+async fn run_filter(directory: &Path, command: &str, pods: &[Value]) -> anyhow::Result<Vec<Value>> {
     let (input, config) = (
         directory.join("pods.json"),
         directory.join("injection.yaml"),
     );
     let list = json!({"apiVersion": "v1", "kind": "List", "items": pods});
     std::fs::write(&input, list.to_string())?;
-    let settings = json!({"trustDomain": TRUST_DOMAIN, "injection": injection()});
+    let settings = json!({"trustDomain": TRUST_DOMAIN, "injection": injection_config()});
     std::fs::write(&config, settings.to_string())?;
     let mut arguments = vec![Path::new(command)];
     if command == "inject" {
         arguments.extend([Path::new("--config"), &config]);
     }
     let program = Binaries::get().controller();
-    let done = process::run_over(&input, &program, &arguments, FILTER_LIMIT).await?;
-    ensure!(done.code == Some(0), "{command}: {}", done.err);
-    let list: Value = serde_json::from_str(&done.out)?;
+    let output = process::run_with_stdin(&input, &program, &arguments, FILTER_TIMEOUT).await?;
+    ensure!(output.code == Some(0), "{command}: {}", output.stderr);
+    let list: Value = serde_json::from_str(&output.stdout)?;
     let items = list["items"].as_array().context("a list has items")?;
     Ok(items.clone())
 }
 
 /// A pod that is not to be made; in the shop, where it names no other namespace.
-fn trial(pod: &Value) -> anyhow::Result<http::Request<Vec<u8>>> {
+fn dry_run_request(pod: &Value) -> anyhow::Result<http::Request<Vec<u8>>> {
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or(SHOP);
     let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All");
     let request = http::Request::post(path).header("content-type", "application/json");
@@ -70,16 +70,18 @@ fn trial(pod: &Value) -> anyhow::Result<http::Request<Vec<u8>>> {
 
 /// What whoever makes such a pod is warned of.
 async fn warnings(client: &Client, pod: &Value) -> anyhow::Result<String> {
-    let answer = client.send(trial(pod)?.map(Into::into)).await?;
-    ensure!(answer.status().is_success(), "{}", answer.status());
-    let warnings = answer.headers().get_all(http::header::WARNING).iter();
-    let warnings: Vec<&str> = warnings.map(|one| one.to_str()).collect::<Result<_, _>>()?;
+    let response = client.send(dry_run_request(pod)?.map(Into::into)).await?;
+    ensure!(response.status().is_success(), "{}", response.status());
+    let warnings = response.headers().get_all(http::header::WARNING).iter();
+    let warnings: Vec<&str> = warnings
+        .map(|item| item.to_str())
+        .collect::<Result<_, _>>()?;
     Ok(warnings.join("\n"))
 }
 
 /// What the API server would make of a pod, or why it does not want it.
-async fn try_out(client: &Client, pod: &Value) -> anyhow::Result<Result<Value, String>> {
-    match client.request::<Value>(trial(pod)?).await {
+async fn dry_run(client: &Client, pod: &Value) -> anyhow::Result<Result<Value, String>> {
+    match client.request::<Value>(dry_run_request(pod)?).await {
         Ok(pod) => Ok(Ok(pod)),
         Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
             Ok(Err(status.message.clone()))
@@ -89,7 +91,7 @@ async fn try_out(client: &Client, pod: &Value) -> anyhow::Result<Result<Value, S
 }
 
 /// Without what the API server chooses anew for each pod: ids, times, and the name of the volume with its own token.
-fn settled(mut pod: Value) -> Value {
+fn normalize(mut pod: Value) -> Value {
     for field in ["uid", "creationTimestamp", "managedFields"] {
         if let Some(metadata) = pod["metadata"].as_object_mut() {
             metadata.remove(field);
@@ -114,68 +116,67 @@ fn settled(mut pod: Value) -> Value {
 }
 
 #[test]
-fn whatever_pod_is_accepted_is_accepted_with_a_sidecar_and_comes_back_as_it_was()
--> anyhow::Result<()> {
-    let said = std::env::var("INJECTION_SEED")
+fn injection_keeps_pods_valid_and_is_idempotent_and_reversible() -> anyhow::Result<()> {
+    let from_env = std::env::var("INJECTION_SEED")
         .ok()
         .and_then(|text| text.parse().ok());
-    let seed = said.unwrap_or_else(rand::random);
+    let seed = from_env.unwrap_or_else(rand::random);
     eprintln!("INJECTION_SEED={seed}");
-    Kubernetes::bare(async |cluster| {
+    Kubernetes::control_plane_only(async |cluster| {
         let client = cluster.client().await?;
-        make_namespace(&client, SHOP, json!({})).await?;
-        let mut random = pods::Pods::new(seed);
+        create_namespace(&client, SHOP, json!({})).await?;
+        let mut random = pods::PodGenerator::new(seed);
         let pods: Vec<Value> = (0..PODS).map(|_| random.next()).collect();
-        let injected = filter(cluster.directory(), "inject", &pods).await?;
-        let again = filter(cluster.directory(), "inject", &injected).await?;
-        let back = filter(cluster.directory(), "uninject", &injected).await?;
-        for (at, pod) in pods.iter().enumerate() {
+        let injected = run_filter(cluster.directory(), "inject", &pods).await?;
+        let again = run_filter(cluster.directory(), "inject", &injected).await?;
+        let restored = run_filter(cluster.directory(), "uninject", &injected).await?;
+        for (index, pod) in pods.iter().enumerate() {
             ensure!(
-                injected[at] == again[at],
+                injected[index] == again[index],
                 "applied twice it is another one: {pod}"
             );
             ensure!(
-                back[at] == *pod,
+                restored[index] == *pod,
                 "it comes back as {}, and was {pod}",
-                back[at]
+                restored[index]
             );
         }
         let checks = pods.iter().zip(&injected).map(|(pod, injected)| {
             let client = &client;
             async move {
-                let Ok(plain) = try_out(client, pod).await? else {
+                let Ok(plain) = dry_run(client, pod).await? else {
                     return Ok(None);
                 };
-                match try_out(client, injected).await? {
+                match dry_run(client, injected).await? {
                     Ok(meshed) => Ok(Some((plain, meshed))),
-                    Err(refusal) => bail!("{refusal}\nwith a sidecar, and not without: {pod}"),
+                    Err(error) => bail!("{error}\nwith a sidecar, and not without: {pod}"),
                 }
             }
         });
         let checked: Vec<anyhow::Result<_>> =
-            stream::iter(checks).buffered(AT_ONCE).collect().await;
+            stream::iter(checks).buffered(CONCURRENCY).collect().await;
         let checked: Vec<_> = checked.into_iter().collect::<anyhow::Result<_>>()?;
         let (plain, meshed): (Vec<Value>, Vec<Value>) = checked.into_iter().flatten().unzip();
-        let (good, sidecars) = (
+        let (valid, sidecars) = (
             plain.len(),
             meshed.iter().filter(|pod| is_injected(pod)).count(),
         );
-        eprintln!("{good} of {PODS} are accepted as they are, {sidecars} of these have a sidecar");
+        eprintln!("{valid} of {PODS} are accepted as they are, {sidecars} of these have a sidecar");
         ensure!(
-            good * 100 >= PODS * GOOD,
+            valid * 100 >= PODS * MIN_VALID_PERCENT,
             "too few are accepted as they are"
         );
-        ensure!(sidecars * 10 >= good * 9, "too few have a sidecar");
+        ensure!(sidecars * 10 >= valid * 9, "too few have a sidecar");
         // What the API server has filled in meanwhile stands in the way of nothing: taken back, it is the pod that there would have been.
-        let back = filter(cluster.directory(), "uninject", &meshed).await?;
-        let back = back.into_iter().map(settled).collect::<Vec<_>>();
-        let tried = back.iter().map(|pod| try_out(&client, pod));
-        let tried: Vec<_> = stream::iter(tried).buffered(AT_ONCE).collect().await;
-        for (plain, back) in plain.into_iter().zip(tried) {
-            let (plain, back) = (settled(plain), back?.map(settled));
+        let restored = run_filter(cluster.directory(), "uninject", &meshed).await?;
+        let restored = restored.into_iter().map(normalize).collect::<Vec<_>>();
+        let results = restored.iter().map(|pod| dry_run(&client, pod));
+        let results: Vec<_> = stream::iter(results).buffered(CONCURRENCY).collect().await;
+        for (plain, restored) in plain.into_iter().zip(results) {
+            let (plain, restored) = (normalize(plain), restored?.map(normalize));
             ensure!(
-                back.as_ref() == Ok(&plain),
-                "as the API server has it, it comes back as {back:?}, and would be {plain}"
+                restored.as_ref() == Ok(&plain),
+                "as the API server has it, it comes back as {restored:?}, and would be {plain}"
             );
         }
         Ok(())
@@ -187,17 +188,18 @@ fn is_injected(pod: &Value) -> bool {
 }
 
 /// With its default service account, without which no pod is accepted.
-pub(crate) async fn make_namespace(
+pub(crate) async fn create_namespace(
     client: &Client,
     name: &str,
     annotations: Value,
 ) -> anyhow::Result<()> {
     let namespace = json!({"metadata": {"name": name, "annotations": annotations}});
-    let all: Api<Namespace> = Api::all(client.clone());
-    all.create(&PostParams::default(), &serde_json::from_value(namespace)?)
+    let namespaces: Api<Namespace> = Api::all(client.clone());
+    namespaces
+        .create(&PostParams::default(), &serde_json::from_value(namespace)?)
         .await?;
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), name);
-    wait::until("the default account", SETTLE_LIMIT, async || {
+    wait::until("the default account", SETTLE_TIMEOUT, async || {
         accounts.get("default").await.map(drop)
     })
     .await
@@ -205,7 +207,7 @@ pub(crate) async fn make_namespace(
 
 /// The service by which the API server reaches these controllers, and the chart's configuration, which lets it ask them.
 async fn install(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<()> {
-    let mut all = vec![json!({
+    let mut manifests = vec![json!({
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {"name": "maille-webhook", "namespace": SYSTEM},
@@ -217,7 +219,7 @@ async fn install(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<
             .and_then(|listen| listen.rsplit_once(':'))
             .context("it listens")?
             .1;
-        all.push(json!({
+        manifests.push(json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
             "metadata": {
@@ -230,21 +232,21 @@ async fn install(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<
             "ports": [{"port": port.parse::<u16>()?}],
         }));
     }
-    let linkerds = "--set=injector.linkerdCompat=true";
-    let chart = ["install", "--no-crds", linkerds, "-o", "json"];
+    let linkerd_compat = "--set=injector.linkerdCompat=true";
+    let chart = ["install", "--no-crds", linkerd_compat, "-o", "json"];
     let chart = cluster.maille(&chart).await?;
     let mut chart: Value = serde_json::from_str(&chart)?;
     let objects = chart["items"].as_array_mut().context("a list has items")?;
-    objects.retain(|one| one["kind"] == "MutatingWebhookConfiguration");
-    all.append(objects);
-    let texts: Vec<String> = all.iter().map(Value::to_string).collect();
+    objects.retain(|item| item["kind"] == "MutatingWebhookConfiguration");
+    manifests.append(objects);
+    let texts: Vec<String> = manifests.iter().map(Value::to_string).collect();
     cluster.apply(&texts.join("\n---\n")).await
 }
 
 /// Waits until such a pod would get a sidecar.
-async fn until_injected(client: &Client, what: &str, pod: &Value) -> anyhow::Result<()> {
-    wait::until(what, SETTLE_LIMIT, async || {
-        let pod = try_out(client, pod).await?.map_err(anyhow::Error::msg)?;
+async fn until_injected(client: &Client, condition: &str, pod: &Value) -> anyhow::Result<()> {
+    wait::until(condition, SETTLE_TIMEOUT, async || {
+        let pod = dry_run(client, pod).await?.map_err(anyhow::Error::msg)?;
         ensure!(is_injected(&pod), "{pod}");
         Ok(())
     })
@@ -252,52 +254,54 @@ async fn until_injected(client: &Client, what: &str, pod: &Value) -> anyhow::Res
 }
 
 /// Where a namespace says nothing, its pods' own word counts: by an annotation or a label, and by Linkerd's, too, where that is to be understood.
-async fn by_their_own_word(client: &Client, pod: &Value) -> anyhow::Result<()> {
-    let mut silent = pod.clone();
-    silent["metadata"]["namespace"] = json!("default");
-    for (place, mark) in [
+async fn check_pod_opt_in(client: &Client, pod: &Value) -> anyhow::Result<()> {
+    let mut unmarked = pod.clone();
+    unmarked["metadata"]["namespace"] = json!("default");
+    for (field, key) in [
         ("annotations", "maille.dev/inject"),
         ("labels", "maille.dev/inject"),
         ("annotations", "linkerd.io/inject"),
         ("labels", "linkerd.io/inject"),
     ] {
-        let mut asking = silent.clone();
-        asking["metadata"][place] = json!({mark: "enabled"});
-        let what = format!("{mark} among its {place} counts");
-        until_injected(client, &what, &asking).await?;
+        let mut opted_in = unmarked.clone();
+        opted_in["metadata"][field] = json!({key: "enabled"});
+        let condition = format!("{key} among its {field} counts");
+        until_injected(client, &condition, &opted_in).await?;
     }
-    let silent = try_out(client, &silent).await?;
-    let silent = silent.map_err(anyhow::Error::msg)?;
-    ensure!(!is_injected(&silent), "nobody has asked for it: {silent}");
+    let unmarked = dry_run(client, &unmarked).await?;
+    let unmarked = unmarked.map_err(anyhow::Error::msg)?;
+    ensure!(
+        !is_injected(&unmarked),
+        "nobody has asked for it: {unmarked}"
+    );
     Ok(())
 }
 
 #[test]
-fn the_webhook_injects_by_a_namespaces_annotation_with_no_majority_of_controllers_left()
--> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+fn the_webhook_injects_by_namespace_annotation_without_a_quorum() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
         let client = cluster.client().await?;
-        make_namespace(&client, SYSTEM, json!({})).await?;
+        create_namespace(&client, SYSTEM, json!({})).await?;
         let kubeconfig = cluster.kubeconfig();
-        let mut controllers = Cluster::found_with(3, |config| {
+        let mut controllers = Cluster::bootstrap_with(3, |config| {
             // The node's address is nobody else's: c1 listens at 8001.
             let number = config["name"].as_str().map_or("", |name| &name[1..]);
             let listen = format!("{NODE_ADDRESS}:800{number}");
             config["kubernetes"] = json!({"kubeconfig": kubeconfig});
             config["webhook"] = json!({"listen": listen});
-            config["injection"] = injection();
+            config["injection"] = injection_config();
             config["injection"]["linkerdCompat"] = json!(true);
         })
         .await?;
         install(cluster, &controllers).await?;
-        make_namespace(&client, SHOP, json!({"maille.dev/inject": "enabled"})).await?;
+        create_namespace(&client, SHOP, json!({"maille.dev/inject": "enabled"})).await?;
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), SHOP);
-        wait::until("the roots", SETTLE_LIMIT, async || {
+        wait::until("the roots", SETTLE_TIMEOUT, async || {
             maps.get("maille-roots").await
         })
         .await?;
         let namespaces: Api<Namespace> = Api::all(client.clone());
-        wait::until("the label", SETTLE_LIMIT, async || {
+        wait::until("the label", SETTLE_TIMEOUT, async || {
             let shop = namespaces.get(SHOP).await?;
             let labels = shop.metadata.labels.unwrap_or_default();
             ensure!(
@@ -312,7 +316,7 @@ fn the_webhook_injects_by_a_namespaces_annotation_with_no_majority_of_controller
         // As soon as the leader has seen the configuration, the API server trusts the webhook.
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {"containers": [{"name": "app", "image": "none"}]}});
         until_injected(&client, "a pod is injected", &pod).await?;
-        by_their_own_word(&client, &pod).await?;
+        check_pod_opt_in(&client, &pod).await?;
 
         let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), SYSTEM);
         for index in [0, 1] {
@@ -322,36 +326,36 @@ fn the_webhook_injects_by_a_namespaces_annotation_with_no_majority_of_controller
         }
         until_injected(&client, "one of three controllers injects", &pod).await?;
 
-        let mut refused = pod.clone();
-        refused["metadata"]["annotations"] = json!({"config.maille.dev/proxy-uid": "root"});
+        let mut invalid = pod.clone();
+        invalid["metadata"]["annotations"] = json!({"config.maille.dev/proxy-uid": "root"});
         // Nodes may lead the API server to one of the others for a moment still: then it has no answer for us.
-        let answer = wait::until("a controller answers", SETTLE_LIMIT, async || {
-            try_out(&client, &refused).await
+        let response = wait::until("a controller answers", SETTLE_TIMEOUT, async || {
+            dry_run(&client, &invalid).await
         });
-        let refusal = answer.await?.err().context("it was accepted")?;
-        ensure!(refusal.contains("`root` is not an ID"), "{refusal}");
+        let error = response.await?.err().context("it was accepted")?;
+        ensure!(error.contains("`root` is not an ID"), "{error}");
 
         let mut disabled = pod.clone();
         disabled["metadata"]["annotations"] = json!({"maille.dev/inject": "disabled"});
-        let mut outside = pod.clone();
-        outside["spec"]["hostNetwork"] = json!(true);
+        let mut host_network = pod.clone();
+        host_network["spec"]["hostNetwork"] = json!(true);
         // This is taken without a controller's answer, too.
-        wait::until("a warning of hostNetwork", SETTLE_LIMIT, async || {
-            let told = warnings(&client, &outside).await?;
-            ensure!(told.contains("hostNetwork"), "it warns of {told:?}");
+        wait::until("a warning of hostNetwork", SETTLE_TIMEOUT, async || {
+            let text = warnings(&client, &host_network).await?;
+            ensure!(text.contains("hostNetwork"), "it warns of {text:?}");
             anyhow::Ok(())
         })
         .await?;
 
         controllers.kill(2).await?;
-        let answer = try_out(&client, &pod).await;
+        let response = dry_run(&client, &pod).await;
         ensure!(
-            !matches!(answer, Ok(Ok(_))),
+            !matches!(response, Ok(Ok(_))),
             "a pod starts without its sidecar"
         );
-        for pod in [disabled, outside] {
-            let taken = try_out(&client, &pod).await?;
-            ensure!(taken.is_ok(), "it waits for a controller: {taken:?}");
+        for pod in [disabled, host_network] {
+            let admitted = dry_run(&client, &pod).await?;
+            ensure!(admitted.is_ok(), "it waits for a controller: {admitted:?}");
         }
         Ok(())
     })

@@ -5,28 +5,30 @@ use maille_tests::kubernetes::Kubernetes;
 use maille_tests::wait;
 use serde_json::{Value, json};
 
-use crate::install::{SETTLE_LIMIT, SYSTEM, furnish, install, rolled, values};
+use crate::install::{
+    SETTLE_TIMEOUT, SYSTEM, install, prepare_namespace, values, wait_for_rollout,
+};
 
 /// Of people, not of Kubernetes: what is written there is agreed on by controllers alone.
 const DESK: &str = "desk";
 
 /// Waits until the cluster consists of so many controllers, and all of them vote.
-async fn voters(cluster: &Kubernetes, count: usize) -> anyhow::Result<()> {
-    let what = format!("{count} controllers vote");
-    wait::patiently(&what, SETTLE_LIMIT, async || {
+async fn wait_for_voters(cluster: &Kubernetes, count: usize) -> anyhow::Result<()> {
+    let condition = format!("{count} controllers vote");
+    wait::until_slow(&condition, SETTLE_TIMEOUT, async || {
         let members = cluster.maille(&["members", "-o", "json"]).await?;
         let members: Vec<Value> = serde_json::from_str(&members)?;
-        let votes = |one: &Value| one["role"] != "learner" && one["reachable"] == true;
-        let has_leader = members.iter().any(|one| one["role"] == "leader");
-        let are_all = members.len() == count && members.iter().all(votes);
-        ensure!(has_leader && are_all, "{members:?}");
+        let is_voter = |member: &Value| member["role"] != "learner" && member["reachable"] == true;
+        let has_leader = members.iter().any(|member| member["role"] == "leader");
+        let is_complete = members.len() == count && members.iter().all(is_voter);
+        ensure!(has_leader && is_complete, "{members:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await
 }
 
 /// Has the controllers agree on a service.
-async fn write(cluster: &Kubernetes, name: &str) -> anyhow::Result<()> {
+async fn write_service(cluster: &Kubernetes, name: &str) -> anyhow::Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": name, "namespace": DESK},
@@ -39,49 +41,52 @@ async fn write(cluster: &Kubernetes, name: &str) -> anyhow::Result<()> {
 }
 
 /// What they have agreed on.
-async fn written(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
-    let told = cluster.maille(&["get", "services", "-n", DESK, "-o", "json"]);
-    let told: Value = serde_json::from_str(&told.await?)?;
-    let items = told["items"].as_array().context("there are items")?.iter();
+async fn service_names(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
+    let output = cluster.maille(&["get", "services", "-n", DESK, "-o", "json"]);
+    let output: Value = serde_json::from_str(&output.await?)?;
+    let items = output["items"]
+        .as_array()
+        .context("there are items")?
+        .iter();
     let names = items.map(|item| Some(item["metadata"]["name"].as_str()?.to_owned()));
     names.collect::<Option<_>>().context("each has a name")
 }
 
 #[test]
-fn nothing_is_lost_with_controllers_that_go_for_good() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
-        furnish(cluster).await?;
+fn scaling_down_loses_no_data() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
+        prepare_namespace(cluster).await?;
         cluster.load_product().await?;
         let file = cluster.directory().join("values.json");
         std::fs::write(&file, values(json!({"replicas": 5})).to_string())?;
         let file = format!("--values={}", file.display());
         let install = cluster.maille(&["install", &file]).await?;
         cluster.apply(&install).await?;
-        rolled(cluster).await?;
+        wait_for_rollout(cluster).await?;
         cluster.maille(&["check"]).await?;
-        voters(cluster, 5).await?;
-        write(cluster, "five").await?;
+        wait_for_voters(cluster, 5).await?;
+        write_service(cluster, "five").await?;
 
         // Those that come back find the data of the members that they were.
         for (replicas, name) in [(1, "one"), (3, "three")] {
             let set = format!("--set=replicas={replicas}");
             let upgrade = cluster.maille(&["upgrade", &set]).await?;
             cluster.apply(&upgrade).await?;
-            rolled(cluster).await?;
-            voters(cluster, replicas).await?;
-            write(cluster, name).await?;
+            wait_for_rollout(cluster).await?;
+            wait_for_voters(cluster, replicas).await?;
+            write_service(cluster, name).await?;
         }
 
         // And without a word to the one that stays.
         let scale = "scale statefulset/maille-controller --replicas=1";
         let scale = ["-n", SYSTEM].into_iter().chain(scale.split(' '));
         cluster.kubectl(&scale.collect::<Vec<_>>()).await?;
-        voters(cluster, 1).await?;
-        write(cluster, "alone").await?;
-        let written = written(cluster).await?;
+        wait_for_voters(cluster, 1).await?;
+        write_service(cluster, "alone").await?;
+        let names = service_names(cluster).await?;
         ensure!(
-            written == ["alone", "five", "one", "three"],
-            "{written:?} are left"
+            names == ["alone", "five", "one", "three"],
+            "{names:?} are left"
         );
         Ok(())
     })
@@ -89,17 +94,17 @@ fn nothing_is_lost_with_controllers_that_go_for_good() -> anyhow::Result<()> {
 
 /// As `docs/guides/backup-and-restore.md` has it.
 #[test]
-fn the_mesh_goes_on_from_the_one_volume_that_is_left() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
-        furnish(cluster).await?;
+fn the_mesh_recovers_from_one_remaining_volume() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
+        prepare_namespace(cluster).await?;
         cluster.load_product().await?;
         install(cluster, json!({})).await?;
-        voters(cluster, 3).await?;
-        write(cluster, "before").await?;
+        wait_for_voters(cluster, 3).await?;
+        write_service(cluster, "before").await?;
 
         let system = async |command: &str| {
-            let all = ["-n", SYSTEM].into_iter().chain(command.split(' '));
-            cluster.kubectl(&all.collect::<Vec<_>>()).await
+            let args = ["-n", SYSTEM].into_iter().chain(command.split(' '));
+            cluster.kubectl(&args.collect::<Vec<_>>()).await
         };
         let container = "/spec/template/spec/containers/0";
         let idle = json!([
@@ -113,7 +118,7 @@ fn the_mesh_goes_on_from_the_one_volume_that_is_left() -> anyhow::Result<()> {
         let restart = "delete pod -l app.kubernetes.io/name=maille-controller";
         system(restart).await?;
         let recover = "exec maille-controller-0 -c controller -- maille-controller recover --config=/etc/maille/controller.yaml";
-        let plan = wait::patiently("the first runs idle", SETTLE_LIMIT, async || {
+        let plan = wait::until_slow("the first runs idle", SETTLE_TIMEOUT, async || {
             system(recover).await
         });
         let plan = plan.await?;
@@ -125,11 +130,11 @@ fn the_mesh_goes_on_from_the_one_volume_that_is_left() -> anyhow::Result<()> {
         }
         system("rollout undo statefulset/maille-controller").await?;
         system(restart).await?;
-        rolled(cluster).await?;
-        voters(cluster, 3).await?;
-        write(cluster, "later").await?;
-        let written = written(cluster).await?;
-        ensure!(written == ["before", "later"], "{written:?} are left");
+        wait_for_rollout(cluster).await?;
+        wait_for_voters(cluster, 3).await?;
+        write_service(cluster, "later").await?;
+        let names = service_names(cluster).await?;
+        ensure!(names == ["before", "later"], "{names:?} are left");
         Ok(())
     })
 }

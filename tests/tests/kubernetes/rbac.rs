@@ -3,12 +3,12 @@
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
 use maille_tests::kubernetes::Kubernetes;
-use maille_tests::process::Finished;
+use maille_tests::process::ProcessOutput;
 use maille_tests::wait;
 use serde_json::{Value, json};
 
 use crate::install::SYSTEM;
-use crate::sync::SETTLE_LIMIT;
+use crate::sync::SETTLE_TIMEOUT;
 
 const TEAM: &str = "shop-team";
 /// `maille`: not allowed.
@@ -20,22 +20,22 @@ async fn maille_as(
     user: &str,
     group: &str,
     arguments: &[&str],
-) -> anyhow::Result<Finished> {
-    let own = std::fs::read_to_string(cluster.kubeconfig())?;
-    let mut kubeconfig: Value = serde_json::from_str(&own)?;
+) -> anyhow::Result<ProcessOutput> {
+    let admin_config = std::fs::read_to_string(cluster.kubeconfig())?;
+    let mut kubeconfig: Value = serde_json::from_str(&admin_config)?;
     let account = &mut kubeconfig["users"][0]["user"];
     account["as"] = json!(user);
     account["as-groups"] = json!([group]);
     let file = cluster.directory().join(format!("{user}.json"));
     std::fs::write(&file, kubeconfig.to_string())?;
     let file = file.to_string_lossy();
-    let mut all = vec!["--kubeconfig", &*file];
-    all.extend(arguments);
-    cluster.on_node(&Binaries::get().cli(), &all).await
+    let mut args = vec!["--kubeconfig", &*file];
+    args.extend(arguments);
+    cluster.on_node(&Binaries::get().cli(), &args).await
 }
 
 /// The mesh, open to the team, and a service in each of two namespaces, of which the team may look at one.
-async fn furnish(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
     let values = format!(
         "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,people.groups={{{TEAM}}}"
@@ -63,32 +63,35 @@ async fn furnish(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// The refusal names who asked and what is missing.
-fn refused(done: &Finished, missing: &str) -> anyhow::Result<()> {
+fn expect_denied(output: &ProcessOutput, missing: &str) -> anyhow::Result<()> {
     let expected = format!("Kubernetes user ann may not {missing};");
     ensure!(
-        done.code == DENIED && done.err.contains(&expected),
-        "{expected} {done:?}"
+        output.code == DENIED && output.stderr.contains(&expected),
+        "{expected} {output:?}"
     );
     Ok(())
 }
 
 #[test]
-fn who_may_view_a_namespace_sees_that_one_and_changes_nothing() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
         let cluster = &*cluster;
-        furnish(cluster).await?;
+        set_up(cluster).await?;
         let ann = async |arguments: &[&str]| maille_as(cluster, "ann", TEAM, arguments).await;
         // Roles are put together by the cluster, and a right that was missing is asked for again after some seconds.
-        wait::patiently("ann sees the service", SETTLE_LIMIT, async || {
-            let seen = ann(&["get", "services", "-n", "shop"]).await?;
-            ensure!(seen.code == Some(0) && seen.out.contains("web"), "{seen:?}");
+        wait::until_slow("ann sees the service", SETTLE_TIMEOUT, async || {
+            let output = ann(&["get", "services", "-n", "shop"]).await?;
+            ensure!(
+                output.code == Some(0) && output.stdout.contains("web"),
+                "{output:?}"
+            );
             anyhow::Ok(())
         })
         .await?;
         let other = ann(&["get", "services", "-n", "bank"]).await?;
-        refused(&other, "get services.maille.dev in the namespace bank")?;
+        expect_denied(&other, "get services.maille.dev in the namespace bank")?;
         let all = ann(&["get", "services", "-A"]).await?;
-        refused(&all, "get services.maille.dev in all namespaces")?;
+        expect_denied(&all, "get services.maille.dev in all namespaces")?;
         let proxies = ann(&["proxies"]).await?;
         ensure!(proxies.code == Some(0), "{proxies:?}");
 
@@ -102,14 +105,17 @@ fn who_may_view_a_namespace_sees_that_one_and_changes_nothing() -> anyhow::Resul
         let file = file.to_str().context("a path of the test's")?;
         let apply = ["apply", "-f", file];
         let missing = "create trafficpolicies.maille.dev in the namespace shop";
-        refused(&ann(&apply).await?, missing)?;
+        expect_denied(&ann(&apply).await?, missing)?;
         cluster.maille(&apply).await?;
-        let seen = ann(&["get", "trafficpolicies", "-n", "shop"]).await?;
-        ensure!(seen.code == Some(0) && seen.out.contains("web"), "{seen:?}");
+        let output = ann(&["get", "trafficpolicies", "-n", "shop"]).await?;
+        ensure!(
+            output.code == Some(0) && output.stdout.contains("web"),
+            "{output:?}"
+        );
 
         let controllers = "app.kubernetes.io/name=maille-controller";
         let logs = ["-n", SYSTEM, "logs", "--tail=-1", "-l", controllers];
-        wait::patiently("the refusal is on record", SETTLE_LIMIT, async || {
+        wait::until_slow("the refusal is on record", SETTLE_TIMEOUT, async || {
             let logs = cluster.kubectl(&logs).await?;
             let audited = |line: &str| line.contains("audit") && line.contains(missing);
             ensure!(logs.lines().any(audited), "it is not");
@@ -121,12 +127,12 @@ fn who_may_view_a_namespace_sees_that_one_and_changes_nothing() -> anyhow::Resul
         let bind = ["-n", SYSTEM, "create", "rolebinding", "bob"];
         let bind = [&bind[..], &["--clusterrole=admin", "--user=bob"]].concat();
         cluster.kubectl(&bind).await?;
-        wait::patiently("bob is let in by the Secret", SETTLE_LIMIT, async || {
-            let done = maille_as(cluster, "bob", "nobody", &["members"]).await?;
-            let told = done
-                .err
+        wait::until_slow("bob is let in by the Secret", SETTLE_TIMEOUT, async || {
+            let output = maille_as(cluster, "bob", "nobody", &["members"]).await?;
+            let used_secret = output
+                .stderr
                 .contains("the admin certificate in Secret maille-admin");
-            ensure!(done.code == Some(0) && told, "{done:?}");
+            ensure!(output.code == Some(0) && used_secret, "{output:?}");
             anyhow::Ok(())
         })
         .await

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 /// The controllers' addresses on the node, as a StatefulSet's pods have theirs; the last one is nobody's.
 const CONTROLLERS: [&str; 4] = ["10.99.0.11", "10.99.0.12", "10.99.0.13", "10.99.0.99"];
 /// From a change to what pods see of it.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Names and accounts of the shop, and the service that stands for all controllers.
 const SHOP: &str = r#"
@@ -114,23 +114,23 @@ probes: {probes}
         {"serviceAccountToken": {"audience": "maille", "expirationSeconds": 3600, "path": "token"}},
         {"configMap": {"name": "maille-roots"}},
     ]);
-    let mut made = plain(name, command);
-    made["metadata"]["annotations"] = json!({"maille.dev/injected": "native"});
-    made["spec"]["initContainers"] = json!([proxy, init]);
-    made["spec"]["volumes"] = json!([
+    let mut pod = plain_pod(name, command);
+    pod["metadata"]["annotations"] = json!({"maille.dev/injected": "native"});
+    pod["spec"]["initContainers"] = json!([proxy, init]);
+    pod["spec"]["volumes"] = json!([
         {"name": "maille-identity", "projected": {"sources": identity}},
         {"name": "maille-data", "emptyDir": {"medium": "Memory"}},
     ]);
     if serves {
         let probe =
             json!({"httpGet": {"path": "/probe/app/readiness", "port": 4791}, "periodSeconds": 1});
-        made["spec"]["containers"][0]["readinessProbe"] = probe;
+        pod["spec"]["containers"][0]["readinessProbe"] = probe;
     }
-    made
+    pod
 }
 
 /// The same without a sidecar.
-fn plain(name: &str, command: &str) -> Value {
+fn plain_pod(name: &str, command: &str) -> Value {
     let application = json!({
         "name": "app", "image": "localhost/busybox:1", "imagePullPolicy": "Never",
         "command": ["/bin/sh", "-c", command],
@@ -145,15 +145,15 @@ fn plain(name: &str, command: &str) -> Value {
 }
 
 /// Three controllers, each at port 4700 of an address of its own, and what pods find them by.
-async fn controllers(cluster: &Kubernetes) -> anyhow::Result<Cluster> {
+async fn start_controllers(cluster: &Kubernetes) -> anyhow::Result<Cluster> {
     for address in &CONTROLLERS[..3] {
         let address = format!("{address}/24");
         let add = ["address", "add", &address, "dev", "node0"];
         let added = cluster.on_node(Path::new("ip"), &add).await?;
-        ensure!(added.code == Some(0), "{}", added.err);
+        ensure!(added.code == Some(0), "{}", added.stderr);
     }
     let kubeconfig = cluster.kubeconfig();
-    let controllers = Cluster::found_with(3, |config| {
+    let controllers = Cluster::bootstrap_with(3, |config| {
         let name = config["name"].as_str().unwrap_or_default();
         let number: usize = name.trim_start_matches('c').parse().unwrap_or_default();
         config["listen"]["xds"] = json!(format!("{}:4700", CONTROLLERS[number - 1]));
@@ -178,7 +178,7 @@ async fn controllers(cluster: &Kubernetes) -> anyhow::Result<Cluster> {
 }
 
 /// What an URL answers to a pod's application.
-async fn call(cluster: &Kubernetes, pod: &str, url: &str) -> anyhow::Result<String> {
+async fn fetch(cluster: &Kubernetes, pod: &str, url: &str) -> anyhow::Result<String> {
     let url = format!("http://{url}");
     let wget = [
         "exec", "-n", "shop", pod, "-c", "app", "--", "wget", "-qO-", &url,
@@ -187,7 +187,7 @@ async fn call(cluster: &Kubernetes, pod: &str, url: &str) -> anyhow::Result<Stri
 }
 
 /// Waits until the pod is ready; else says how it is, and what its sidecar said.
-async fn ready(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
+async fn wait_until_ready(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
     let name = format!("pod/{pod}");
     let wait = [
         "wait",
@@ -207,13 +207,13 @@ async fn ready(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
 }
 
 /// What Kubernetes says of a pod.
-async fn told(cluster: &Kubernetes, pod: &str, path: &str) -> anyhow::Result<String> {
+async fn pod_field(cluster: &Kubernetes, pod: &str, path: &str) -> anyhow::Result<String> {
     let get = ["get", "pod", "-n", "shop", pod, "-o", path];
     cluster.kubectl(&get).await
 }
 
 async fn address_of(cluster: &Kubernetes, pod: &str) -> anyhow::Result<String> {
-    told(cluster, pod, "jsonpath={.status.podIP}").await
+    pod_field(cluster, pod, "jsonpath={.status.podIP}").await
 }
 
 fn identity_of(account: &str) -> String {
@@ -221,14 +221,14 @@ fn identity_of(account: &str) -> String {
 }
 
 #[test]
-fn pods_call_each_other_over_mutual_tls() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
-        let mut controllers = controllers(cluster).await?;
+fn pods_call_each_other_over_mtls() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
+        let mut controllers = start_controllers(cluster).await?;
         cluster.load_product().await?;
         let pods = [
             pod("web", WEB, true),
             pod("desk", DESK, false),
-            plain("plain", DESK),
+            plain_pod("plain", DESK),
         ];
         let mut pods = pods.map(|pod| pod.to_string()).join("\n---\n");
         pods = pods.replace(
@@ -237,70 +237,79 @@ fn pods_call_each_other_over_mutual_tls() -> anyhow::Result<()> {
         );
         cluster.apply(&pods).await?;
         for pod in ["web", "desk", "plain"] {
-            ready(cluster, pod).await?;
+            wait_until_ready(cluster, pod).await?;
         }
-        by_name_and_by_address(cluster).await?;
-        tells_no_secret(cluster).await?;
-        strictly(cluster, &controllers).await?;
-        without_controllers(cluster, &mut controllers).await
+        check_client_identity(cluster).await?;
+        check_admin_leaks_no_secret(cluster).await?;
+        check_strict_mode(cluster, &controllers).await?;
+        check_restart_without_controllers(cluster, &mut controllers).await
     })
 }
 
 /// The server sees who calls, whichever way leads there.
-async fn by_name_and_by_address(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_client_identity(cluster: &Kubernetes) -> anyhow::Result<()> {
     let address = address_of(cluster, "web").await?;
     let by_address = format!("{address}:8080/cgi-bin/who");
-    let ways = [
+    let cases = [
         ("desk", "web.shop.svc.cluster.local/cgi-bin/who"),
         ("desk", "web-pods.shop.svc.cluster.local:8080/cgi-bin/who"),
         ("desk", &by_address),
         // A pod that calls itself by its service's name.
         ("web", "web.shop.svc.cluster.local/cgi-bin/who"),
     ];
-    for (caller, url) in ways {
-        let what = format!("{caller} is seen at {url}");
-        wait::patiently(&what, LIMIT, async || {
-            let said = call(cluster, caller, url).await?;
-            ensure!(said.contains(&identity_of(caller)), "it says {said:?}");
+    for (client, url) in cases {
+        let condition = format!("{client} is seen at {url}");
+        wait::until_slow(&condition, TIMEOUT, async || {
+            let response = fetch(cluster, client, url).await?;
+            ensure!(
+                response.contains(&identity_of(client)),
+                "it says {response:?}"
+            );
             Ok::<_, anyhow::Error>(())
         })
         .await?;
     }
     // To one without a sidecar it is the node's rules that lead there.
-    let said = wait::patiently("plain text is answered", LIMIT, async || {
-        call(cluster, "plain", "web.shop.svc.cluster.local/cgi-bin/who").await
+    let response = wait::until_slow("plain text is answered", TIMEOUT, async || {
+        fetch(cluster, "plain", "web.shop.svc.cluster.local/cgi-bin/who").await
     });
-    let said = said.await?;
-    ensure!(!said.contains("URI="), "plain text has an identity: {said}");
+    let response = response.await?;
+    ensure!(
+        !response.contains("URI="),
+        "plain text has an identity: {response}"
+    );
     Ok(())
 }
 
 /// An application shares its sidecar's loopback, and with it all that an operator is told there.
-async fn tells_no_secret(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_admin_leaks_no_secret(cluster: &Kubernetes) -> anyhow::Result<()> {
     // How a P-256 key begins in Base64, and a service account's token.
     const SECRETS: [&str; 3] = ["PRIVATE KEY", "MIGHAgEAMBMGByqGSM49", "eyJhbGciOi"];
     for page in ["config", "status", "settings", "certificates", "metrics"] {
-        let said = call(cluster, "desk", &format!("127.0.0.1:4790/{page}")).await?;
-        let told = SECRETS.iter().find(|secret| said.contains(**secret));
-        ensure!(told.is_none(), "{page} holds {told:?}");
-        ensure!(!said.is_empty(), "{page} is empty");
+        let response = fetch(cluster, "desk", &format!("127.0.0.1:4790/{page}")).await?;
+        let leaked = SECRETS.iter().find(|secret| response.contains(**secret));
+        ensure!(leaked.is_none(), "{page} holds {leaked:?}");
+        ensure!(!response.is_empty(), "{page} is empty");
     }
     Ok(())
 }
 
 /// Plain text is refused then, and the kubelet's probes go on.
-async fn strictly(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<()> {
+async fn check_strict_mode(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<()> {
     let strict = "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {mtls: {mode: Strict}}\n";
     controllers.apply(strict).await?;
     let url = "web.shop.svc.cluster.local/cgi-bin/who";
-    wait::patiently("plain text is refused", LIMIT, async || {
-        let said = call(cluster, "plain", url).await;
-        ensure!(said.is_err(), "it is answered: {said:?}");
+    wait::until_slow("plain text is refused", TIMEOUT, async || {
+        let response = fetch(cluster, "plain", url).await;
+        ensure!(response.is_err(), "it is answered: {response:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    let said = call(cluster, "desk", url).await?;
-    ensure!(said.contains(&identity_of("desk")), "it says {said:?}");
+    let response = fetch(cluster, "desk", url).await?;
+    ensure!(
+        response.contains(&identity_of("desk")),
+        "it says {response:?}"
+    );
     let sidecar: SocketAddr = format!("{}:4791", address_of(cluster, "web").await?).parse()?;
     let probe = client::get(sidecar, "/probe/app/readiness").await?;
     ensure!(probe.status == 200, "the probe says: {}", probe.body);
@@ -314,7 +323,7 @@ async fn strictly(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result
 }
 
 /// A sidecar that is killed comes back with its certificate and its configuration, though nobody is there to give it any.
-async fn without_controllers(
+async fn check_restart_without_controllers(
     cluster: &Kubernetes,
     controllers: &mut Cluster,
 ) -> anyhow::Result<()> {
@@ -323,26 +332,29 @@ async fn without_controllers(
     }
     let restarts = async || {
         let path = "jsonpath={.status.initContainerStatuses[0].restartCount}";
-        anyhow::Ok(told(cluster, "web", path).await?.parse::<u32>()?)
+        anyhow::Ok(pod_field(cluster, "web", path).await?.parse::<u32>()?)
     };
     let before = restarts().await?;
     let id = "jsonpath={.status.initContainerStatuses[0].containerID}";
-    let id = told(cluster, "web", id).await?;
+    let id = pod_field(cluster, "web", id).await?;
     let id = id.trim_start_matches("containerd://");
     let kill = ["-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", id];
     let killed = cluster.on_node(Path::new("ctr"), &kill).await?;
-    ensure!(killed.code == Some(0), "{}", killed.err);
-    wait::patiently("the sidecar runs again", LIMIT, async || {
+    ensure!(killed.code == Some(0), "{}", killed.stderr);
+    wait::until_slow("the sidecar runs again", TIMEOUT, async || {
         let now = restarts().await?;
         ensure!(now > before, "{now} restarts, {before} before");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    ready(cluster, "web").await?;
+    wait_until_ready(cluster, "web").await?;
     let url = "web.shop.svc.cluster.local/cgi-bin/who";
-    wait::patiently("it serves again", LIMIT, async || {
-        let said = call(cluster, "desk", url).await?;
-        ensure!(said.contains(&identity_of("desk")), "it says {said:?}");
+    wait::until_slow("it serves again", TIMEOUT, async || {
+        let response = fetch(cluster, "desk", url).await?;
+        ensure!(
+            response.contains(&identity_of("desk")),
+            "it says {response:?}"
+        );
         Ok::<_, anyhow::Error>(())
     })
     .await

@@ -7,7 +7,7 @@ use maille_tests::kubernetes::Kubernetes;
 use maille_tests::wait;
 
 /// From a pod's readiness until its service leads there.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const WEB: &str = r#"
 apiVersion: apps/v1
@@ -34,8 +34,8 @@ spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 "#;
 
 #[test]
-fn pods_run_and_are_reached_by_the_name_of_their_service() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| serve(cluster).await)
+fn pods_run_and_are_reachable_by_service_name() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| serve(cluster).await)
 }
 
 async fn serve(cluster: &Kubernetes) -> anyhow::Result<()> {
@@ -52,10 +52,13 @@ async fn serve(cluster: &Kubernetes) -> anyhow::Result<()> {
         "http://web.default.svc.cluster.local/",
     ];
     // The node's rules follow the pods' readiness.
-    let said = wait::patiently("the service answers", LIMIT, async || {
+    let response = wait::until_slow("the service answers", TIMEOUT, async || {
         cluster.kubectl(&call).await
     });
-    let said = said.await?;
-    ensure!(said.starts_with("web-"), "the service answers {said:?}");
+    let response = response.await?;
+    ensure!(
+        response.starts_with("web-"),
+        "the service answers {response:?}"
+    );
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
-use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS, Pod, Pods};
+use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS, PodWatcher, WatchedPod};
 use maille_tests::{client, wait};
 use serde_json::Value;
 
@@ -19,74 +19,75 @@ const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=
 /// The controllers'.
 const METRICS_PORT: u16 = 4704;
 /// All of them are made at once, on a machine that does other things, too.
-const LIMIT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What takes a pod's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sidecar {
+enum SidecarMode {
     /// An init container that goes on running.
     Native,
     /// A container beside the application's.
     Classic,
-    Nothing,
+    Unmeshed,
 }
 
 /// What a pod is there for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Work {
-    Serves,
+enum Role {
+    Server,
     /// Only calls others.
-    Calls,
-    Ends,
+    Client,
+    Job,
 }
 
-use Sidecar::{Classic, Native, Nothing};
-use Work::{Calls, Ends, Serves};
+use Role::{Client, Job, Server};
+use SidecarMode::{Classic, Native, Unmeshed};
 
 /// What is to become of `workloads.yaml` and `classic.yaml`: the label `app` of the pods, how many there are, and how they are.
-const WORKLOADS: [(&str, usize, Sidecar, Work); 13] = [
-    ("desk", 1, Native, Calls),
-    ("deployment", 2, Native, Serves),
-    ("stateful-set", 2, Native, Serves),
-    ("daemon-set", 1, Native, Serves),
-    ("job", 1, Native, Ends),
-    ("cron-job", 1, Native, Ends),
-    ("replica-set", 1, Native, Serves),
-    ("pod", 1, Native, Serves),
-    ("asked-classic", 1, Classic, Serves),
-    ("classic", 1, Classic, Serves),
-    ("classic-job", 1, Classic, Ends),
-    ("host-network", 1, Nothing, Serves),
-    ("outsider", 1, Nothing, Serves),
+const WORKLOADS: [(&str, usize, SidecarMode, Role); 13] = [
+    ("desk", 1, Native, Client),
+    ("deployment", 2, Native, Server),
+    ("stateful-set", 2, Native, Server),
+    ("daemon-set", 1, Native, Server),
+    ("job", 1, Native, Job),
+    ("cron-job", 1, Native, Job),
+    ("replica-set", 1, Native, Server),
+    ("pod", 1, Native, Server),
+    ("asked-classic", 1, Classic, Server),
+    ("classic", 1, Classic, Server),
+    ("classic-job", 1, Classic, Job),
+    ("host-network", 1, Unmeshed, Server),
+    ("outsider", 1, Unmeshed, Server),
 ];
 
-fn sidecar(pod: &Value) -> Sidecar {
+fn sidecar(pod: &Value) -> SidecarMode {
     let has = |list: &str| {
-        let mut all = pod["spec"][list].as_array().into_iter().flatten();
-        all.any(|one| one["name"] == "maille-proxy")
+        let mut items = pod["spec"][list].as_array().into_iter().flatten();
+        items.any(|item| item["name"] == "maille-proxy")
     };
     match (has("initContainers"), has("containers")) {
         (true, _) => Native,
         (_, true) => Classic,
-        _ => Nothing,
+        _ => Unmeshed,
     }
 }
 
 /// Each has the sidecar that it should have, and is ready or has done its work.
-fn check(pods: &Pods) -> anyhow::Result<()> {
-    for (app, count, expected, work) in WORKLOADS {
-        let all: Vec<_> = pods.of(app).map(|one| &one.object).collect();
-        ensure!(all.len() == count, "{app} has {} pods", all.len());
-        for pod in all {
+fn check(pods: &PodWatcher) -> anyhow::Result<()> {
+    for (app, count, expected, role) in WORKLOADS {
+        let items: Vec<_> = pods.with_app(app).map(|item| &item.object).collect();
+        ensure!(items.len() == count, "{app} has {} pods", items.len());
+        for pod in items {
             let (sidecar, status) = (sidecar(pod), &pod["status"]);
             ensure!(sidecar == expected, "{app} has {sidecar:?}: {pod}");
             let mut conditions = status["conditions"].as_array().into_iter().flatten();
-            let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
-            let is_well = match work {
-                Serves | Calls => is_ready,
-                Ends => status["phase"] == "Succeeded",
+            let is_ready =
+                conditions.any(|item| item["type"] == "Ready" && item["status"] == "True");
+            let is_healthy = match role {
+                Server | Client => is_ready,
+                Job => status["phase"] == "Succeeded",
             };
-            ensure!(is_well, "{app}: {status}");
+            ensure!(is_healthy, "{app}: {status}");
         }
     }
     Ok(())
@@ -109,7 +110,7 @@ fn manifests(name: &str) -> String {
     format!("{directory}/{name}.yaml")
 }
 
-async fn make(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn create_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     let create = ["-n", NAMESPACE, "create", "-f", &manifests("workloads")];
     cluster.kubectl(&create).await?;
     // Its time was long ago, so it is made up for at once.
@@ -117,11 +118,11 @@ async fn make(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut patch = vec!["-n", NAMESPACE, "patch", "cronjob", "cron-job"];
     patch.extend(["--subresource=status", "--type=merge", past]);
     cluster.kubectl(&patch).await?;
-    make_classic(cluster).await
+    create_classic_workloads(cluster).await
 }
 
 /// As on a cluster that has no native sidecars.
-async fn make_classic(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn create_classic_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     let key = r"jsonpath={.data.controller\.yaml}";
     let read = ["-n", SYSTEM, "get", "configmap", "maille-config", "-o", key];
     let config = cluster.kubectl(&read).await?;
@@ -140,18 +141,18 @@ async fn make_classic(cluster: &Kubernetes) -> anyhow::Result<()> {
         &manifests("classic"),
         &injected.to_string_lossy(),
     ];
-    let done = cluster.on_node(Path::new("/bin/sh"), &arguments).await?;
-    let is_told = done.err.contains("will not terminate by itself");
-    ensure!(done.code == Some(0) && is_told, "{}", done.err);
+    let output = cluster.on_node(Path::new("/bin/sh"), &arguments).await?;
+    let has_warning = output.stderr.contains("will not terminate by itself");
+    ensure!(output.code == Some(0) && has_warning, "{}", output.stderr);
     let create = ["-n", NAMESPACE, "create", "-f", &injected.to_string_lossy()];
     cluster.kubectl(&create).await.map(drop)
 }
 
 /// What a container of a workload is answered.
-async fn call(cluster: &Kubernetes, caller: &str, url: &str) -> anyhow::Result<String> {
-    let mut all = vec!["-n", NAMESPACE, "exec", caller, "-c", "idle", "--"];
-    all.extend(["timeout", "10", "wget", "-qO-", url]);
-    cluster.kubectl(&all).await
+async fn fetch(cluster: &Kubernetes, caller: &str, url: &str) -> anyhow::Result<String> {
+    let mut args = vec!["-n", NAMESPACE, "exec", caller, "-c", "idle", "--"];
+    args.extend(["timeout", "10", "wget", "-qO-", url]);
+    cluster.kubectl(&args).await
 }
 
 fn url(address: &str, port: u64) -> String {
@@ -162,18 +163,18 @@ fn url(address: &str, port: u64) -> String {
 }
 
 /// Where a pod serves: each of its addresses.
-fn places(pod: &Value) -> anyhow::Result<Vec<String>> {
+fn pod_urls(pod: &Value) -> anyhow::Result<Vec<String>> {
     let mut containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-    let served = containers.find(|one| one["name"] == "app");
-    let port = served.and_then(|one| one["ports"][0]["containerPort"].as_u64());
+    let served = containers.find(|item| item["name"] == "app");
+    let port = served.and_then(|item| item["ports"][0]["containerPort"].as_u64());
     let port = port.context("it has a port")?;
     let addresses = pod["status"]["podIPs"].as_array().into_iter().flatten();
-    let addresses = addresses.filter_map(|one| one["ip"].as_str());
+    let addresses = addresses.filter_map(|item| item["ip"].as_str());
     Ok(addresses.map(|address| url(address, port)).collect())
 }
 
 /// Whoever has a sidecar sees who calls; whoever has none is called as ever.
-async fn serve(cluster: &Kubernetes, pods: &Pods) -> anyhow::Result<()> {
+async fn check_requests(cluster: &Kubernetes, pods: &PodWatcher) -> anyhow::Result<()> {
     let addresses = "jsonpath={.spec.clusterIPs[*]}";
     let read = [
         "-n",
@@ -191,19 +192,19 @@ async fn serve(cluster: &Kubernetes, pods: &Pods) -> anyhow::Result<()> {
         let port = if name == "deployment" { 80 } else { 8080 };
         calls.push((url(&format!("{name}.{DOMAIN}"), port), true));
     }
-    for (app, _, sidecar, work) in WORKLOADS {
-        for Pod { object, .. } in pods.of(app).filter(|_| work == Serves) {
-            let places = places(object).with_context(|| app.to_owned())?;
+    for (app, _, sidecar, role) in WORKLOADS {
+        for WatchedPod { object, .. } in pods.with_app(app).filter(|_| role == Server) {
+            let urls = pod_urls(object).with_context(|| app.to_owned())?;
             let families = if app == "host-network" { 1 } else { 2 };
-            ensure!(places.len() == families, "{app} is at {places:?}");
-            calls.extend(places.into_iter().map(|url| (url, sidecar != Nothing)));
+            ensure!(urls.len() == families, "{app} is at {urls:?}");
+            calls.extend(urls.into_iter().map(|url| (url, sidecar != Unmeshed)));
         }
     }
     for (url, is_meshed) in calls {
-        wait::patiently(&format!("{url} answers"), LIMIT, async || {
-            let said = call(cluster, "deployment/desk", &url).await?;
-            let is_known = said.contains("/ns/kinds/sa/desk");
-            ensure!(is_known == is_meshed, "it says {said:?}");
+        wait::until_slow(&format!("{url} answers"), TIMEOUT, async || {
+            let response = fetch(cluster, "deployment/desk", &url).await?;
+            let has_identity = response.contains("/ns/kinds/sa/desk");
+            ensure!(has_identity == is_meshed, "it says {response:?}");
             Ok::<_, anyhow::Error>(())
         })
         .await?;
@@ -212,40 +213,40 @@ async fn serve(cluster: &Kubernetes, pods: &Pods) -> anyhow::Result<()> {
 }
 
 /// Whoever is not in the mesh is refused, but where the settings let it in.
-async fn refuse(cluster: &Kubernetes) -> anyhow::Result<()> {
-    let said = call(
+async fn check_plaintext(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let response = fetch(
         cluster,
         "outsider",
         &url(&format!("deployment.{DOMAIN}"), 80),
     )
     .await;
-    ensure!(said.is_err(), "plain text is answered: {said:?}");
+    ensure!(response.is_err(), "plain text is answered: {response:?}");
     let at_node = format!("{NODE_ADDRESS}:8088").parse()?;
-    let answer = client::get(at_node, "/").await?;
-    ensure!(answer.status == 200, "at the node's port: {answer:?}");
+    let response = client::get(at_node, "/").await?;
+    ensure!(response.status == 200, "at the node's port: {response:?}");
     Ok(())
 }
 
 /// Whoever owns pods is told what became of them, and so are those who watch the controllers.
-async fn tell(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_events_and_metrics(cluster: &Kubernetes) -> anyhow::Result<()> {
     for (reason, owner) in [
         ("Injected", "stateful-set"),
         ("InjectionSkipped", "host-network"),
     ] {
         let reason = format!("--field-selector=reason={reason}");
         let owners = "jsonpath={.items[*].involvedObject.name}";
-        let asked = ["-n", NAMESPACE, "get", "events", &reason, "-o", owners];
-        wait::patiently(&format!("{owner} is told"), LIMIT, async || {
-            let told = cluster.kubectl(&asked).await?;
-            ensure!(told.contains(owner), "{reason}: {told}");
+        let args = ["-n", NAMESPACE, "get", "events", &reason, "-o", owners];
+        wait::until_slow(&format!("{owner} is told"), TIMEOUT, async || {
+            let events = cluster.kubectl(&args).await?;
+            ensure!(events.contains(owner), "{reason}: {events}");
             Ok::<_, anyhow::Error>(())
         })
         .await?;
     }
     let address = "jsonpath={.status.podIP}";
     let controller = "maille-controller-0";
-    let asked = ["-n", SYSTEM, "get", "pod", controller, "-o", address];
-    let metrics = SocketAddr::new(cluster.kubectl(&asked).await?.parse()?, METRICS_PORT);
+    let args = ["-n", SYSTEM, "get", "pod", controller, "-o", address];
+    let metrics = SocketAddr::new(cluster.kubectl(&args).await?.parse()?, METRICS_PORT);
     let metrics = client::get(metrics, "/metrics").await?.body;
     let skipped = "injections_total{outcome=\"skipped\"";
     ensure!(metrics.contains(skipped), "it is not counted");
@@ -253,22 +254,22 @@ async fn tell(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 #[test]
-fn workloads_of_every_kind_work_in_a_strict_mesh_and_end_by_themselves() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+fn every_workload_kind_works_in_a_strict_mesh_and_exits_gracefully() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
         install(cluster).await?;
-        let mut pods = cluster.pods(NAMESPACE).await?;
-        make(cluster).await?;
-        let begun = pods.until("every workload works", LIMIT, check).await;
-        if begun.is_err() {
-            let all = ["-n", NAMESPACE, "describe", "pods,replicasets,jobs"];
-            eprintln!("{}", cluster.kubectl(&all).await.unwrap_or_default());
+        let mut pods = cluster.watch_pods(NAMESPACE).await?;
+        create_workloads(cluster).await?;
+        let result = pods.until("every workload works", TIMEOUT, check).await;
+        if result.is_err() {
+            let items = ["-n", NAMESPACE, "describe", "pods,replicasets,jobs"];
+            eprintln!("{}", cluster.kubectl(&items).await.unwrap_or_default());
         }
-        begun?;
-        tell(cluster).await?;
-        serve(cluster, &pods).await?;
-        refuse(cluster).await?;
+        result?;
+        check_events_and_metrics(cluster).await?;
+        check_requests(cluster, &pods).await?;
+        check_plaintext(cluster).await?;
         let delete = ["delete", "namespace", NAMESPACE, "--wait=false"];
         cluster.kubectl(&delete).await?;
-        pods.end(LIMIT).await
+        pods.await_clean_exit(TIMEOUT).await
     })
 }

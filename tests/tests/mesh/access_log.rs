@@ -12,23 +12,23 @@ use hyper::body::Bytes;
 use maille_tests::client::{send, send_h2};
 use maille_tests::mesh::{Mesh, NAMESPACE, object, object_in};
 use maille_tests::process::Process;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{opaque, ports, wait};
 use serde_json::{Map, Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// From registration to the first answer lie a health check and two pushes.
-const REACHABLE: Duration = Duration::from_secs(20);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// An Envoy writes once a second.
-const WRITTEN: Duration = Duration::from_secs(15);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 /// A client that would like to end its own field.
-const FORGER: &str = r#"x","status":200,"y":"\ " 200 -"#;
+const FORGED_USER_AGENT: &str = r#"x","status":200,"y":"\ " 200 -"#;
 /// What is different each time; whether it is there is not.
-const VARYING: [&str; 4] = ["time", "client", "duration_ms", "first_byte_ms"];
+const VOLATILE_FIELDS: [&str; 4] = ["time", "client", "duration_ms", "first_byte_ms"];
 /// What the test asks for, of programs that speak HTTP/1 and gRPC.
-const OF_WEB: [&str; 4] = ["/fine?a=b", "/secret", "/forged%0a%22?a=\\n", "/missing"];
-const OF_CALLS: [&str; 2] = ["/shop.Cart/Add", "/shop.Cart/Secret"];
+const HTTP_PATHS: [&str; 4] = ["/fine?a=b", "/secret", "/forged%0a%22?a=\\n", "/missing"];
+const GRPC_PATHS: [&str; 2] = ["/shop.Cart/Add", "/shop.Cart/Secret"];
 /// And an opaque connection.
 const OPAQUE: &str = "opaque";
 
@@ -39,7 +39,7 @@ type Lines = BTreeMap<&'static str, String>;
 async fn envoy_and_the_native_sidecar_log_the_same_json() -> anyhow::Result<()> {
     let lines = compare("json", |line| {
         let mut line: Map<String, Value> = serde_json::from_str(line)?;
-        for name in VARYING {
+        for name in VOLATILE_FIELDS {
             let value = line.get_mut(name);
             value.into_iter().for_each(|value| *value = json!("there"));
         }
@@ -51,21 +51,21 @@ async fn envoy_and_the_native_sidecar_log_the_same_json() -> anyhow::Result<()> 
     })
     .await?;
     let forged = &lines["/forged%0a%22?a=\\n"];
-    ensure!(forged["user_agent"] == FORGER, "{forged:?}");
+    ensure!(forged["user_agent"] == FORGED_USER_AGENT, "{forged:?}");
     let denied = &lines["/secret"];
-    let why = [&denied["reason"], &denied["policy"]];
-    ensure!(why == ["denied", "shop/guard"], "{denied:?}");
+    let cause = [&denied["reason"], &denied["policy"]];
+    ensure!(cause == ["denied", "shop/guard"], "{denied:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn envoy_and_the_native_sidecar_log_the_same_in_apache_format() -> anyhow::Result<()> {
-    let untimed = |line: &str| {
+    let strip_time = |line: &str| {
         let (start, rest) = line.split_once('[').context("a time")?;
         let (_, rest) = rest.split_once(']').context("a time's end")?;
         Ok(format!("{start}{rest}"))
     };
-    let lines = compare("apache", untimed).await?;
+    let lines = compare("apache", strip_time).await?;
     let caller = "127.0.0.1 - spiffe://mesh.test/ns/shop/sa/caller";
     let expected = format!("{caller}  \"CONNECT shop/raw:80 TCP\" - 12 \"-\" \"-\"");
     ensure!(lines[OPAQUE] == expected, "{lines:#?}");
@@ -74,15 +74,15 @@ async fn envoy_and_the_native_sidecar_log_the_same_in_apache_format() -> anyhow:
 
 /// Has both kinds of sidecar write, and answers what `stable` makes of each line, which must be the same.
 async fn compare<T: PartialEq + Debug>(
-    form: &str,
-    stable: impl Fn(&str) -> anyhow::Result<T>,
+    log_format: &str,
+    normalize: impl Fn(&str) -> anyhow::Result<T>,
 ) -> anyhow::Result<BTreeMap<&'static str, T>> {
     let read = |lines: Lines| -> anyhow::Result<BTreeMap<_, _>> {
-        let read = |(what, line): (_, String)| Ok((what, stable(&line).context(line)?));
+        let read = |(key, line): (_, String)| Ok((key, normalize(&line).context(line)?));
         lines.into_iter().map(read).collect()
     };
-    let native = read(written(Kind::Native, form).await?)?;
-    let envoy = read(written(Kind::Envoy, form).await?)?;
+    let native = read(collect_lines(SidecarKind::Native, log_format).await?)?;
+    let envoy = read(collect_lines(SidecarKind::Envoy, log_format).await?)?;
     ensure!(native == envoy, "{native:#?} is not {envoy:#?}");
     Ok(native)
 }
@@ -90,75 +90,79 @@ async fn compare<T: PartialEq + Debug>(
 /// Gives back what it hears, once that has ended.
 async fn echo() -> anyhow::Result<SocketAddr> {
     let listening = opaque::serve(|mut stream| async move {
-        let mut heard = Vec::new();
-        stream.read_to_end(&mut heard).await?;
-        stream.write_all(&heard).await
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).await?;
+        stream.write_all(&received).await
     });
     Ok(listening.await?)
 }
 
-async fn say(listen: SocketAddr, text: &[u8]) -> anyhow::Result<()> {
+async fn echo_round_trip(listen: SocketAddr, text: &[u8]) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(listen).await?;
     stream.write_all(text).await?;
     stream.shutdown().await?;
-    let mut heard = Vec::new();
-    stream.read_to_end(&mut heard).await?;
-    ensure!(heard == text, "{}", heard.escape_ascii());
+    let mut received = Vec::new();
+    stream.read_to_end(&mut received).await?;
+    ensure!(received == text, "{}", received.escape_ascii());
     Ok(())
 }
 
 /// Sends everything to servers of a kind; what their sidecars write of it.
-async fn written(kind: Kind, form: &str) -> anyhow::Result<Lines> {
-    let mut mesh = Mesh::of([Kind::Native, kind], "http", &[]).await?;
-    let settings = json!({"accessLog": {"overrides": [{"namespace": NAMESPACE, "format": form}]}});
-    let refusal = json!({
+async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Lines> {
+    let mut mesh = Mesh::start_with_kinds([SidecarKind::Native, kind], "http", &[]).await?;
+    let settings =
+        json!({"accessLog": {"overrides": [{"namespace": NAMESPACE, "format": log_format}]}});
+    let deny = json!({
         "selector": {"matchLabels": {"kind": "http"}}, "action": "Deny",
         "rules": [{"to": [{"paths": ["/secret", "/shop.Cart/Secret"]}]}],
     });
     let documents = [
         object_in("maille-system", "MeshSettings", "default", &settings),
-        object("AuthorizationPolicy", "guard", &refusal),
+        object("AuthorizationPolicy", "guard", &deny),
     ];
     mesh.apply(&documents.join("\n---\n")).await?;
     for (name, protocol) in [("web", "http"), ("calls", "grpc")] {
-        let plan = Plan::server(NAMESPACE, name, protocol, ports::free());
-        mesh.server(plan.label("kind", "http")).await?;
+        let plan = SidecarSpec::server(NAMESPACE, name, protocol, ports::free());
+        mesh.add_server(plan.label("kind", "http")).await?;
     }
-    let raw = Plan::server(NAMESPACE, "raw", "tcp", echo().await?).of(kind);
+    let raw = SidecarSpec::server(NAMESPACE, "raw", "tcp", echo().await?).with_kind(kind);
     let raw = Sidecar::start(&mesh.cluster, raw).await?;
-    let web = mesh.services("http", &[("web", "web")]).await?[0];
-    let calls = mesh.services("grpc", &[("calls", "calls")]).await?[0];
-    let opaque = mesh.services("tcp", &[("raw", "raw")]).await?[0];
+    let web = mesh.add_services("http", &[("web", "web")]).await?[0];
+    let calls = mesh.add_services("grpc", &[("calls", "calls")]).await?[0];
+    let opaque = mesh.add_services("tcp", &[("raw", "raw")]).await?[0];
 
-    wait::until("all are reached", REACHABLE, async || {
-        let answer = send(web, get("/probe")?).await?;
-        ensure!(answer.status == 200, "{answer:?}");
-        let answer = send_h2(calls, call("/probe")?).await?;
-        ensure!(answer.headers.contains_key("grpc-status"), "{answer:?}");
-        say(opaque, b"probe").await
+    wait::until("all are reached", REACHABLE_TIMEOUT, async || {
+        let response = send(web, get("/probe")?).await?;
+        ensure!(response.status == 200, "{response:?}");
+        let response = send_h2(calls, grpc_request("/probe")?).await?;
+        ensure!(response.headers.contains_key("grpc-status"), "{response:?}");
+        echo_round_trip(opaque, b"probe").await
     })
     .await?;
     let mut sizes = BTreeMap::new();
-    for path in OF_WEB {
+    for path in HTTP_PATHS {
         sizes.insert(path, send(web, get(path)?).await?.body.len());
     }
-    for path in OF_CALLS {
-        sizes.insert(path, send_h2(calls, call(path)?).await?.body.len());
+    for path in GRPC_PATHS {
+        sizes.insert(path, send_h2(calls, grpc_request(path)?).await?.body.len());
     }
-    say(opaque, b"twelve bytes").await?;
+    echo_round_trip(opaque, b"twelve bytes").await?;
 
     let servers = mesh.servers.values().map(|server| &server.sidecar);
     let sidecars: Vec<_> = servers.chain([&raw]).collect();
-    let mut lines = wait::until("all is written down", WRITTEN, async || {
-        let lines: Lines = sidecars.iter().flat_map(|one| lines_of(one)).collect();
+    let mut lines = wait::until("all is written down", FLUSH_TIMEOUT, async || {
+        let lines: Lines = sidecars
+            .iter()
+            .flat_map(|sidecar| lines_of(sidecar))
+            .collect();
         ensure!(lines.len() == 7, "{lines:#?}");
         Ok::<_, anyhow::Error>(lines)
     })
     .await?;
     // An answer tells what the application has seen, which differs; that all of it was counted must not.
     for (path, size) in sizes {
-        let all = lines.get_mut(path).context(path)?;
-        *all = all
+        let line = lines.get_mut(path).context(path)?;
+        *line = line
             .replace(&format!("\"bytes_out\":{size}"), "\"bytes_out\":\"all\"")
             .replace(&format!(" {size} \""), " all \"");
     }
@@ -168,7 +172,7 @@ async fn written(kind: Kind, form: &str) -> anyhow::Result<Lines> {
 fn get(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
     let request = Request::get(path)
         .header("host", "web.test")
-        .header("user-agent", FORGER)
+        .header("user-agent", FORGED_USER_AGENT)
         .header("x-request-id", "7")
         .header(
             "traceparent",
@@ -181,7 +185,7 @@ fn get(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
     Ok(request.body(Full::default())?)
 }
 
-fn call(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
+fn grpc_request(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
     let request = Request::post(format!("http://calls.test{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -193,16 +197,16 @@ fn call(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
 fn lines_of(sidecar: &Sidecar) -> Vec<(&'static str, String)> {
     let process = sidecar.envoy.as_ref().or(sidecar.process.as_ref());
     let log = process.map(Process::log).unwrap_or_default();
-    let about = |line: &str| {
-        let mut paths = OF_WEB.into_iter().chain(OF_CALLS);
+    let key_of = |line: &str| {
+        let mut paths = HTTP_PATHS.into_iter().chain(GRPC_PATHS);
         let path = paths.find(|path| line.contains(&path.replace('\\', "\\\\")));
-        let is_whole = line.contains("\"bytes_in\":12") || line.contains(" 12 ");
-        path.or_else(|| (line.contains("shop/raw:80") && is_whole).then_some(OPAQUE))
+        let is_complete = line.contains("\"bytes_in\":12") || line.contains(" 12 ");
+        path.or_else(|| (line.contains("shop/raw:80") && is_complete).then_some(OPAQUE))
     };
     // The last one may be half written.
     let (log, _) = log.rsplit_once('\n').unwrap_or_default();
     let lines = log.lines().filter(|line| line.contains("/sa/caller"));
     lines
-        .filter_map(|line| Some((about(line)?, line.to_owned())))
+        .filter_map(|line| Some((key_of(line)?, line.to_owned())))
         .collect()
 }

@@ -9,20 +9,24 @@ use maille_tests::client;
 use maille_tests::cluster::Cluster;
 use maille_tests::identity;
 use maille_tests::mesh::service;
-use maille_tests::process::{Finished, run};
+use maille_tests::process::{ProcessOutput, run};
 use maille_tests::wait;
-use maille_tests::xds_stream::{self, Stream};
+use maille_tests::xds_stream::{self, XdsStream};
 use xds_api::maille::v1::CertifyRequest;
 use xds_api::type_url::TypeUrl;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes a certificate with these arguments; answers its directory.
-async fn grant(cluster: &Cluster, name: &str, arguments: &[&str]) -> anyhow::Result<PathBuf> {
+async fn issue_certificate(
+    cluster: &Cluster,
+    name: &str,
+    arguments: &[&str],
+) -> anyhow::Result<PathBuf> {
     let directory = cluster.path().join(name);
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let endpoint = cluster.controllers[0].address("admin").to_string();
-    let mut all = vec![
+    let mut args = vec![
         "admin-certificate".to_owned(),
         "--secrets".into(),
         text(&cluster.path().join("secrets")),
@@ -33,46 +37,46 @@ async fn grant(cluster: &Cluster, name: &str, arguments: &[&str]) -> anyhow::Res
         "--endpoint".into(),
         endpoint,
     ];
-    all.extend(arguments.iter().map(|&one| one.to_owned()));
-    let done = run(&Binaries::get().controller(), &all, LIMIT).await?;
-    ensure!(done.code == Some(0), "{done:?}");
+    args.extend(arguments.iter().map(|&arg| arg.to_owned()));
+    let output = run(&Binaries::get().controller(), &args, TIMEOUT).await?;
+    ensure!(output.code == Some(0), "{output:?}");
     Ok(directory)
 }
 
-async fn by(directory: &Path, arguments: &[&str]) -> anyhow::Result<Finished> {
+async fn run_as(directory: &Path, arguments: &[&str]) -> anyhow::Result<ProcessOutput> {
     let directory = directory.to_string_lossy();
-    let all: Vec<&str> = ["--admin", &directory]
+    let args: Vec<&str> = ["--admin", &directory]
         .into_iter()
         .chain(arguments.iter().copied())
         .collect();
-    run(&Binaries::get().cli(), &all, LIMIT).await
+    run(&Binaries::get().cli(), &args, TIMEOUT).await
 }
 
-fn refused(done: &Finished, words: &str) -> anyhow::Result<()> {
+fn expect_error(output: &ProcessOutput, expected: &str) -> anyhow::Result<()> {
     ensure!(
-        done.code != Some(0) && done.err.contains(words),
-        "{words}: {done:?}"
+        output.code != Some(0) && output.stderr.contains(expected),
+        "{expected}: {output:?}"
     );
     Ok(())
 }
 
 /// A host's token grants one identity, and its request names another.
-async fn certify_in_anothers_name(cluster: &Cluster) -> anyhow::Result<()> {
-    let csr = identity::request_naming("spiffe://mesh.test/ns/shop/sa/app", "app.shop")?;
+async fn request_other_identity(cluster: &Cluster) -> anyhow::Result<()> {
+    let csr = identity::csr_with_sans("spiffe://mesh.test/ns/shop/sa/app", "app.shop")?;
     let request = CertifyRequest {
         csr: csr.into(),
         join_token: cluster.token("shop", "thief").await?,
         workload: "shop/thief".to_owned(),
         ..CertifyRequest::default()
     };
-    let answer = identity::certify(cluster.controllers[0].address("xds"), request).await?;
-    let status = answer.err().context("it got a certificate")?;
+    let response = identity::certify(cluster.controllers[0].address("xds"), request).await?;
+    let status = response.err().context("it got a certificate")?;
     ensure!(status.code() == tonic::Code::PermissionDenied, "{status:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn who_has_a_kubernetes_cluster_too_is_told_which_mesh_is_asked() -> anyhow::Result<()> {
+async fn the_cli_names_its_mesh_if_a_kubeconfig_exists_too() -> anyhow::Result<()> {
     let home = tempfile::tempdir()?;
     for directory in [".config/maille", ".kube"] {
         std::fs::create_dir_all(home.path().join(directory))?;
@@ -82,46 +86,48 @@ async fn who_has_a_kubernetes_cluster_too_is_told_which_mesh_is_asked() -> anyho
     let cli = Binaries::get().cli();
     let cli = cli.to_string_lossy();
     let unset = ["-uKUBECONFIG", "-uMAILLE_ADMIN", "-uMAILLE_SOCKET"];
-    let all: Vec<&str> = unset.into_iter().chain([&*set, &*cli, "status"]).collect();
-    let done = run(Path::new("env"), &all, LIMIT).await?;
-    refused(&done, "using the mesh configured in")?;
-    refused(&done, "--context prod")
+    let args: Vec<&str> = unset.into_iter().chain([&*set, &*cli, "status"]).collect();
+    let output = run(Path::new("env"), &args, TIMEOUT).await?;
+    expect_error(&output, "using the mesh configured in")?;
+    expect_error(&output, "--context prod")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded()
--> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+async fn a_certificate_is_limited_to_its_role_and_denials_are_audited() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
     let file = cluster.path().join("service.yaml");
     std::fs::write(&file, format!("{:#}", service("app", "app", "http")))?;
     let file = file.to_str().context("a path of the test's")?;
-    let viewer = grant(&cluster, "vera", &["--role", "viewer"]).await?;
+    let viewer = issue_certificate(&cluster, "vera", &["--role", "viewer"]).await?;
     let shop = ["--role", "editor", "--namespace", "shop"];
-    let editor = grant(&cluster, "ed", &shop).await?;
+    let editor = issue_certificate(&cluster, "ed", &shop).await?;
     let elsewhere = ["--role", "editor", "--namespace", "other"];
-    let other = grant(&cluster, "otto", &elsewhere).await?;
+    let other = issue_certificate(&cluster, "otto", &elsewhere).await?;
 
-    refused(
-        &by(&viewer, &["apply", "-f", file]).await?,
+    expect_error(
+        &run_as(&viewer, &["apply", "-f", file]).await?,
         "has the role viewer; this operation requires editor",
     )?;
-    refused(
-        &by(&other, &["apply", "-f", file]).await?,
+    expect_error(
+        &run_as(&other, &["apply", "-f", file]).await?,
         "has access to other, not to namespace shop",
     )?;
-    let applied = by(&editor, &["apply", "-f", file]).await?;
+    let applied = run_as(&editor, &["apply", "-f", file]).await?;
     ensure!(applied.code == Some(0), "{applied:?}");
-    let seen = by(&viewer, &["get", "services", "-A"]).await?;
-    ensure!(seen.out.contains("app"), "{seen:?}");
-    refused(
-        &by(&editor, &["get", "services", "-A"]).await?,
+    let listed = run_as(&viewer, &["get", "services", "-A"]).await?;
+    ensure!(listed.stdout.contains("app"), "{listed:?}");
+    expect_error(
+        &run_as(&editor, &["get", "services", "-A"]).await?,
         "not to all namespaces",
     )?;
     let token = ["token", "create", "--controller"];
-    refused(&by(&editor, &token).await?, "this operation requires admin")?;
+    expect_error(
+        &run_as(&editor, &token).await?,
+        "this operation requires admin",
+    )?;
     let backup = cluster.path().join("backup").to_string_lossy().into_owned();
-    refused(
-        &by(&viewer, &["snapshot", "save", &backup]).await?,
+    expect_error(
+        &run_as(&viewer, &["snapshot", "save", &backup]).await?,
         "this operation requires admin",
     )?;
 
@@ -129,8 +135,8 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
     let revoke = ["ca", "revoke", vera, "--reason", "laptop stolen"];
     let revoked = cluster.cli(&revoke).await?;
     ensure!(revoked.code == Some(0), "{revoked:?}");
-    refused(
-        &by(&viewer, &["get", "services", "-A"]).await?,
+    expect_error(
+        &run_as(&viewer, &["get", "services", "-A"]).await?,
         "was revoked: laptop stolen",
     )?;
 
@@ -139,17 +145,17 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
         .await?
         .tls(b"h2")?;
     let xds = cluster.controllers[0].address("xds");
-    let mut stream = Stream::open(stranger, xds).await?;
+    let mut stream = XdsStream::open(stranger, xds).await?;
     let mut first = xds_stream::subscribe(TypeUrl::Listener, &["out/app.shop:80"]);
     first.node = Some(xds_stream::node("shop/app", "app"));
     stream.send(&first)?;
-    let status = stream.ended().await;
+    let status = stream.closed().await;
     ensure!(status.code() == tonic::Code::PermissionDenied, "{status:?}");
 
-    certify_in_anothers_name(&cluster).await?;
+    request_other_identity(&cluster).await?;
 
     let process = cluster.controllers[0].process.as_ref().context("it runs")?;
-    for (who, words) in [
+    for (principal, expected) in [
         (vera, "this operation requires editor"),
         (vera, "laptop stolen"),
         ("spiffe://mesh.test/admin/otto", "not to namespace shop"),
@@ -162,14 +168,16 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
             "which is another identity",
         ),
     ] {
-        let on_record = |line: &str| {
-            line.contains("audit: denied a request") && line.contains(who) && line.contains(words)
+        let is_audited = |line: &str| {
+            line.contains("audit: denied a request")
+                && line.contains(principal)
+                && line.contains(expected)
         };
-        wait::until("the refusal is on record", LIMIT, async || {
-            wait::ensure(process.log().lines().any(on_record), process.tail())
+        wait::until("the refusal is on record", TIMEOUT, async || {
+            wait::ensure(process.log().lines().any(is_audited), process.tail())
         })
         .await
-        .context(who)?;
+        .context(principal)?;
     }
     let health = cluster.controllers[0].address("health");
     let metrics = client::get(health, "/metrics").await?.body;

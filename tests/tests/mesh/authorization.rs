@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use anyhow::ensure;
 use maille_tests::cluster::TRUST_DOMAIN;
-use maille_tests::mesh::{Mesh, NAMESPACE, ask, object};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, NAMESPACE, object, send_line};
+use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
 for_each_kind!(
-    policies_allow_and_deny_by_who_and_what,
-    the_application_sees_who_called_and_a_forged_header_is_stripped,
+    policies_allow_and_deny_by_source_and_operation,
+    xfcc_names_the_client_and_a_forged_header_is_stripped,
 );
 
 /// The rules, what they are for, and what each request is answered with.
@@ -20,7 +20,7 @@ struct Case {
     expected: &'static [(&'static str, u16)],
 }
 
-fn caller() -> String {
+fn client_id() -> String {
     format!("spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/caller")
 }
 
@@ -45,13 +45,13 @@ fn cases() -> Vec<Case> {
         case("no policy", vec![], &[("GET /", 200)]),
         case(
             "allow an identity",
-            vec![allow(from(json!({"identities": [caller()]})))],
+            vec![allow(from(json!({"identities": [client_id()]})))],
             &[("GET /", 200)],
         ),
         case(
             "allow another identity",
             vec![allow(from(
-                json!({"identities": [format!("{}x", caller())]}),
+                json!({"identities": [format!("{}x", client_id())]}),
             ))],
             &[("GET /", 403)],
         ),
@@ -150,7 +150,7 @@ fn cases() -> Vec<Case> {
         case("allow nothing", vec![allow(json!([]))], &[("GET /", 403)]),
         case(
             "deny an identity",
-            vec![deny(from(json!({"identities": [caller()]})))],
+            vec![deny(from(json!({"identities": [client_id()]})))],
             &[("GET /", 403)],
         ),
         case(
@@ -211,20 +211,20 @@ async fn check(mesh: &Mesh, listen: SocketAddr, case: &Case) -> anyhow::Result<(
         .policies
         .iter()
         .enumerate()
-        .map(|(at, spec)| object("AuthorizationPolicy", &format!("rule-{at}"), spec))
+        .map(|(index, spec)| object("AuthorizationPolicy", &format!("rule-{index}"), spec))
         .collect();
     if !documents.is_empty() {
         mesh.apply(&documents.join("\n---\n")).await?;
     }
     for (line, expected) in case.expected {
         let before = mesh.application("one").requests();
-        let answer = ask(listen, line).await?;
+        let response = send_line(listen, line).await?;
         let reached = mesh.application("one").requests() - before;
         ensure!(
-            answer.status == *expected,
+            response.status == *expected,
             "{}: `{line}`: {}, not {expected}",
             case.name,
-            answer.status
+            response.status
         );
         ensure!(
             reached == u64::from(*expected == 200),
@@ -232,20 +232,22 @@ async fn check(mesh: &Mesh, listen: SocketAddr, case: &Case) -> anyhow::Result<(
             case.name
         );
     }
-    for at in 0..case.policies.len() {
-        mesh.delete("AuthorizationPolicy", &format!("rule-{at}"))
+    for index in 0..case.policies.len() {
+        mesh.delete("AuthorizationPolicy", &format!("rule-{index}"))
             .await?;
     }
     Ok(())
 }
 
-async fn policies_allow_and_deny_by_who_and_what(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let listen = mesh.service("guarded", "one").await?;
+async fn policies_allow_and_deny_by_source_and_operation(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let listen = mesh.add_service("guarded", "one").await?;
     for case in cases() {
         check(&mesh, listen, &case).await?;
     }
-    let metrics = mesh.servers["one"].sidecar.statistics().await?;
+    let metrics = mesh.servers["one"].sidecar.stats().await?;
     ensure!(
         metrics.contains("denied") || metrics.contains("deny"),
         "the metrics of the server's sidecar say nothing of denials"
@@ -253,11 +255,11 @@ async fn policies_allow_and_deny_by_who_and_what(kinds: [Kind; 2]) -> anyhow::Re
     Ok(())
 }
 
-async fn the_application_sees_who_called_and_a_forged_header_is_stripped(
-    kinds: [Kind; 2],
+async fn xfcc_names_the_client_and_a_forged_header_is_stripped(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let listen = mesh.service("named", "one").await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let listen = mesh.add_service("named", "one").await?;
     for line in [
         "GET /",
         "GET / x-forwarded-client-cert=URI=spiffe://mesh.test/ns/shop/sa/king",
@@ -265,16 +267,16 @@ async fn the_application_sees_who_called_and_a_forged_header_is_stripped(
         "GET / x_forwarded_client_cert=URI=king X-Forwarded_Client-Cert=URI=king",
         "GET / x.forwarded.client!cert=URI=king",
     ] {
-        let request = ask(listen, line).await?.seen()?;
+        let request = send_line(listen, line).await?.echoed()?;
         ensure!(!request.field("headers").contains("king"), "`{line}`");
-        let seen = request.header("x-forwarded-client-cert");
+        let xfcc = request.header("x-forwarded-client-cert");
         ensure!(
-            seen.contains(&format!("URI={}", caller())),
-            "`{line}`: {seen}"
+            xfcc.contains(&format!("URI={}", client_id())),
+            "`{line}`: {xfcc}"
         );
         ensure!(
-            !seen.contains("king") && !seen.contains("Hash=1;") && !seen.contains("URI=x"),
-            "`{line}`: {seen}"
+            !xfcc.contains("king") && !xfcc.contains("Hash=1;") && !xfcc.contains("URI=x"),
+            "`{line}`: {xfcc}"
         );
     }
     Ok(())

@@ -5,27 +5,27 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use maille_tests::mesh::{Mesh, answers, ask, object, policy, service};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, await_ok, object, policy, send_line, service};
+use maille_tests::sidecar::SidecarKind;
 use maille_tests::{opaque, wait};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::outlier_ejection::{all_three, pool, spread};
-use super::timeouts::deaf;
+use super::outlier_ejection::{count_by_server, start_pool, wait_for_all_servers};
+use super::timeouts::full_listener;
 
 /// Requests that nobody refuses arrive in milliseconds.
-const LET_IN_LIMIT: Duration = Duration::from_secs(10);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 for_each_kind!(
-    each_balancer_spreads_as_its_name_says,
-    limits_refuse_what_is_above_them,
+    each_algorithm_distributes_as_specified,
+    requests_above_the_limit_are_rejected,
 );
 
-async fn each_balancer_spreads_as_its_name_says(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = pool(kinds).await?;
+async fn each_algorithm_distributes_as_specified(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = start_pool(kinds).await?;
     let algorithms = [
         "peakEwma",
         "leastRequest",
@@ -35,7 +35,7 @@ async fn each_balancer_spreads_as_its_name_says(kinds: [Kind; 2]) -> anyhow::Res
     ];
     let names: Vec<String> = algorithms.iter().map(|name| name.to_lowercase()).collect();
     let services: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "pool")).collect();
-    let listeners = mesh.services("http", &services).await?;
+    let listeners = mesh.add_services("http", &services).await?;
     let balancer = |algorithm: &str| match algorithm {
         "ringHash" | "maglev" => json!({"balancer": {"type": algorithm, "hashHeader": "x-user"}}),
         _ => json!({"balancer": {"type": algorithm}}),
@@ -46,30 +46,30 @@ async fn each_balancer_spreads_as_its_name_says(kinds: [Kind; 2]) -> anyhow::Res
         .map(|(name, algorithm)| policy(name, &balancer(algorithm)))
         .collect();
     mesh.apply(&policies.join("\n---\n")).await?;
-    let by_client = mesh.service("by-client", "pool").await?;
+    let by_client = mesh.add_service("by-client", "pool").await?;
     let by_address = json!({"balancer": {"type": "maglev"}});
     mesh.apply(&policy("by-client", &by_address)).await?;
-    let seen = spread(by_client, "GET /", 20).await?;
-    ensure!(seen.len() == 1, "one client's address met {seen:?}");
+    let counts = count_by_server(by_client, "GET /", 20).await?;
+    ensure!(counts.len() == 1, "one client's address met {counts:?}");
     // The same as Kubernetes' services say it.
-    let kept = mesh.service("kept", "pool").await?;
+    let sticky = mesh.add_service("kept", "pool").await?;
     let mut service = service("kept", "pool", "http");
     service["spec"]["sessionAffinity"] = "ClientIP".into();
     mesh.apply(&format!("{service:#}")).await?;
-    let seen = spread(kept, "GET /", 20).await?;
-    ensure!(seen.len() == 1, "one client's address met {seen:?}");
+    let counts = count_by_server(sticky, "GET /", 20).await?;
+    ensure!(counts.len() == 1, "one client's address met {counts:?}");
     for (algorithm, listen) in algorithms.iter().zip(&listeners) {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
         let hashes = matches!(*algorithm, "ringHash" | "maglev");
         if hashes {
-            sticks(*listen).await?;
+            check_consistent_hashing(*listen).await?;
         } else {
-            all_three(*listen).await?;
-            let seen = spread(*listen, "GET / x-reply-delay=10", 90).await?;
-            let least = if *algorithm == "roundRobin" { 29 } else { 5 };
+            wait_for_all_servers(*listen).await?;
+            let counts = count_by_server(*listen, "GET / x-reply-delay=10", 90).await?;
+            let min = if *algorithm == "roundRobin" { 29 } else { 5 };
             ensure!(
-                seen.len() == 3 && seen.values().all(|count| *count >= least),
-                "{algorithm}: {seen:?}"
+                counts.len() == 3 && counts.values().all(|count| *count >= min),
+                "{algorithm}: {counts:?}"
             );
         }
     }
@@ -77,26 +77,26 @@ async fn each_balancer_spreads_as_its_name_says(kinds: [Kind; 2]) -> anyhow::Res
 }
 
 /// One value always meets one server, many values meet all.
-pub(crate) async fn sticks(listen: SocketAddr) -> anyhow::Result<()> {
+pub(crate) async fn check_consistent_hashing(listen: SocketAddr) -> anyhow::Result<()> {
     let mut owners = BTreeMap::new();
     for user in 0..40 {
         let line = format!("GET / x-user=user-{user}");
-        let seen = spread(listen, &line, 3).await?;
-        ensure!(seen.len() == 1, "user {user} met {seen:?}");
-        owners.extend(seen);
+        let counts = count_by_server(listen, &line, 3).await?;
+        ensure!(counts.len() == 1, "user {user} met {counts:?}");
+        owners.extend(counts);
     }
     ensure!(owners.len() == 3, "40 users met only {owners:?}");
     Ok(())
 }
 
-async fn limits_refuse_what_is_above_them(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
+async fn requests_above_the_limit_are_rejected(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     let cases: [(&str, Value, u32); 2] = [
         ("few-requests", json!({"limits": {"maxRequests": 3}}), 3),
         ("many-requests", json!({"limits": {"maxRequests": 100}}), 12),
     ];
     for (name, limits, allowed) in cases {
-        let listen = mesh.service(name, "one").await?;
+        let listen = mesh.add_service(name, "one").await?;
         mesh.apply(&policy(name, &limits)).await?;
         // Whoever is let in is under way until the others have been refused.
         let application = mesh.application("one");
@@ -104,26 +104,26 @@ async fn limits_refuse_what_is_above_them(kinds: [Kind; 2]) -> anyhow::Result<()
         let mut calls = JoinSet::new();
         for _ in 0..12 {
             let line = format!("GET / x-key={name}");
-            calls.spawn(async move { ask(listen, &line).await });
+            calls.spawn(async move { send_line(listen, &line).await });
         }
         let mut statuses: BTreeMap<u16, u32> = BTreeMap::new();
         for _ in allowed..12 {
             let call = calls.join_next().await.context("there are more")?;
             *statuses.entry(call??.status).or_default() += 1;
         }
-        wait::until("the others are let in", LET_IN_LIMIT, async || {
-            let came = application.attempts(name);
-            wait::ensure(came == u64::from(allowed), format!("{came} came"))
+        wait::until("the others are let in", ARRIVAL_TIMEOUT, async || {
+            let arrived = application.attempts(name);
+            wait::ensure(arrived == u64::from(allowed), format!("{arrived} came"))
         })
         .await?;
         application.hold(false);
         while let Some(call) = calls.join_next().await {
             *statuses.entry(call??.status).or_default() += 1;
         }
-        let good = statuses.get(&200).copied().unwrap_or_default();
-        let refused = statuses.get(&503).copied().unwrap_or_default();
+        let succeeded = statuses.get(&200).copied().unwrap_or_default();
+        let rejected = statuses.get(&503).copied().unwrap_or_default();
         ensure!(
-            good == allowed && refused == 12 - allowed,
+            succeeded == allowed && rejected == 12 - allowed,
             "{name}: {statuses:?}"
         );
     }
@@ -153,7 +153,7 @@ fn labelled(kind: &str, name: &str, spec: &Value) -> String {
     )
 }
 
-fn behind(name: &str, protocol: &str) -> String {
+fn service_for(name: &str, protocol: &str) -> String {
     let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": protocol});
     object(
         "Service",
@@ -163,65 +163,68 @@ fn behind(name: &str, protocol: &str) -> String {
 }
 
 /// A connection that is carried to the end and back.
-async fn connected(listen: SocketAddr) -> anyhow::Result<TcpStream> {
+async fn connect_and_echo(listen: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(listen).await?;
     stream.write_all(b"hello").await?;
-    let mut back = [0; 5];
-    stream.read_exact(&mut back).await?;
-    ensure!(&back == b"hello");
+    let mut echoed = [0; 5];
+    stream.read_exact(&mut echoed).await?;
+    ensure!(&echoed == b"hello");
     Ok(stream)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_above_the_limit_are_reset_until_one_ends() -> anyhow::Result<()> {
+async fn connections_above_the_limit_are_reset_until_one_closes() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
-    let listen = mesh.services("tcp", &[("echo", "echo")]).await?[0];
+    let listen = mesh.add_services("tcp", &[("echo", "echo")]).await?[0];
     let limits = policy("echo", &json!({"limits": {"maxConnections": 2}}));
-    mesh.apply(&[echo("echo").await?, behind("echo", "tcp"), limits].join("\n---\n"))
+    mesh.apply(&[echo("echo").await?, service_for("echo", "tcp"), limits].join("\n---\n"))
         .await?;
-    let first = connected(listen).await?;
-    let second = connected(listen).await?;
-    ensure!(connected(listen).await.is_err(), "a third one was carried");
+    let first = connect_and_echo(listen).await?;
+    let second = connect_and_echo(listen).await?;
+    ensure!(
+        connect_and_echo(listen).await.is_err(),
+        "a third one was carried"
+    );
     drop(first);
-    let room = wait::until("there is room", Duration::from_secs(5), async || {
-        connected(listen).await
+    let reconnect = wait::until("there is room", Duration::from_secs(5), async || {
+        connect_and_echo(listen).await
     });
-    let third = room.await?;
+    let third = reconnect.await?;
     drop((second, third));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_would_wait_above_the_limit_are_refused_at_once() -> anyhow::Result<()> {
+async fn pending_requests_above_the_limit_are_rejected_immediately() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
-    let (_listener, _fill, address) = deaf();
-    let listen = mesh.services("http", &[("deaf", "deaf")]).await?[0];
+    let (_listener, _fill, address) = full_listener();
+    let listen = mesh.add_services("http", &[("deaf", "deaf")]).await?[0];
     let spec = json!({"limits": {"maxPendingRequests": 2}, "connectTimeout": "3s"});
     let documents = [
         workload("deaf", address),
-        behind("deaf", "http"),
+        service_for("deaf", "http"),
         policy("deaf", &spec),
     ];
     mesh.apply(&documents.join("\n---\n")).await?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut calls = JoinSet::new();
     for _ in 0..6 {
-        calls.spawn(async move { ask(listen, "GET /").await });
+        calls.spawn(async move { send_line(listen, "GET /").await });
     }
     let mut errors: BTreeMap<String, u32> = BTreeMap::new();
-    let mut refused = Duration::ZERO;
+    let mut rejected = Duration::ZERO;
     while let Some(call) = calls.join_next().await {
         let error = call??.header("maille-error");
         if error == "overloaded" {
-            refused = begin.elapsed();
+            rejected = start.elapsed();
         }
         *errors.entry(error).or_default() += 1;
     }
     let expected = BTreeMap::from([("connect".to_owned(), 2), ("overloaded".to_owned(), 4)]);
     ensure!(errors == expected, "{errors:?}");
     ensure!(
-        refused < Duration::from_secs(2),
-        "refused after {refused:?}"
+        rejected < Duration::from_secs(2),
+        "refused after {rejected:?}"
     );
     Ok(())
 }

@@ -7,10 +7,10 @@ mod objects;
 mod watching;
 
 use maille_tests::cluster::Cluster;
-use maille_tests::process::Finished;
+use maille_tests::process::ProcessOutput;
 
 /// Runs a command line whose words are separated by spaces, and asserts its exit code.
-async fn run(cluster: &Cluster, line: &str, code: i32) -> Finished {
+async fn run(cluster: &Cluster, line: &str, code: i32) -> ProcessOutput {
     let words: Vec<&str> = line.split(' ').collect();
     let finished = cluster.cli(&words).await.unwrap();
     assert_eq!(finished.code, Some(code), "{line}: {finished:#?}");
@@ -19,13 +19,13 @@ async fn run(cluster: &Cluster, line: &str, code: i32) -> Finished {
 
 /// Asserts that a command succeeds with these lines, apart from the alignment of columns.
 async fn expect(cluster: &Cluster, line: &str, expected: &[&str]) {
-    let output = run(cluster, line, 0).await.out;
+    let output = run(cluster, line, 0).await.stdout;
     assert_eq!(lines(&output), expected, "{line}");
 }
 
 /// Asserts that a command fails with this exit code and this text in its error.
 async fn expect_error(cluster: &Cluster, line: &str, code: i32, expected: &str) {
-    let error = run(cluster, line, code).await.err;
+    let error = run(cluster, line, code).await.stderr;
     assert!(error.contains(expected), "{line}: {error}");
 }
 

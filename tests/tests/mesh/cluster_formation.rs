@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::cluster::{Cluster, apply, writer};
+use maille_tests::cluster::{Cluster, apply, new_writer_id};
 use maille_tests::mesh::service;
 use maille_tests::{client, wait};
 use tonic::Code;
 use xds_api::generated::maille::v1 as api;
 
 /// The median must be below 0.8 s; one may be slower, and other tests hold the cores.
-const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn get(consistency: api::Consistency) -> api::GetRequest {
+fn list_request(consistency: api::Consistency) -> api::GetRequest {
     api::GetRequest {
         kind: "Service".into(),
         all_namespaces: true,
@@ -26,13 +26,13 @@ async fn names(
     index: usize,
     consistency: api::Consistency,
 ) -> anyhow::Result<Vec<String>> {
-    let answer = cluster
+    let response = cluster
         .admin(index)
         .await?
-        .get(get(consistency))
+        .get(list_request(consistency))
         .await?
         .into_inner();
-    Ok(answer
+    Ok(response
         .objects
         .into_iter()
         .map(|object| object.name)
@@ -40,27 +40,27 @@ async fn names(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_metrics_say_who_leads_and_where_the_mesh_stands() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn metrics_report_the_leader_and_the_mesh_index() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     let index = cluster
         .apply(&service("metered", "a", "http").to_string())
         .await?;
-    wait::until("the metrics follow", FAILOVER_LIMIT, async || {
+    wait::until("the metrics follow", FAILOVER_TIMEOUT, async || {
         // On a busy machine another may lead by the next look.
         let leader = cluster.ready().await?;
-        for place in cluster.running() {
-            let leads = u8::from(place == leader);
-            let wanted = [
-                format!("maille_controller_raft_leads {leads}"),
+        for member in cluster.running() {
+            let is_leader = u8::from(member == leader);
+            let expected = [
+                format!("maille_controller_raft_leads {is_leader}"),
                 "maille_controller_raft_has_leader 1".into(),
                 "maille_controller_authority_sealed 0".into(),
                 "maille_controller_members 3".into(),
                 format!("maille_controller_mesh_index {index}"),
                 "maille_controller_mesh_objects 1".into(),
             ];
-            let health = cluster.controllers[place].address("health");
+            let health = cluster.controllers[member].address("health");
             let scraped = client::get(health, "/metrics").await?.body;
-            for line in &wanted {
+            for line in &expected {
                 ensure!(
                     scraped.lines().any(|found| found == line),
                     "no `{line}` in\n{scraped}"
@@ -73,7 +73,7 @@ async fn the_metrics_say_who_leads_and_where_the_mesh_stands() -> anyhow::Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_forms_whatever_the_order_of_starting() -> anyhow::Result<()> {
+async fn a_cluster_forms_in_any_start_order() -> anyhow::Result<()> {
     for order in [[2, 0, 1], [1, 2, 0]] {
         let mut cluster = Cluster::prepare(3, |_| ()).await?;
         cluster.start(order[0])?;
@@ -96,33 +96,33 @@ async fn a_cluster_forms_whatever_the_order_of_starting() -> anyhow::Result<()> 
             .map(|status| status.cluster_id)
             .collect();
         ensure!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
-        cluster.agreed().await?;
+        cluster.converged().await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_to_any_controller_is_applied_once_and_read_everywhere() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
     let mut last = 0;
     for index in 0..3 {
-        let written = cluster
+        let mesh_index = cluster
             .apply_at(
                 index,
                 &service(&format!("by-{index}"), "a", "http").to_string(),
             )
             .await?;
         ensure!(
-            written > last,
-            "the mesh index went from {last} to {written}"
+            mesh_index > last,
+            "the mesh index went from {last} to {mesh_index}"
         );
-        last = written;
+        last = mesh_index;
         for reader in 0..3 {
             for consistency in [api::Consistency::Default, api::Consistency::Consistent] {
-                let seen = names(&cluster, reader, consistency).await?;
+                let found = names(&cluster, reader, consistency).await?;
                 ensure!(
-                    seen.contains(&format!("by-{index}")),
-                    "controller {reader}, {consistency:?}: {seen:?}"
+                    found.contains(&format!("by-{index}")),
+                    "controller {reader}, {consistency:?}: {found:?}"
                 );
             }
         }
@@ -133,7 +133,7 @@ async fn a_write_to_any_controller_is_applied_once_and_read_everywhere() -> anyh
             file: "-".into(),
             text: service("twice", "a", "http").to_string(),
         }],
-        client: writer(),
+        client: new_writer_id(),
         sequence: 1,
         ..Default::default()
     };
@@ -154,13 +154,13 @@ async fn a_write_to_any_controller_is_applied_once_and_read_everywhere() -> anyh
         "an unchanged object moved the index from {} to {again}",
         first.index
     );
-    cluster.agreed().await?;
+    cluster.converged().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_leader_costs_no_write_and_comes_back() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn a_killed_leader_loses_no_write_and_rejoins() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     for round in 0..2 {
         let leader = cluster.ready().await?;
         let before = format!("before-{round}");
@@ -170,41 +170,41 @@ async fn a_dead_leader_costs_no_write_and_comes_back() -> anyhow::Result<()> {
         cluster.kill(leader).await?;
         let during = format!("during-{round}");
         let yaml = service(&during, "a", "http").to_string();
-        wait::until("a write is accepted again", FAILOVER_LIMIT, async || {
-            apply(&mut cluster.any().await?, &yaml).await
+        wait::until("a write is accepted again", FAILOVER_TIMEOUT, async || {
+            apply(&mut cluster.any_admin().await?, &yaml).await
         })
         .await?;
         cluster.start(leader)?;
         cluster.ready().await?;
         for reader in 0..3 {
-            let seen = names(&cluster, reader, api::Consistency::Consistent).await?;
+            let found = names(&cluster, reader, api::Consistency::Consistent).await?;
             ensure!(
-                seen.contains(&before) && seen.contains(&during),
-                "controller {reader}: {seen:?}"
+                found.contains(&before) && found.contains(&during),
+                "controller {reader}: {found:?}"
             );
         }
     }
-    cluster.agreed().await?;
+    cluster.converged().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_only_stale_reads_are_answered() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn without_a_quorum_only_stale_reads_succeed() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     cluster
         .apply(&service("kept", "a", "http").to_string())
         .await?;
-    cluster.agreed().await?;
+    cluster.converged().await?;
     cluster.kill(1).await?;
     cluster.kill(2).await?;
     wait::until(
         "the one left has lost its leader's lease",
-        FAILOVER_LIMIT,
+        FAILOVER_TIMEOUT,
         async || {
             let stale = cluster
                 .admin(0)
                 .await?
-                .get(get(api::Consistency::Stale))
+                .get(list_request(api::Consistency::Stale))
                 .await?
                 .into_inner();
             let age = stale.state.context("an answer names its state")?.age_millis;
@@ -214,15 +214,15 @@ async fn without_a_quorum_only_stale_reads_are_answered() -> anyhow::Result<()> 
     .await?;
     ensure!(names(&cluster, 0, api::Consistency::Stale).await? == ["kept"]);
     for consistency in [api::Consistency::Default, api::Consistency::Consistent] {
-        let refused = cluster
+        let error = cluster
             .admin(0)
             .await?
-            .get(get(consistency))
+            .get(list_request(consistency))
             .await
             .unwrap_err();
         ensure!(
-            refused.code() == Code::Unavailable,
-            "{consistency:?}: {refused}"
+            error.code() == Code::Unavailable,
+            "{consistency:?}: {error}"
         );
     }
     let mut client = cluster.admin(0).await?;
@@ -231,14 +231,14 @@ async fn without_a_quorum_only_stale_reads_are_answered() -> anyhow::Result<()> 
             file: "-".into(),
             text: service("lost", "a", "http").to_string(),
         }],
-        client: writer(),
+        client: new_writer_id(),
         sequence: 1,
         ..Default::default()
     });
-    let refused = write.await.unwrap_err();
+    let error = write.await.unwrap_err();
     ensure!(
-        matches!(refused.code(), Code::Unavailable | Code::DeadlineExceeded),
-        "{refused}"
+        matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded),
+        "{error}"
     );
     cluster.start(1)?;
     cluster.ready().await?;

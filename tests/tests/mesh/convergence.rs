@@ -5,8 +5,8 @@ use std::process::{Output, Stdio};
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
 use maille_tests::check::Checker;
-use maille_tests::mesh::{Mesh, ask, route};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, route, send_line};
+use maille_tests::sidecar::SidecarKind;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -16,26 +16,26 @@ use xds_api::node::ENVOY_AGENT;
 use crate::proxy_status;
 
 /// `maille apply --wait=<limit>` of a document.
-fn command(mesh: &Mesh, document: &str, limit: &str) -> anyhow::Result<Command> {
+fn command(mesh: &Mesh, document: &str, timeout: &str) -> anyhow::Result<Command> {
     let file = mesh.cluster.path().join("live.yaml");
     std::fs::write(&file, document)?;
     let mut command = Command::new(Binaries::get().cli());
     command
         .arg("--admin")
         .arg(mesh.cluster.path().join("admin"));
-    command.arg("apply").arg(format!("--wait={limit}"));
+    command.arg("apply").arg(format!("--wait={timeout}"));
     command.arg("--filename").arg(file).kill_on_drop(true);
     Ok(command)
 }
 
 /// Runs it to its end.
-async fn apply(mesh: &Mesh, document: &str, limit: &str) -> anyhow::Result<Output> {
-    Ok(command(mesh, document, limit)?.output().await?)
+async fn apply(mesh: &Mesh, document: &str, timeout: &str) -> anyhow::Result<Output> {
+    Ok(command(mesh, document, timeout)?.output().await?)
 }
 
 /// A route that answers by a header of its own.
-fn marked(mark: &str) -> String {
-    let modifier = json!({"set": [{"name": "x-mark", "value": mark}]});
+fn tagged_route(tag: &str) -> String {
+    let modifier = json!({"set": [{"name": "x-mark", "value": tag}]});
     let filters = json!([{"type": "ResponseHeaderModifier", "responseHeaderModifier": modifier}]);
     let backends = json!([{"name": "waited", "port": 80}]);
     route(
@@ -44,36 +44,39 @@ fn marked(mark: &str) -> String {
     )
 }
 
-for_each_kind!(a_wait_ends_once_everybody_has_the_change_and_names_who_has_not);
+for_each_kind!(wait_returns_once_all_proxies_ack_and_names_those_that_lag);
 
-async fn a_wait_ends_once_everybody_has_the_change_and_names_who_has_not(
-    [calls, _]: [Kind; 2],
+async fn wait_returns_once_all_proxies_ack_and_names_those_that_lag(
+    [client_kind, _]: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of([calls, Kind::Native], "http", &["one"]).await?;
-    let listen = mesh.service("waited", "one").await?;
-    let done = apply(&mesh, &marked("first"), "30s").await?;
-    let told = String::from_utf8_lossy(&done.stderr).into_owned();
+    let mut mesh =
+        Mesh::start_with_kinds([client_kind, SidecarKind::Native], "http", &["one"]).await?;
+    let listen = mesh.add_service("waited", "one").await?;
+    let output = apply(&mesh, &tagged_route("first"), "30s").await?;
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(
-        done.status.success() && told.contains("acknowledged by"),
-        "{told}"
+        output.status.success() && message.contains("acknowledged by"),
+        "{message}"
     );
     // It is live: no look before the next request could be too early.
-    let answer = ask(listen, "GET /").await?;
-    ensure!(answer.header("x-mark") == "first", "{answer:?}");
+    let response = send_line(listen, "GET /").await?;
+    ensure!(response.header("x-mark") == "first", "{response:?}");
 
-    let caller = match calls {
-        Kind::Native | Kind::Grpc => mesh.caller.process.as_ref(),
-        Kind::Envoy => mesh.caller.envoy.as_ref(),
+    let client = match client_kind {
+        SidecarKind::Native | SidecarKind::Grpc => mesh.caller.process.as_ref(),
+        SidecarKind::Envoy => mesh.caller.envoy.as_ref(),
     };
-    let caller = caller.context("the caller runs")?;
-    caller.signal(Signal::STOP)?;
-    let late = apply(&mesh, &marked("second"), "3s").await?;
-    let told = String::from_utf8_lossy(&late.stderr).into_owned();
+    let client = client.context("the caller runs")?;
+    client.signal(Signal::STOP)?;
+    let timed_out = apply(&mesh, &tagged_route("second"), "3s").await?;
+    let message = String::from_utf8_lossy(&timed_out.stderr).into_owned();
     ensure!(
-        late.status.code() == Some(1) && told.contains("shop/caller") && !told.contains("shop/one"),
-        "{told}"
+        timed_out.status.code() == Some(1)
+            && message.contains("shop/caller")
+            && !message.contains("shop/one"),
+        "{message}"
     );
-    let mut waiting = command(&mesh, &marked("third"), "60s")?
+    let mut waiting = command(&mesh, &tagged_route("third"), "60s")?
         .stderr(Stdio::piped())
         .spawn()?;
     let mut lines = BufReader::new(waiting.stderr.take().context("it is piped")?).lines();
@@ -83,58 +86,59 @@ async fn a_wait_ends_once_everybody_has_the_change_and_names_who_has_not(
         }
     }
     ensure!(waiting.try_wait()?.is_none(), "it ended without the caller");
-    caller.signal(Signal::CONT)?;
+    client.signal(Signal::CONT)?;
     while lines.next_line().await?.is_some() {}
     ensure!(waiting.wait().await?.success(), "the wait failed");
-    let answer = ask(listen, "GET /").await?;
-    ensure!(answer.header("x-mark") == "third", "{answer:?}");
+    let response = send_line(listen, "GET /").await?;
+    ensure!(response.header("x-mark") == "third", "{response:?}");
     Ok(())
 }
 
 /// Envoy compiles no pattern whose program is larger than 100 instructions, unless it is told otherwise.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_envoy_refuses_fails_the_wait_with_its_own_words() -> anyhow::Result<()> {
-    let mut mesh = Mesh::of([Kind::Envoy, Kind::Native], "http", &["one"]).await?;
-    let listen = mesh.service("waited", "one").await?;
-    let kept = apply(&mesh, &marked("kept"), "30s").await?;
+async fn an_envoy_nack_fails_the_wait_with_its_message() -> anyhow::Result<()> {
+    let mut mesh =
+        Mesh::start_with_kinds([SidecarKind::Envoy, SidecarKind::Native], "http", &["one"]).await?;
+    let listen = mesh.add_service("waited", "one").await?;
+    let accepted = apply(&mesh, &tagged_route("kept"), "30s").await?;
     ensure!(
-        kept.status.success(),
+        accepted.status.success(),
         "{}",
-        String::from_utf8_lossy(&kept.stderr)
+        String::from_utf8_lossy(&accepted.stderr)
     );
     let long = json!([{"path": {"type": "RegularExpression", "value": "/(a|bc){200}"}}]);
     let rules = json!([{"matches": long, "backendRefs": [{"name": "waited", "port": 80}]}]);
-    let refused = apply(&mesh, &route("waited", &rules), "30s").await?;
-    let told = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let rejected = apply(&mesh, &route("waited", &rules), "30s").await?;
+    let message = String::from_utf8_lossy(&rejected.stderr).into_owned();
     ensure!(
-        refused.status.code() == Some(1)
-            && told.contains("shop/caller rejected the change")
-            && told.contains("program size"),
-        "{told}"
+        rejected.status.code() == Some(1)
+            && message.contains("shop/caller rejected the change")
+            && message.contains("program size"),
+        "{message}"
     );
     // As long as it does, it is named by its version and its words, and with what to do.
-    let words = "program size";
-    proxy_status::until(&mesh.cluster, "shop/caller", "refuses it", |own| {
-        let text = own["lastNack"].as_str().unwrap_or_default();
-        own["kind"] == ENVOY_AGENT && own["version"] != "" && text.contains(words)
+    let reason = "program size";
+    proxy_status::wait_for_proxy(&mesh.cluster, "shop/caller", "refuses it", |proxy| {
+        let text = proxy["lastNack"].as_str().unwrap_or_default();
+        proxy["kind"] == ENVOY_AGENT && proxy["version"] != "" && text.contains(reason)
     })
     .await?;
-    let named = "shop/caller (envoy) rejected RDS shop/waited:80: ";
-    let told = [named, words, "fix the object"];
-    Checker::of(&mesh.cluster)
-        .fails("proxies-accept", &told)
+    let summary = "shop/caller (envoy) rejected RDS shop/waited:80: ";
+    let message = [summary, reason, "fix the object"];
+    Checker::for_hosts(&mesh.cluster)
+        .fails("proxies-accept", &message)
         .await?;
     // What it had stays in force there.
-    let answer = ask(listen, "GET /").await?;
-    ensure!(answer.header("x-mark") == "kept", "{answer:?}");
+    let response = send_line(listen, "GET /").await?;
+    ensure!(response.header("x-mark") == "kept", "{response:?}");
     // Mended, it is live.
-    let mended = apply(&mesh, &marked("mended"), "30s").await?;
+    let fixed = apply(&mesh, &tagged_route("mended"), "30s").await?;
     ensure!(
-        mended.status.success(),
+        fixed.status.success(),
         "{}",
-        String::from_utf8_lossy(&mended.stderr)
+        String::from_utf8_lossy(&fixed.stderr)
     );
-    let answer = ask(listen, "GET /").await?;
-    ensure!(answer.header("x-mark") == "mended", "{answer:?}");
+    let response = send_line(listen, "GET /").await?;
+    ensure!(response.header("x-mark") == "mended", "{response:?}");
     Ok(())
 }

@@ -1,23 +1,23 @@
 //! `HTTPRoute`, CORS: what browsers are told of other sites.
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, ask, route};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, route, send_line};
+use maille_tests::sidecar::SidecarKind;
 use serde_json::json;
 
-for_each_kind!(browsers_are_told_which_sites_may_call);
+for_each_kind!(cors_headers_follow_the_filter);
 
 const SHOP: &str = "origin=https://shop.example";
-const WILD: &str = "origin=https://a.b.example:8443";
+const WILDCARD: &str = "origin=https://a.b.example:8443";
 const EVIL: &str = "origin=https://evil.example";
-const ASKS: &str = "access-control-request-method=PUT access-control-request-headers=x-a";
+const PREFLIGHT: &str = "access-control-request-method=PUT access-control-request-headers=x-a";
 
 /// A request, and what the answer's headers `access-control-…` say; an empty text: there is none.
 type Case<'a> = (String, &'a [(&'a str, &'a str)]);
 
-async fn browsers_are_told_which_sites_may_call(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let listen = mesh.service("web", "one").await?;
+async fn cors_headers_follow_the_filter(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let listen = mesh.add_service("web", "one").await?;
     let cors = json!({
         "allowOrigins": ["https://shop.example", "https://*.example:8443"],
         "allowMethods": ["PUT", "DELETE"],
@@ -35,10 +35,10 @@ async fn browsers_are_told_which_sites_may_call(kinds: [Kind; 2]) -> anyhow::Res
     let rules = json!([{"filters": filters, "backendRefs": backends}]);
     mesh.apply(&route("web", &rules)).await?;
     let before = mesh.application("one").requests();
-    let nothing = [("allow-origin", "")];
+    let no_cors = [("allow-origin", "")];
     let cases: [Case<'_>; 6] = [
         (
-            format!("OPTIONS / {SHOP} {ASKS}"),
+            format!("OPTIONS / {SHOP} {PREFLIGHT}"),
             &[
                 ("allow-origin", "https://shop.example"),
                 ("allow-credentials", "true"),
@@ -47,7 +47,7 @@ async fn browsers_are_told_which_sites_may_call(kinds: [Kind; 2]) -> anyhow::Res
                 ("max-age", "60"),
             ],
         ),
-        (format!("OPTIONS / {EVIL} {ASKS}"), &nothing),
+        (format!("OPTIONS / {EVIL} {PREFLIGHT}"), &no_cors),
         (
             format!("GET / {SHOP}"),
             &[
@@ -57,20 +57,20 @@ async fn browsers_are_told_which_sites_may_call(kinds: [Kind; 2]) -> anyhow::Res
             ],
         ),
         (
-            format!("GET / {WILD}"),
+            format!("GET / {WILDCARD}"),
             &[("allow-origin", "https://a.b.example:8443")],
         ),
-        (format!("GET / {EVIL}"), &nothing),
-        ("GET /".to_owned(), &nothing),
+        (format!("GET / {EVIL}"), &no_cors),
+        ("GET /".to_owned(), &no_cors),
     ];
     for (request, expected) in cases {
-        let answer = ask(listen, &request).await?;
-        ensure!(answer.status == 200, "{request}: {}", answer.status);
+        let response = send_line(listen, &request).await?;
+        ensure!(response.status == 200, "{request}: {}", response.status);
         for (name, value) in expected {
-            let found = answer.header(&format!("access-control-{name}"));
-            ensure!(found == *value, "{request}: {name} is {found:?}");
+            let actual = response.header(&format!("access-control-{name}"));
+            ensure!(actual == *value, "{request}: {name} is {actual:?}");
         }
-        let share = answer.header("x-share");
+        let share = response.header("x-share");
         ensure!(
             request.starts_with("OPTIONS") || share == "50%",
             "{request}: {share:?}"

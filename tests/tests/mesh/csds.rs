@@ -8,7 +8,7 @@ use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{NAMESPACE, route, service};
 use maille_tests::process::run;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -19,14 +19,14 @@ use xds_api::envoy::service::status::v3::{ClientConfig, ClientStatusRequest};
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::envoy::r#type::matcher::v3::{NodeMatcher, StringMatcher};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER: &str = "out/told.shop:80";
 /// Stands in the resources that the fleet refuses.
-const REFUSED: &str = "x-refused";
+const NACK_MARKER: &str = "x-refused";
 
 /// A route that sets a header.
-fn marked(mark: &str) -> String {
-    let modifier = json!({"set": [{"name": mark, "value": "yes"}]});
+fn route_with_header(header: &str) -> String {
+    let modifier = json!({"set": [{"name": header, "value": "yes"}]});
     let filters = json!([{"type": "ResponseHeaderModifier", "responseHeaderModifier": modifier}]);
     let backends = json!([{"name": "told", "port": 80}]);
     route(
@@ -36,55 +36,64 @@ fn marked(mark: &str) -> String {
 }
 
 /// `maille proxies --config <node>`: its code, and its lines as JSON.
-pub(crate) async fn told(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Value>> {
+pub(crate) async fn client_config(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Value>> {
     let admin = cluster.path().join("admin").to_string_lossy().into_owned();
     let arguments = ["--admin", &admin, "-o", "json", "proxies", "--config", node];
-    let done = run(&Binaries::get().cli(), &arguments, LIMIT).await?;
-    ensure!(done.code == Some(0), "{node}: {done:?}");
-    Ok(serde_json::from_str(&done.out)?)
+    let output = run(&Binaries::get().cli(), &arguments, TIMEOUT).await?;
+    ensure!(output.code == Some(0), "{node}: {output:?}");
+    Ok(serde_json::from_str(&output.stdout)?)
 }
 
 /// Waits until all that stands of a client is acknowledged, some of every one of these types.
-async fn acknowledged(cluster: &Cluster, node: &str, types: &[&str]) -> anyhow::Result<Vec<Value>> {
-    wait::patiently("all is acknowledged", LIMIT, async || {
-        let mut all = told(cluster, node).await?;
-        all.retain(|one| one["status"] != "DOES_NOT_EXIST");
-        let acked = |one: &Value| {
-            let whole = one["resource"].is_object()
-                && one["version"].as_str().is_some_and(|text| text.len() == 32);
-            one["status"] == "ACKED" && one["error"] == "" && whole
+async fn wait_for_acks(
+    cluster: &Cluster,
+    node: &str,
+    types: &[&str],
+) -> anyhow::Result<Vec<Value>> {
+    wait::until_slow("all is acknowledged", TIMEOUT, async || {
+        let mut entries = client_config(cluster, node).await?;
+        entries.retain(|entry| entry["status"] != "DOES_NOT_EXIST");
+        let acked = |entry: &Value| {
+            let is_complete = entry["resource"].is_object()
+                && entry["version"]
+                    .as_str()
+                    .is_some_and(|text| text.len() == 32);
+            entry["status"] == "ACKED" && entry["error"] == "" && is_complete
         };
-        let known = |kind: &&str| {
-            let of = |one: &Value| {
-                one["typeUrl"]
+        let has_type = |kind: &&str| {
+            let is_of_type = |entry: &Value| {
+                entry["typeUrl"]
                     .as_str()
                     .is_some_and(|url| url.ends_with(kind))
             };
-            all.iter().any(of)
+            entries.iter().any(is_of_type)
         };
-        ensure!(all.iter().all(acked) && types.iter().all(known), "{all:?}");
-        Ok::<_, anyhow::Error>(all)
+        ensure!(
+            entries.iter().all(acked) && types.iter().all(has_type),
+            "{entries:?}"
+        );
+        Ok::<_, anyhow::Error>(entries)
     })
     .await
 }
 
-fn is_route(one: &Value) -> bool {
-    one["typeUrl"]
+fn is_route(entry: &Value) -> bool {
+    entry["typeUrl"]
         .as_str()
         .is_some_and(|url| url.ends_with(".RouteConfiguration"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow::Result<()> {
-    let cluster = Cluster::found(3).await?;
-    let told_service = format!("{:#}", service("told", "told", "http"));
+    let cluster = Cluster::bootstrap(3).await?;
+    let manifest = format!("{:#}", service("told", "told", "http"));
     cluster
-        .apply(&[told_service, marked("x-good")].join("\n---\n"))
+        .apply(&[manifest, route_with_header("x-good")].join("\n---\n"))
         .await?;
-    let fleet = Fleet::start(&cluster, NAMESPACE, 3, LISTENER, REFUSED).await?;
-    let plan = Plan::caller(NAMESPACE, "native").of(Kind::Native);
+    let fleet = Fleet::start(&cluster, NAMESPACE, 3, LISTENER, NACK_MARKER).await?;
+    let plan = SidecarSpec::client(NAMESPACE, "native").with_kind(SidecarKind::Native);
     let native = Sidecar::start(&cluster, plan).await?;
-    let plan = Plan::caller(NAMESPACE, "envoy").of(Kind::Envoy);
+    let plan = SidecarSpec::client(NAMESPACE, "envoy").with_kind(SidecarKind::Envoy);
     let envoy = Sidecar::start(&cluster, plan).await?;
 
     let types = [
@@ -94,38 +103,52 @@ async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow
         ".RouteConfiguration",
     ];
     for number in 0..fleet.count() {
-        acknowledged(&cluster, &fleet.node(number), &types).await?;
+        wait_for_acks(&cluster, &fleet.node(number), &types).await?;
     }
-    let own = acknowledged(&cluster, "shop/native", &[]).await?;
-    ensure!(!own.is_empty(), "the native sidecar has something");
-    acknowledged(&cluster, "shop/envoy", &types).await?;
+    let native_entries = wait_for_acks(&cluster, "shop/native", &[]).await?;
+    ensure!(
+        !native_entries.is_empty(),
+        "the native sidecar has something"
+    );
+    wait_for_acks(&cluster, "shop/envoy", &types).await?;
 
-    let index = cluster.apply(&marked(REFUSED)).await?;
-    native.clean(&cluster, index).await?;
-    envoy.clean(&cluster, index).await?;
-    acknowledged(&cluster, "shop/envoy", &types).await?;
+    let index = cluster.apply(&route_with_header(NACK_MARKER)).await?;
+    native.wait_for_ack(&cluster, index).await?;
+    envoy.wait_for_ack(&cluster, index).await?;
+    wait_for_acks(&cluster, "shop/envoy", &types).await?;
     for number in 0..fleet.count() {
-        wait::patiently("the refusal is told", LIMIT, async || {
-            let all = told(&cluster, &fleet.node(number)).await?;
-            let routes: Vec<&Value> = all.iter().filter(|one| is_route(one)).collect();
-            let refused = |one: &&Value| {
-                let words = one["error"] == "this client refuses it";
-                one["status"] == "NACKED" && words && one["resource"].to_string().contains(REFUSED)
+        wait::until_slow("the refusal is told", TIMEOUT, async || {
+            let entries = client_config(&cluster, &fleet.node(number)).await?;
+            let routes: Vec<&Value> = entries.iter().filter(|entry| is_route(entry)).collect();
+            let is_nacked = |entry: &&Value| {
+                let has_message = entry["error"] == "this client refuses it";
+                entry["status"] == "NACKED"
+                    && has_message
+                    && entry["resource"].to_string().contains(NACK_MARKER)
             };
-            ensure!(!routes.is_empty() && routes.iter().all(refused), "{all:?}");
-            let rest = all.iter().filter(|one| !is_route(one));
-            ensure!(rest.clone().all(|one| one["status"] == "ACKED"), "{all:?}");
+            ensure!(
+                !routes.is_empty() && routes.iter().all(is_nacked),
+                "{entries:?}"
+            );
+            let rest = entries.iter().filter(|entry| !is_route(entry));
+            ensure!(
+                rest.clone().all(|entry| entry["status"] == "ACKED"),
+                "{entries:?}"
+            );
             Ok::<_, anyhow::Error>(())
         })
         .await?;
     }
-    cluster.apply(&marked("x-mended")).await?;
-    acknowledged(&cluster, &fleet.node(0), &types).await?;
+    cluster.apply(&route_with_header("x-mended")).await?;
+    wait_for_acks(&cluster, &fleet.node(0), &types).await?;
     Ok(())
 }
 
 /// Makes a viewer's certificate for a namespace; answers its directory.
-pub(crate) async fn viewer(cluster: &Cluster, namespace: &str) -> anyhow::Result<String> {
+pub(crate) async fn issue_viewer_certificate(
+    cluster: &Cluster,
+    namespace: &str,
+) -> anyhow::Result<String> {
     let text = |name: &str| cluster.path().join(name).to_string_lossy().into_owned();
     let endpoint = cluster.controllers[0].address("admin").to_string();
     let (secrets, directory) = (text("secrets"), text(namespace));
@@ -144,41 +167,41 @@ pub(crate) async fn viewer(cluster: &Cluster, namespace: &str) -> anyhow::Result
         "--namespace",
         namespace,
     ];
-    let done = run(&Binaries::get().controller(), &arguments, LIMIT).await?;
-    ensure!(done.code == Some(0), "{done:?}");
+    let output = run(&Binaries::get().controller(), &arguments, TIMEOUT).await?;
+    ensure!(output.code == Some(0), "{output:?}");
     Ok(directory)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_viewer_is_told_of_the_clients_in_its_namespaces_only() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let told_service = format!("{:#}", service("told", "told", "http"));
+async fn a_viewer_sees_only_the_clients_in_its_namespaces() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
+    let manifest = format!("{:#}", service("told", "told", "http"));
     cluster
-        .apply(&[told_service, marked("x-good")].join("\n---\n"))
+        .apply(&[manifest, route_with_header("x-good")].join("\n---\n"))
         .await?;
     let fleet = Fleet::start(&cluster, NAMESPACE, 1, LISTENER, "").await?;
     let node = fleet.node(0);
     for (namespace, code) in [(NAMESPACE, 0), ("other", 3)] {
-        let admin = viewer(&cluster, namespace).await?;
+        let admin = issue_viewer_certificate(&cluster, namespace).await?;
         let arguments = ["--admin", &admin, "proxies", "--config", &node];
-        let done = run(&Binaries::get().cli(), &arguments, LIMIT).await?;
-        ensure!(done.code == Some(code), "{namespace}: {done:?}");
-        let seen = done.out.contains("ACKED") && done.out.contains(LISTENER);
-        ensure!(seen == (code == 0), "{namespace}: {done:?}");
+        let output = run(&Binaries::get().cli(), &arguments, TIMEOUT).await?;
+        ensure!(output.code == Some(code), "{namespace}: {output:?}");
+        let is_visible = output.stdout.contains("ACKED") && output.stdout.contains(LISTENER);
+        ensure!(is_visible == (code == 0), "{namespace}: {output:?}");
     }
-    let socket = cluster.controllers[0].data().join("admin.sock");
+    let socket = cluster.controllers[0].data_dir().join("admin.sock");
     let socket = socket.to_str().context("a path of the test's")?;
     let arguments = ["--socket", socket, "proxies", "--config", &node];
-    let done = run(&Binaries::get().cli(), &arguments, LIMIT).await?;
+    let output = run(&Binaries::get().cli(), &arguments, TIMEOUT).await?;
     ensure!(
-        done.code == Some(0) && done.out.contains("ACKED"),
-        "{done:?}"
+        output.code == Some(0) && output.stdout.contains("ACKED"),
+        "{output:?}"
     );
     Ok(())
 }
 
 /// A question about one client.
-fn about(node: &str) -> ClientStatusRequest {
+fn request_for(node: &str) -> ClientStatusRequest {
     let matcher = StringMatcher {
         match_pattern: Some(MatchPattern::Exact(node.to_owned())),
         ..StringMatcher::default()
@@ -193,56 +216,56 @@ fn about(node: &str) -> ClientStatusRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_of_questions_is_answered_one_by_one_as_things_stand() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let told_service = format!("{:#}", service("told", "told", "http"));
+async fn each_request_on_a_status_stream_gets_the_current_state() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
+    let manifest = format!("{:#}", service("told", "told", "http"));
     cluster
-        .apply(&[told_service, marked("x-good")].join("\n---\n"))
+        .apply(&[manifest, route_with_header("x-good")].join("\n---\n"))
         .await?;
-    let fleet = Fleet::start(&cluster, NAMESPACE, 2, LISTENER, REFUSED).await?;
+    let fleet = Fleet::start(&cluster, NAMESPACE, 2, LISTENER, NACK_MARKER).await?;
     let address = cluster.controllers[0].address("admin");
     let channel = cluster.credentials.channel(address).await?;
     let mut client = ClientStatusDiscoveryServiceClient::new(channel);
-    let (questions, asked) = mpsc::channel(1);
-    let answers = client.stream_client_status(ReceiverStream::new(asked));
-    let mut answers = answers.await?.into_inner();
-    let mut ask = async |question: ClientStatusRequest| -> anyhow::Result<Vec<ClientConfig>> {
-        questions.send(question).await?;
-        let answer = tokio::time::timeout(LIMIT, answers.message()).await??;
-        Ok(answer.context("the stream has ended")?.config)
+    let (sender, receiver) = mpsc::channel(1);
+    let responses = client.stream_client_status(ReceiverStream::new(receiver));
+    let mut responses = responses.await?.into_inner();
+    let mut query = async |request: ClientStatusRequest| -> anyhow::Result<Vec<ClientConfig>> {
+        sender.send(request).await?;
+        let response = tokio::time::timeout(TIMEOUT, responses.message()).await??;
+        Ok(response.context("the stream has ended")?.config)
     };
-    let ids = |told: &[ClientConfig]| -> Vec<String> {
-        let nodes = told.iter().filter_map(|one| one.node.as_ref());
+    let ids = |configs: &[ClientConfig]| -> Vec<String> {
+        let nodes = configs.iter().filter_map(|entry| entry.node.as_ref());
         nodes.map(|node| node.id.clone()).collect()
     };
-    let mut all = ids(&ask(ClientStatusRequest::default()).await?);
-    all.sort();
-    ensure!(all == [fleet.node(0), fleet.node(1)], "{all:?}");
-    let one = fleet.node(1);
-    let before = ask(about(&one)).await?;
-    ensure!(ids(&before) == [one.clone()], "{before:?}");
+    let mut entries = ids(&query(ClientStatusRequest::default()).await?);
+    entries.sort();
+    ensure!(entries == [fleet.node(0), fleet.node(1)], "{entries:?}");
+    let entry = fleet.node(1);
+    let before = query(request_for(&entry)).await?;
+    ensure!(ids(&before) == [entry.clone()], "{before:?}");
 
     // The same stream tells what has become of it since.
-    cluster.apply(&marked(REFUSED)).await?;
-    wait::until("the refusal is told", LIMIT, async || {
-        let told = ask(about(&one)).await?;
-        let mut all = told.iter().flat_map(|one| &one.generic_xds_configs);
-        let refused = all.any(|one| {
-            let state = one.error_state.as_ref();
+    cluster.apply(&route_with_header(NACK_MARKER)).await?;
+    wait::until("the refusal is told", TIMEOUT, async || {
+        let configs = query(request_for(&entry)).await?;
+        let mut entries = configs.iter().flat_map(|entry| &entry.generic_xds_configs);
+        let is_nacked = entries.any(|entry| {
+            let state = entry.error_state.as_ref();
             state.is_some_and(|state| state.details == "this client refuses it")
         });
-        ensure!(refused, "{told:?}");
+        ensure!(is_nacked, "{configs:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
 
     // What cannot be honoured ends it with the reason.
-    let mut caseless = about(&one);
+    let mut caseless = request_for(&entry);
     if let Some(id) = &mut caseless.node_matchers[0].node_id {
         id.ignore_case = true;
     }
-    let ended = ask(caseless).await.err().context("it is refused")?;
-    let status = ended.downcast_ref::<tonic::Status>().context("a status")?;
+    let error = query(caseless).await.err().context("it is refused")?;
+    let status = error.downcast_ref::<tonic::Status>().context("a status")?;
     ensure!(
         status.code() == Code::InvalidArgument && status.message().contains("ignore_case"),
         "{status:?}"

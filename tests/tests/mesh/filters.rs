@@ -1,9 +1,9 @@
 //! `HTTPRoute`, filters: what is changed on the way there and back, as the application and the client saw it.
 
 use anyhow::ensure;
-use maille_tests::client::Answer;
-use maille_tests::mesh::{Mesh, answers, ask, route};
-use maille_tests::sidecar::Kind;
+use maille_tests::client::HttpResponse;
+use maille_tests::mesh::{Mesh, await_ok, route, send_line};
+use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
 for_each_kind!(filters_change_what_the_application_and_the_client_see,);
@@ -219,19 +219,19 @@ fn rewrite_cases() -> Vec<Case> {
     ]
 }
 
-fn observe(answer: &Answer, what: &str) -> anyhow::Result<String> {
-    match what.split_once('.') {
-        None => Ok(answer.status.to_string()),
-        Some(("got", header)) => Ok(answer.header(header)),
-        Some(("sent", header)) => Ok(answer.seen()?.header(header)),
-        Some((_, field)) => Ok(answer.seen()?.field(field)),
+fn observe(response: &HttpResponse, key: &str) -> anyhow::Result<String> {
+    match key.split_once('.') {
+        None => Ok(response.status.to_string()),
+        Some(("got", header)) => Ok(response.header(header)),
+        Some(("sent", header)) => Ok(response.echoed()?.header(header)),
+        Some((_, field)) => Ok(response.echoed()?.field(field)),
     }
 }
 
 async fn filters_change_what_the_application_and_the_client_see(
-    kinds: [Kind; 2],
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     let cases: Vec<Case> = header_cases()
         .into_iter()
         .chain(redirect_cases())
@@ -242,28 +242,28 @@ async fn filters_change_what_the_application_and_the_client_see(
         .map(|case| (case.name, "one"))
         .chain([("plain", "one")])
         .collect();
-    let listeners = mesh.services("http", &services).await?;
+    let listeners = mesh.add_services("http", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
     let routes: Vec<String> = cases
         .iter()
         .map(|case| route(case.name, &json!([case.rule])))
         .collect();
     mesh.apply(&routes.join("\n---\n")).await?;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (case, listen) in cases.iter().zip(&listeners) {
-        let answer = ask(*listen, case.request).await?;
-        for (what, expected) in case.expected {
-            let found = observe(&answer, what).unwrap_or_else(|error| format!("{error:#}"));
-            if found != *expected {
-                wrong.push(format!(
-                    "{}: `{}`: {what} is `{found}`, not `{expected}`",
+        let response = send_line(*listen, case.request).await?;
+        for (key, expected) in case.expected {
+            let actual = observe(&response, key).unwrap_or_else(|error| format!("{error:#}"));
+            if actual != *expected {
+                failures.push(format!(
+                    "{}: `{}`: {key} is `{actual}`, not `{expected}`",
                     case.name, case.request
                 ));
             }
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }

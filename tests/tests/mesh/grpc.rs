@@ -6,28 +6,28 @@ mod routes;
 use std::net::SocketAddr;
 
 use anyhow::ensure;
-use maille_tests::binaries::Grpc;
+use maille_tests::binaries::GrpcLibrary;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{NAMESPACE, object};
 use maille_tests::ports;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use serde_json::{Value, json};
 
-use maille_tests::grpc_apps::{self, Call, Server, Tally, target, until};
+use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, Tally, call_until, target};
 
 macro_rules! for_each_library {
     ($($test:ident),+ $(,)?) => {
         mod c_core {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $test() -> anyhow::Result<()> {
-                super::$test(maille_tests::binaries::Grpc::C).await
+                super::$test(maille_tests::binaries::GrpcLibrary::C).await
             })+
         }
 
         mod go {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $test() -> anyhow::Result<()> {
-                super::$test(maille_tests::binaries::Grpc::Go).await
+                super::$test(maille_tests::binaries::GrpcLibrary::Go).await
             })+
         }
     };
@@ -35,117 +35,136 @@ macro_rules! for_each_library {
 use for_each_library;
 
 for_each_library!(
-    a_program_calls_every_kind_of_server_and_is_known_there,
-    every_kind_of_sidecar_calls_a_program_and_is_known_there,
-    a_program_prefers_near_endpoints,
+    an_app_calls_every_kind_of_server_with_its_identity,
+    every_kind_of_sidecar_calls_an_app_with_its_identity,
+    an_app_prefers_endpoints_in_its_locality,
 );
 
 /// What a caller is told whom the server does not let in.
 const DENIED: &str = "PERMISSION_DENIED";
 
-async fn a_program_calls_every_kind_of_server_and_is_known_there(
-    library: Grpc,
+async fn an_app_calls_every_kind_of_server_with_its_identity(
+    library: GrpcLibrary,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let plan = Plan::caller(NAMESPACE, "caller").of(Kind::Grpc);
-    let caller = Sidecar::start(&cluster, plan).await?;
+    let cluster = Cluster::bootstrap(1).await?;
+    let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(SidecarKind::Grpc);
+    let client = Sidecar::start(&cluster, plan).await?;
     let servers = [
-        (Kind::Native, Grpc::C),
-        (Kind::Envoy, Grpc::C),
-        (Kind::Grpc, Grpc::C),
-        (Kind::Grpc, Grpc::Go),
+        (SidecarKind::Native, GrpcLibrary::C),
+        (SidecarKind::Envoy, GrpcLibrary::C),
+        (SidecarKind::Grpc, GrpcLibrary::C),
+        (SidecarKind::Grpc, GrpcLibrary::Go),
     ];
-    for (at, (kind, answers)) in servers.into_iter().enumerate() {
-        let name = format!("server-{at}");
-        let server = Server::start(&cluster, grpc_apps::plan(&name, kind), answers).await?;
-        let call = Call::of(library, &caller, &target(&name));
-        let tally = until(&call, "is answered", |tally| tally.ok == 1).await?;
-        let seen: Vec<_> = tally.identities.keys().collect();
-        assert_eq!(seen, [&caller.identity()], "{kind:?} {answers:?}");
-        server.deny(&cluster, &caller.identity()).await?;
-        until(&call, "is denied", |tally| tally.says(DENIED)).await?;
+    for (index, (kind, server_library)) in servers.into_iter().enumerate() {
+        let name = format!("server-{index}");
+        let server =
+            GrpcServer::start(&cluster, grpc_apps::plan(&name, kind), server_library).await?;
+        let call = GrpcCall::xds(library, &client, &target(&name));
+        let counts = call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+        let identities: Vec<_> = counts.identities.keys().collect();
+        assert_eq!(
+            identities,
+            [&client.identity()],
+            "{kind:?} {server_library:?}"
+        );
+        server.deny(&cluster, &client.identity()).await?;
+        call_until(&call, "is denied", |counts| counts.failed_with(DENIED)).await?;
     }
     Ok(())
 }
 
-async fn every_kind_of_sidecar_calls_a_program_and_is_known_there(
-    library: Grpc,
+async fn every_kind_of_sidecar_calls_an_app_with_its_identity(
+    library: GrpcLibrary,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let server = Server::start(&cluster, grpc_apps::plan("program", Kind::Grpc), library).await?;
-    for kind in [Kind::Native, Kind::Envoy] {
-        let (caller, listen) = caller(&cluster, kind, "program").await?;
-        let call = Call::plain(library, listen);
-        let tally = until(&call, "is answered", |tally| tally.ok == 1).await?;
-        let seen: Vec<_> = tally.identities.keys().collect();
-        assert_eq!(seen, [&caller.identity()], "{kind:?}");
-        server.deny(&cluster, &caller.identity()).await?;
-        until(&call, "is denied", |tally| tally.says(DENIED)).await?;
+    let cluster = Cluster::bootstrap(1).await?;
+    let server = GrpcServer::start(
+        &cluster,
+        grpc_apps::plan("program", SidecarKind::Grpc),
+        library,
+    )
+    .await?;
+    for kind in [SidecarKind::Native, SidecarKind::Envoy] {
+        let (client, listen) = start_sidecar_client(&cluster, kind, "program").await?;
+        let call = GrpcCall::plain(library, listen);
+        let counts = call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+        let identities: Vec<_> = counts.identities.keys().collect();
+        assert_eq!(identities, [&client.identity()], "{kind:?}");
+        server.deny(&cluster, &client.identity()).await?;
+        call_until(&call, "is denied", |counts| counts.failed_with(DENIED)).await?;
     }
     Ok(())
 }
 
-async fn a_program_prefers_near_endpoints(library: Grpc) -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let plan = Plan::caller(NAMESPACE, "caller").of(Kind::Grpc);
-    let caller = Sidecar::start(&cluster, plan).await?;
+async fn an_app_prefers_endpoints_in_its_locality(library: GrpcLibrary) -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
+    let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(SidecarKind::Grpc);
+    let client = Sidecar::start(&cluster, plan).await?;
     let mut servers = Vec::new();
     for name in ["one", "two"] {
-        let plan = grpc_apps::plan(name, Kind::Native).label("group", "spread");
-        servers.push(Server::start(&cluster, plan, Grpc::C).await?);
+        let plan = grpc_apps::plan(name, SidecarKind::Native).label("group", "spread");
+        servers.push(GrpcServer::start(&cluster, plan, GrpcLibrary::C).await?);
     }
     let spread = grpc_apps::service("spread", ("group", "spread"));
-    let at = |name: &str, locality: &str| {
+    let located = |name: &str, locality: &str| {
         let spec = json!({"serviceAccount": name, "locality": locality});
         object("Workload", name, &spec)
     };
     let objects = [
         spread,
-        at("caller", "eu/a"),
-        at("one", "eu/a"),
-        at("two", "eu/b"),
+        located("caller", "eu/a"),
+        located("one", "eu/a"),
+        located("two", "eu/b"),
     ];
     cluster.apply(&objects.join("\n---\n")).await?;
-    let call = Call::of(library, &caller, &target("spread")).with("--count 20");
+    let call = GrpcCall::xds(library, &client, &target("spread")).with_args("--count 20");
     let all_from =
-        |name: &'static str| move |tally: &Tally| tally.ok == 20 && tally.share(name) == 1.0;
-    until(&call, "is answered in its zone", all_from("one")).await?;
-    cluster.apply(&at("one", "us/a")).await?;
-    until(&call, "is answered in its region", all_from("two")).await?;
-    cluster.apply(&at("caller", "us/b")).await?;
-    until(&call, "is answered where it is now", all_from("one")).await?;
+        |name: &'static str| move |counts: &Tally| counts.ok == 20 && counts.share(name) == 1.0;
+    call_until(&call, "is answered in its zone", all_from("one")).await?;
+    cluster.apply(&located("one", "us/a")).await?;
+    call_until(&call, "is answered in its region", all_from("two")).await?;
+    cluster.apply(&located("caller", "us/b")).await?;
+    call_until(&call, "is answered where it is now", all_from("one")).await?;
     Ok(())
 }
 
 /// As grpc-java reaches it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_is_in_the_mesh_by_its_agents_port() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let _server = Server::start(&cluster, grpc_apps::plan("server", Kind::Grpc), Grpc::C).await?;
-    let plan = Plan::caller(NAMESPACE, "caller").of(Kind::Grpc);
+async fn an_app_joins_the_mesh_through_its_agents_tcp_port() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
+    let _server = GrpcServer::start(
+        &cluster,
+        grpc_apps::plan("server", SidecarKind::Grpc),
+        GrpcLibrary::C,
+    )
+    .await?;
+    let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(SidecarKind::Grpc);
     let agent = ports::free();
-    let change = |config: &mut Value| config["agent"]["port"] = json!(agent.port());
-    let mut caller = Sidecar::prepare(&cluster, plan, change).await?;
-    caller.restart().await?;
-    caller.ready().await?;
-    let bootstrap = std::fs::read_to_string(caller.grpc_bootstrap())?;
+    let customize = |config: &mut Value| config["agent"]["port"] = json!(agent.port());
+    let mut client = Sidecar::prepare(&cluster, plan, customize).await?;
+    client.restart().await?;
+    client.ready().await?;
+    let bootstrap = std::fs::read_to_string(client.grpc_bootstrap())?;
     let server = format!("\"server_uri\": \"{agent}\"");
     ensure!(bootstrap.contains(&server), "{bootstrap}");
-    let call = Call::of(Grpc::C, &caller, &target("server"));
-    let tally = until(&call, "is answered", |tally| tally.ok == 1).await?;
-    let seen: Vec<_> = tally.identities.keys().collect();
-    assert_eq!(seen, [&caller.identity()]);
+    let call = GrpcCall::xds(GrpcLibrary::C, &client, &target("server"));
+    let counts = call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+    let identities: Vec<_> = counts.identities.keys().collect();
+    assert_eq!(identities, [&client.identity()]);
     Ok(())
 }
 
 /// A client without xDS, whose sidecar takes its calls of one service at a listener.
-async fn caller(
+async fn start_sidecar_client(
     cluster: &Cluster,
-    kind: Kind,
+    kind: SidecarKind,
     service: &str,
 ) -> anyhow::Result<(Sidecar, SocketAddr)> {
     let name = format!("caller-{kind:?}").to_lowercase();
-    let sidecar = Sidecar::start(cluster, Plan::caller(NAMESPACE, &name).of(kind)).await?;
+    let sidecar = Sidecar::start(
+        cluster,
+        SidecarSpec::client(NAMESPACE, &name).with_kind(kind),
+    )
+    .await?;
     let listen = ports::free();
     let upstream = json!({"listen": listen, "service": {"name": service, "port": 80}});
     let spec = json!({"serviceAccount": name, "upstreams": [upstream]});

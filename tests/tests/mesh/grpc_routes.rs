@@ -3,33 +3,37 @@
 use std::net::SocketAddr;
 
 use anyhow::ensure;
-use maille_tests::client::call;
+use maille_tests::client::call_grpc;
 use maille_tests::mesh::{Mesh, object};
-use maille_tests::sidecar::Kind;
+use maille_tests::sidecar::SidecarKind;
 use maille_tests::wait;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 for_each_kind!(
-    a_rule_takes_the_calls_that_its_matches_say,
+    a_rule_applies_to_the_calls_that_match,
     precedence_is_by_service_then_method_then_headers,
     mirrors_get_copies_of_calls,
 );
 
 /// Registration, a health check and two pushes.
-const REACHABLE_LIMIT: Duration = Duration::from_secs(20);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn answers(listen: SocketAddr) -> anyhow::Result<()> {
-    wait::until(&format!("{listen} answers"), REACHABLE_LIMIT, async || {
-        let answer = call(listen, "/any.Service/Method").await?;
-        ensure!(answer.grpc_status() == "0", "{answer:?}");
-        Ok::<_, anyhow::Error>(())
-    })
+async fn wait_until_reachable(listen: SocketAddr) -> anyhow::Result<()> {
+    wait::until(
+        &format!("{listen} answers"),
+        REACHABLE_TIMEOUT,
+        async || {
+            let response = call_grpc(listen, "/any.Service/Method").await?;
+            ensure!(response.grpc_status() == "0", "{response:?}");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await
 }
 
-fn rule(mark: &str, matches: &Value) -> Value {
-    let set = json!([{"name": "x-rule", "value": mark}]);
+fn rule(tag: &str, matches: &Value) -> Value {
+    let set = json!([{"name": "x-rule", "value": tag}]);
     let filters =
         json!([{"type": "ResponseHeaderModifier", "responseHeaderModifier": {"set": set}}]);
     json!({"matches": matches, "filters": filters, "backendRefs": [{"name": "backend", "port": 80}]})
@@ -44,8 +48,8 @@ fn grpc_route(service: &str, rules: &Value) -> String {
 struct Case {
     name: &'static str,
     matches: Value,
-    taken: &'static [&'static str],
-    left: &'static [&'static str],
+    matching: &'static [&'static str],
+    unmatched: &'static [&'static str],
 }
 
 fn cases() -> Vec<Case> {
@@ -54,8 +58,8 @@ fn cases() -> Vec<Case> {
         Case {
             name: "both",
             matches: method(json!({"service": "shop.Cart", "method": "Add"})),
-            taken: &["/shop.Cart/Add"],
-            left: &[
+            matching: &["/shop.Cart/Add"],
+            unmatched: &[
                 "/shop.Cart/AddAll",
                 "/shop.Cart/add",
                 "/shop.Carts/Add",
@@ -65,28 +69,28 @@ fn cases() -> Vec<Case> {
         Case {
             name: "service",
             matches: method(json!({"service": "shop.Cart"})),
-            taken: &["/shop.Cart/Add", "/shop.Cart/Remove"],
-            left: &["/shop.Carts/Add", "/shop/Cart"],
+            matching: &["/shop.Cart/Add", "/shop.Cart/Remove"],
+            unmatched: &["/shop.Carts/Add", "/shop/Cart"],
         },
         Case {
             name: "method",
             matches: method(json!({"method": "Add"})),
-            taken: &["/shop.Cart/Add", "/x/Add"],
-            left: &["/shop.Cart/AddAll", "/shop.Cart/xAdd", "/Add/x"],
+            matching: &["/shop.Cart/Add", "/x/Add"],
+            unmatched: &["/shop.Cart/AddAll", "/shop.Cart/xAdd", "/Add/x"],
         },
         Case {
             name: "expression",
             matches: method(
                 json!({"type": "RegularExpression", "service": "shop[.].*|desk", "method": "Add|Remove"}),
             ),
-            taken: &["/shop.Cart/Add", "/desk/Remove", "/shop.X/Add"],
-            left: &["/shop.Cart/AddAll", "/desks/Add", "/x.shop.Cart/Add"],
+            matching: &["/shop.Cart/Add", "/desk/Remove", "/shop.X/Add"],
+            unmatched: &["/shop.Cart/AddAll", "/desks/Add", "/x.shop.Cart/Add"],
         },
         Case {
             name: "service-expression",
             matches: method(json!({"type": "RegularExpression", "service": "shop[.].+"})),
-            taken: &["/shop.Cart/Any"],
-            left: &["/shop/Any", "/a.shop.Cart/Any"],
+            matching: &["/shop.Cart/Any"],
+            unmatched: &["/shop/Any", "/a.shop.Cart/Any"],
         },
         Case {
             name: "headers",
@@ -94,8 +98,8 @@ fn cases() -> Vec<Case> {
                 "method": {"service": "shop.Cart"},
                 "headers": [{"name": "x-one", "value": "1"}, {"name": "x-two", "type": "RegularExpression", "value": "2+"}],
             }]),
-            taken: &["/shop.Cart/Add x-one=1 x-two=22"],
-            left: &[
+            matching: &["/shop.Cart/Add x-one=1 x-two=22"],
+            unmatched: &[
                 "/shop.Cart/Add x-one=1",
                 "/shop.Cart/Add x-one=1 x-two=23",
                 "/x/Add x-one=1 x-two=2",
@@ -104,58 +108,60 @@ fn cases() -> Vec<Case> {
         Case {
             name: "any-of-several",
             matches: json!([{"method": {"method": "Add"}}, {"headers": [{"name": "x-one", "value": "1"}]}]),
-            taken: &["/a/Add", "/a/Remove x-one=1"],
-            left: &["/a/Remove"],
+            matching: &["/a/Add", "/a/Remove x-one=1"],
+            unmatched: &["/a/Remove"],
         },
         Case {
             name: "everything",
             matches: json!([]),
-            taken: &["/a/B"],
-            left: &[],
+            matching: &["/a/B"],
+            unmatched: &[],
         },
     ]
 }
 
-async fn a_rule_takes_the_calls_that_its_matches_say(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "grpc", &["one"]).await?;
+async fn a_rule_applies_to_the_calls_that_match(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "grpc", &["one"]).await?;
     let cases = cases();
     let named = cases.iter().map(|case| (case.name, "one"));
     let services: Vec<(&str, &str)> = named.chain([("backend", "one")]).collect();
-    let listeners = mesh.services("grpc", &services).await?;
+    let listeners = mesh.add_services("grpc", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        wait_until_reachable(*listen).await?;
     }
     let routes = cases
         .iter()
         .map(|case| grpc_route(case.name, &json!([rule("taken", &case.matches)])));
     mesh.apply(&routes.collect::<Vec<_>>().join("\n---\n"))
         .await?;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (case, listen) in cases.iter().zip(&listeners) {
-        let taken = case.taken.iter().map(|line| (line, "0", "taken"));
+        let matching = case.matching.iter().map(|line| (line, "0", "taken"));
         // UNIMPLEMENTED, and no server has seen it.
-        let left = case.left.iter().map(|line| (line, "12", ""));
-        for (line, code, mark) in taken.chain(left) {
-            let answer = call(*listen, line).await?;
-            let seen = (answer.grpc_status(), answer.header("x-rule"));
-            if seen != (code.to_owned(), mark.to_owned()) {
-                wrong.push(format!("{}: `{line}` ended with {seen:?}", case.name));
+        let unmatched = case.unmatched.iter().map(|line| (line, "12", ""));
+        for (line, code, tag) in matching.chain(unmatched) {
+            let response = call_grpc(*listen, line).await?;
+            let actual = (response.grpc_status(), response.header("x-rule"));
+            if actual != (code.to_owned(), tag.to_owned()) {
+                failures.push(format!("{}: `{line}` ended with {actual:?}", case.name));
             }
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-async fn precedence_is_by_service_then_method_then_headers(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "grpc", &["one"]).await?;
+async fn precedence_is_by_service_then_method_then_headers(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "grpc", &["one"]).await?;
     let listeners = mesh
-        .services(
+        .add_services(
             "grpc",
             &[("ordered", "one"), ("empty", "one"), ("backend", "one")],
         )
         .await?;
-    answers(listeners[0]).await?;
+    wait_until_reachable(listeners[0]).await?;
     let one = json!({"name": "x-one", "value": "1"});
     let two = json!({"name": "x-two", "value": "2"});
     let rules = json!([
@@ -192,30 +198,33 @@ async fn precedence_is_by_service_then_method_then_headers(kinds: [Kind; 2]) -> 
         ("/desk/Get x-one=1", "header"),
         ("/desk/Get", "all"),
     ] {
-        let seen = call(listeners[0], line).await?.header("x-rule");
-        ensure!(seen == expected, "`{line}` met `{seen}`, not `{expected}`");
+        let actual = call_grpc(listeners[0], line).await?.header("x-rule");
+        ensure!(
+            actual == expected,
+            "`{line}` met `{actual}`, not `{expected}`"
+        );
     }
     // UNAVAILABLE by 503, as gRPC reads it where no status of its own is said.
-    let nowhere = call(listeners[1], "/a/B").await?;
-    let unavailable = nowhere.status == 503 || nowhere.grpc_status() == "14";
-    ensure!(unavailable, "{nowhere:?}");
+    let response = call_grpc(listeners[1], "/a/B").await?;
+    let unavailable = response.status == 503 || response.grpc_status() == "14";
+    ensure!(unavailable, "{response:?}");
     Ok(())
 }
 
-async fn mirrors_get_copies_of_calls(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "grpc", &["one", "copy"]).await?;
+async fn mirrors_get_copies_of_calls(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "grpc", &["one", "copy"]).await?;
     let services = [("one", "one"), ("copy", "copy")];
-    let listeners = mesh.services("grpc", &services).await?;
+    let listeners = mesh.add_services("grpc", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        wait_until_reachable(*listen).await?;
     }
-    let to = |name: &str| json!({"name": name, "port": 80});
-    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": to("copy")}});
-    let rules = json!([{"filters": [mirror], "backendRefs": [to("one")]}]);
+    let backend = |name: &str| json!({"name": name, "port": 80});
+    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": backend("copy")}});
+    let rules = json!([{"filters": [mirror], "backendRefs": [backend("one")]}]);
     mesh.apply(&grpc_route("one", &rules)).await?;
-    let answer = call(listeners[0], "/shop.Cart/Add x-key=copied").await?;
-    ensure!(answer.grpc_status() == "0", "{answer:?}");
-    wait::until("the copy", REACHABLE_LIMIT, async || {
+    let response = call_grpc(listeners[0], "/shop.Cart/Add x-key=copied").await?;
+    ensure!(response.grpc_status() == "0", "{response:?}");
+    wait::until("the copy", REACHABLE_TIMEOUT, async || {
         let copies = mesh.application("copy").attempts("copied");
         ensure!(copies == 1, "{copies} copies");
         Ok::<_, anyhow::Error>(())

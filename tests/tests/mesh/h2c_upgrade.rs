@@ -1,23 +1,26 @@
 //! Offers to go on in another protocol that nobody takes up, as Java's HTTP client and `curl --http2` make them.
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, answers, ask};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, await_ok, send_line};
+use maille_tests::sidecar::SidecarKind;
 
-for_each_kind!(an_offer_that_nobody_takes_up_changes_nothing);
+for_each_kind!(an_ignored_upgrade_does_not_affect_the_request);
 
-const OFFER: &str = "GET /a connection=upgrade,http2-settings http2-settings=AAMAAABk upgrade=h2c";
+const UPGRADE_REQUEST: &str =
+    "GET /a connection=upgrade,http2-settings http2-settings=AAMAAABk upgrade=h2c";
 
-async fn an_offer_that_nobody_takes_up_changes_nothing(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let listen = mesh.service("web", "one").await?;
-    answers(listen).await?;
-    let answer = ask(listen, OFFER).await?;
-    ensure!(answer.status == 200, "{answer:?}");
-    let seen = answer.seen()?;
+async fn an_ignored_upgrade_does_not_affect_the_request(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let listen = mesh.add_service("web", "one").await?;
+    await_ok(listen).await?;
+    let response = send_line(listen, UPGRADE_REQUEST).await?;
+    ensure!(response.status == 200, "{response:?}");
+    let echo = response.echoed()?;
     ensure!(
-        seen.field("path") == "/a" && seen.header("upgrade").is_empty(),
-        "{seen:?}"
+        echo.field("path") == "/a" && echo.header("upgrade").is_empty(),
+        "{echo:?}"
     );
     Ok(())
 }

@@ -6,29 +6,29 @@ use std::time::Duration;
 use anyhow::ensure;
 use maille_tests::binaries::{Binaries, repository};
 use maille_tests::cluster::Cluster;
-use maille_tests::process::{self, Finished};
+use maille_tests::process::{self, ProcessOutput};
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn input(name: &str) -> String {
     let path = repository(&format!("tests/inputs/{name}.yaml"));
     path.to_string_lossy().into_owned()
 }
 
-fn succeeded(done: Finished) -> anyhow::Result<Finished> {
-    ensure!(done.code == Some(0), "{done:?}");
-    Ok(done)
+fn succeeded(output: ProcessOutput) -> anyhow::Result<ProcessOutput> {
+    ensure!(output.code == Some(0), "{output:?}");
+    Ok(output)
 }
 
 async fn yaml_output(program: &Path, arguments: &[&str]) -> anyhow::Result<Value> {
-    let done = succeeded(process::run(program, arguments, LIMIT).await?)?;
-    Ok(serde_saphyr::from_str(&done.out)?)
+    let output = succeeded(process::run(program, arguments, TIMEOUT).await?)?;
+    Ok(serde_saphyr::from_str(&output.stdout)?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manifests_written_for_kubernetes_are_applied() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+    let cluster = Cluster::bootstrap(1).await?;
     let cli = async |arguments: &[&str]| succeeded(cluster.cli(arguments).await?);
     let port = |name: &str| json!([{"name": name, "port": 80, "targetPort": 8080}]);
     let ports = |name: &str| ("/0/spec/ports", port(name));
@@ -74,30 +74,33 @@ async fn manifests_written_for_kubernetes_are_applied() -> anyhow::Result<()> {
     for (name, (pointer, expected), warnings) in cases {
         let file = input(&format!("apply/{name}"));
         cli(&["diff", "-f", &file]).await?;
-        let messages = cli(&["apply", "-f", &file]).await?.err;
+        let messages = cli(&["apply", "-f", &file]).await?.stderr;
         let count = messages.matches("warning: ").count();
         let are_shown = warnings.iter().all(|text| messages.contains(text));
         ensure!(are_shown && count == warnings.len(), "{name}: {messages}");
 
-        let all = cli(&["get", "all", "-A", "-o", "json"]).await?.out;
-        let all: Value = serde_json::from_str(&all)?;
+        let list = cli(&["get", "all", "-A", "-o", "json"]).await?.stdout;
+        let list: Value = serde_json::from_str(&list)?;
         ensure!(
-            all["items"].pointer(pointer) == Some(&expected),
-            "{name}: {all:#}"
+            list["items"].pointer(pointer) == Some(&expected),
+            "{name}: {list:#}"
         );
 
         for format in ["json", "yaml"] {
-            std::fs::write(&export, cli(&["get", "all", "-A", "-o", format]).await?.out)?;
-            let outcomes = cli(&["apply", "-f", &export]).await?.out;
+            std::fs::write(
+                &export,
+                cli(&["get", "all", "-A", "-o", format]).await?.stdout,
+            )?;
+            let outcomes = cli(&["apply", "-f", &export]).await?.stdout;
             let unchanged = outcomes.matches("unchanged").count();
-            let objects = all["items"].as_array().map(Vec::len);
+            let objects = list["items"].as_array().map(Vec::len);
             ensure!(Some(unchanged) == objects, "{name}: {outcomes}");
         }
         cli(&["delete", "-f", &file]).await?;
     }
     let messages = cli(&["apply", "-f", &input("inject/argo-rollout")])
         .await?
-        .err;
+        .stderr;
     ensure!(
         messages.contains("skipped Rollout files/cart"),
         "{messages}"
@@ -186,9 +189,10 @@ async fn every_reader_accepts_a_file_from_powershell() -> anyhow::Result<()> {
         let text = format!("\u{feff}---\n{text}\n---\n").replace('\n', "\r\n");
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         std::fs::write(&file, bytes)?;
-        let done = succeeded(process::run_over(file.path(), &program, arguments, LIMIT).await?)?;
-        let is_shown = expected.iter().all(|text| done.out.contains(text));
-        ensure!(is_shown, "{arguments:?}: {}", done.out);
+        let output =
+            succeeded(process::run_with_stdin(file.path(), &program, arguments, TIMEOUT).await?)?;
+        let is_shown = expected.iter().all(|text| output.stdout.contains(text));
+        ensure!(is_shown, "{arguments:?}: {}", output.stdout);
     }
     Ok(())
 }

@@ -58,7 +58,7 @@ struct Subject {
 
 impl Subject {
     async fn start() -> anyhow::Result<Self> {
-        let cluster = Cluster::found(1).await?;
+        let cluster = Cluster::bootstrap(1).await?;
         let process = cluster.controllers[0].process.as_ref();
         let pid = process
             .and_then(process::Process::pid)
@@ -85,10 +85,10 @@ impl Subject {
     }
 
     /// Measures CPU time rather than elapsed time, which depends on the load of the machine.
-    fn check_cost(&self, what: &str, memory_kib: u64, seconds: u64) -> anyhow::Result<()> {
-        let grown = proc_stats::peak(self.pid)?.saturating_sub(self.resident_kib);
+    fn check_cost(&self, label: &str, memory_kib: u64, seconds: u64) -> anyhow::Result<()> {
+        let grown = proc_stats::peak_memory(self.pid)?.saturating_sub(self.resident_kib);
         let cpu = proc_stats::cpu(self.pid)?.saturating_sub(self.cpu);
-        let cost = format!("{what}: {grown} KiB, {cpu:?} of CPU");
+        let cost = format!("{label}: {grown} KiB, {cpu:?} of CPU");
         println!("{cost}");
         ensure!(grown < memory_kib && cpu.as_secs() < seconds, cost);
         Ok(())
@@ -193,11 +193,11 @@ async fn local_readers_reject_input_past_each_limit() -> anyhow::Result<()> {
             let script =
                 format!("ulimit -d {MEMORY_KIB}; ulimit -t 1; exec \"$0\" {command} \"$1\"");
             let arguments = [Path::new("-c"), Path::new(&script), &program, file];
-            let done = process::run(Path::new("sh"), &arguments, Duration::from_secs(60)).await?;
-            let is_rejected = done.code.is_some_and(|code| code != 0);
+            let output = process::run(Path::new("sh"), &arguments, Duration::from_secs(60)).await?;
+            let is_rejected = output.code.is_some_and(|code| code != 0);
             ensure!(
-                is_rejected && done.err.contains(expected),
-                "{command} {file:?}: {done:?}"
+                is_rejected && output.stderr.contains(expected),
+                "{command} {file:?}: {output:?}"
             );
         }
     }

@@ -9,27 +9,27 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
 use maille_tests::check::Checker;
-use maille_tests::cluster::{self, Cluster, TRUST_DOMAIN, writer};
+use maille_tests::cluster::{self, Cluster, TRUST_DOMAIN, new_writer_id};
 use maille_tests::mesh::{NAMESPACE, object, route, service};
-use maille_tests::process::{self, Finished};
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::process::{self, ProcessOutput};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1 as api;
 use xds_api::join_token::JoinToken;
 
 /// A process that refuses ends soon.
-const REFUSAL_LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Applies a file by the CLI; it must fail, say all of `expected`, and leave no object.
-async fn refused(cluster: &Cluster, text: &str, expected: &[&str]) -> anyhow::Result<()> {
+async fn expect_rejected(cluster: &Cluster, text: &str, expected: &[&str]) -> anyhow::Result<()> {
     let file = cluster.path().join("wrong.yaml");
     std::fs::write(&file, text)?;
     let before = cluster.status(0).await?.objects;
-    let done = cluster
+    let output = cluster
         .cli(&["apply", "-f", &file.to_string_lossy()])
         .await?;
-    says(&done, expected).with_context(|| text.to_owned())?;
+    expect_error(&output, expected).with_context(|| text.to_owned())?;
     ensure!(
         cluster.status(0).await?.objects == before,
         "something was written of\n{text}"
@@ -37,22 +37,22 @@ async fn refused(cluster: &Cluster, text: &str, expected: &[&str]) -> anyhow::Re
     Ok(())
 }
 
-fn says(done: &Finished, expected: &[&str]) -> anyhow::Result<()> {
-    ensure!(done.code != Some(0), "it was accepted: {done:?}");
+fn expect_error(output: &ProcessOutput, expected: &[&str]) -> anyhow::Result<()> {
+    ensure!(output.code != Some(0), "it was accepted: {output:?}");
     for expected in expected {
         ensure!(
-            done.err.contains(expected),
+            output.stderr.contains(expected),
             "`{expected}` is not in:\n{}",
-            done.err
+            output.stderr
         );
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_that_cannot_be_meant_are_refused_where_they_were_entered() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let good = service("good", "a", "http").to_string();
+async fn invalid_objects_are_rejected_with_their_position() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
+    let valid = service("good", "a", "http").to_string();
     let weights = json!([{"backendRefs": [{"name": "good", "port": 80, "weight": 0}, {"name": "good", "port": 80, "weight": 0}]}]);
     let cases: Vec<(String, &[&str])> = vec![
         (
@@ -63,10 +63,10 @@ async fn objects_that_cannot_be_meant_are_refused_where_they_were_entered() -> a
         ("apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {selector: {app: web}, ports: []}\n".into(), &["wrong.yaml:4", "ports"]),
         ("apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec:\n  ports: [{port: 99999}]\n".into(), &["wrong.yaml:5", "99999"]),
         ("apiVersion: v1\nkind: Service\n  metadata: {name: web}\n".into(), &["wrong.yaml:3"]),
-        (format!("{good}\n---\n{}", route("good", &weights)), &["wrong.yaml", "weight"]),
+        (format!("{valid}\n---\n{}", route("good", &weights)), &["wrong.yaml", "weight"]),
         (route("nobody", &json!([{"backendRefs": [{"name": "nobody", "port": 80}]}])), &["nobody"]),
         // One of two is wrong: neither is written.
-        (format!("{good}\n---\n{}", object("Service", "bad", &json!({"ports": []}))), &["ports"]),
+        (format!("{valid}\n---\n{}", object("Service", "bad", &json!({"ports": []}))), &["ports"]),
         (
             object("AuthorizationPolicy", "p", &json!({"rules": [{"from": [{"identities": ["not-a-spiffe-id"]}]}]})),
             &["not-a-spiffe-id"],
@@ -79,18 +79,18 @@ async fn objects_that_cannot_be_meant_are_refused_where_they_were_entered() -> a
         ),
     ];
     for (text, expected) in &cases {
-        refused(&cluster, text, expected).await?;
+        expect_rejected(&cluster, text, expected).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
     let client = |token: &str| {
         let (namespace, name) = (NAMESPACE.to_owned(), format!("w-{token}"));
-        Plan {
-            kind: Kind::Native,
+        SidecarSpec {
+            kind: SidecarKind::Native,
             namespace,
             name,
             ports: Vec::new(),
@@ -99,10 +99,10 @@ async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<(
     };
     let with_token = async |name: &str, token: &str, expected: &[&str]| {
         let mut sidecar = Sidecar::prepare(&cluster, client(name), |_| ()).await?;
-        std::fs::write(sidecar.file().with_file_name("token"), token)?;
+        std::fs::write(sidecar.config_path().with_file_name("token"), token)?;
         sidecar.restart().await?;
-        let what = format!("the proxy says {expected:?}");
-        wait::until(&what, REFUSAL_LIMIT, async || {
+        let condition = format!("the proxy says {expected:?}");
+        wait::until(&condition, TIMEOUT, async || {
             let process = sidecar.process.as_ref().context("it was started")?;
             let missing = expected
                 .iter()
@@ -118,7 +118,7 @@ async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<(
     };
     // Used: the first that comes with it gets the certificate.
     let first = Sidecar::start(&cluster, client("first")).await?;
-    let used = std::fs::read_to_string(first.file().with_file_name("token"))?;
+    let used = std::fs::read_to_string(first.config_path().with_file_name("token"))?;
     with_token("used", &used, &["used", "maille token create"]).await?;
 
     // Expired.
@@ -127,28 +127,28 @@ async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<(
         namespace: NAMESPACE.into(),
         service_account: "w-expired".into(),
         lifetime_seconds: 1,
-        client: writer(),
+        client: new_writer_id(),
         sequence: 1,
     };
-    let answer = cluster
-        .any()
+    let response = cluster
+        .any_admin()
         .await?
         .create_token(request)
         .await?
         .into_inner();
-    wait::until("the token expires", REFUSAL_LIMIT, async || {
+    wait::until("the token expires", TIMEOUT, async || {
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .map_err(|error| error.to_string())?;
         wait::ensure(
-            i64::try_from(now.as_secs()).is_ok_and(|now| now > answer.expires_at),
+            i64::try_from(now.as_secs()).is_ok_and(|now| now > response.expires_at),
             "not yet",
         )
     })
     .await?;
     with_token(
         "expired",
-        &answer.token,
+        &response.token,
         &["expired", "maille token create"],
     )
     .await?;
@@ -169,34 +169,31 @@ async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_not_the_callers_is_refused() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+async fn a_token_for_another_namespace_is_rejected() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
     // The token is for another identity than the configured workload's namespace.
-    let mut sidecar = Sidecar::prepare(&cluster, Plan::caller("other", "thief"), |_| ()).await?;
+    let mut sidecar =
+        Sidecar::prepare(&cluster, SidecarSpec::client("other", "thief"), |_| ()).await?;
     let token = cluster.token(NAMESPACE, "thief").await?;
-    std::fs::write(sidecar.file().with_file_name("token"), token)?;
+    std::fs::write(sidecar.config_path().with_file_name("token"), token)?;
     sidecar.restart().await?;
-    wait::until(
-        "the proxy says what does not fit",
-        REFUSAL_LIMIT,
-        async || {
-            let process = sidecar.process.as_ref().context("it was started")?;
-            let log = process.log();
-            ensure!(
-                log.contains(&format!(
-                    "the join token is for spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/thief"
-                )) && log.contains("/ns/other/"),
-                "{}",
-                process.tail()
-            );
-            Ok::<_, anyhow::Error>(())
-        },
-    )
+    wait::until("the proxy says what does not fit", TIMEOUT, async || {
+        let process = sidecar.process.as_ref().context("it was started")?;
+        let log = process.log();
+        ensure!(
+            log.contains(&format!(
+                "the join token is for spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/thief"
+            )) && log.contains("/ns/other/"),
+            "{}",
+            process.tail()
+        );
+        Ok::<_, anyhow::Error>(())
+    })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mistakes_in_a_configuration_are_reported_all_at_once() -> anyhow::Result<()> {
+async fn all_configuration_errors_are_reported_at_once() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let cases: [(PathBuf, Value, &[&str]); 2] = [
         (
@@ -214,10 +211,7 @@ async fn mistakes_in_a_configuration_are_reported_all_at_once() -> anyhow::Resul
         let file = directory.path().join("wrong.yaml");
         std::fs::write(&file, format!("{config:#}"))?;
         let arguments = ["run".into(), "--config".into(), file];
-        says(
-            &process::run(&binary, &arguments, REFUSAL_LIMIT).await?,
-            expected,
-        )?;
+        expect_error(&process::run(&binary, &arguments, TIMEOUT).await?, expected)?;
     }
     // `init` never overwrites.
     cluster::init(directory.path(), &[], &[]).await?;
@@ -230,7 +224,7 @@ async fn mistakes_in_a_configuration_are_reported_all_at_once() -> anyhow::Resul
 }
 
 #[test]
-fn a_wrong_configuration_has_its_exit_code_where_nobody_reads_why() {
+fn an_invalid_configuration_exits_with_2_if_stderr_is_closed() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let status = std::process::Command::new(Binaries::get().proxy())
@@ -242,8 +236,7 @@ fn a_wrong_configuration_has_its_exit_code_where_nobody_reads_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_that_cannot_go_on_ends_though_the_reader_of_its_log_hangs() -> anyhow::Result<()>
-{
+async fn a_failing_process_exits_even_if_its_log_reader_hangs() -> anyhow::Result<()> {
     let without_secrets = |config: &mut Value| config["secrets"] = json!("/nowhere");
     let cluster = Cluster::prepare(1, without_secrets).await?;
     let controller = cluster.config_file(&cluster.controllers[0].name);
@@ -267,7 +260,7 @@ async fn a_process_that_cannot_go_on_ends_though_the_reader_of_its_log_hangs() -
         let mut command = tokio::process::Command::new(&binary);
         command.arg("run").arg("--config").arg(&config);
         command.stderr(OwnedFd::from(log)).kill_on_drop(true);
-        let ended = tokio::time::timeout(REFUSAL_LIMIT, command.status()).await;
+        let ended = tokio::time::timeout(TIMEOUT, command.status()).await;
         let ended = ended.with_context(|| format!("{} hangs", binary.display()))??;
         ensure!(ended.code() == Some(code), "{}: {ended}", binary.display());
     }
@@ -301,20 +294,20 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily: a controller that is being killed may still have files open.
-        let done = std::process::Command::new("umount")
+        let output = std::process::Command::new("umount")
             .arg("-l")
             .arg(&self.path)
             .status();
-        if !done.as_ref().is_ok_and(std::process::ExitStatus::success) {
-            eprintln!("{} could not be unmounted: {done:?}", self.path.display());
+        if !output.as_ref().is_ok_and(std::process::ExitStatus::success) {
+            eprintln!("{} could not be unmounted: {output:?}", self.path.display());
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Result<()> {
+async fn a_full_disk_rejects_writes_keeps_serving_and_recovers() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(1, |_| ()).await?;
-    let Some(disk) = SmallDisk::mount(cluster.controllers[0].data())? else {
+    let Some(disk) = SmallDisk::mount(cluster.controllers[0].data_dir())? else {
         return Ok(());
     };
     cluster.start(0)?;
@@ -322,7 +315,7 @@ async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Resu
     cluster
         .apply(&service("before", "a", "http").to_string())
         .await?;
-    let check = Checker::of(&cluster);
+    let check = Checker::for_hosts(&cluster);
     let (free, reserved) = disk_metrics(&cluster).await?;
     ensure!(free > reserved && reserved == 48 << 20, "{free} {reserved}");
     ensure!(check.run().await?.passed);
@@ -333,14 +326,14 @@ async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Resu
         .await?;
     let (free, _) = disk_metrics(&cluster).await?;
     ensure!(free < 1 << 20, "{free}");
-    let refusal = wait::until("a write is refused", REFUSAL_LIMIT, async || {
-        let written = cluster
+    let error = wait::until("a write is refused", TIMEOUT, async || {
+        let result = cluster
             .apply(&service(&format!("w-{:08x}", rand::random::<u32>()), "a", "http").to_string())
             .await;
-        written.err().context("a write was taken")
+        result.err().context("a write was taken")
     })
     .await?;
-    let text = format!("{refusal:#}");
+    let text = format!("{error:#}");
     ensure!(
         text.contains("full") || text.contains("room") || text.contains("space"),
         "{text}"
@@ -353,7 +346,7 @@ async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Resu
     };
     ensure!(
         cluster
-            .any()
+            .any_admin()
             .await?
             .get(get)
             .await?
@@ -363,7 +356,7 @@ async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Resu
             == 1
     );
     std::fs::remove_file(&filler)?;
-    wait::until("writes are taken again", REFUSAL_LIMIT, async || {
+    wait::until("writes are taken again", TIMEOUT, async || {
         cluster
             .apply(&service("after", "a", "http").to_string())
             .await
@@ -378,10 +371,10 @@ async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_with_a_full_disk_goes_on_and_makes_its_snapshot_later() -> anyhow::Result<()> {
+async fn a_follower_with_a_full_disk_keeps_running_and_snapshots_later() -> anyhow::Result<()> {
     const EVERY: u64 = 30;
     let mut cluster = Cluster::prepare(3, |config| config["snapshotEvery"] = json!(EVERY)).await?;
-    let Some(disk) = SmallDisk::mount(cluster.controllers[0].data())? else {
+    let Some(disk) = SmallDisk::mount(cluster.controllers[0].data_dir())? else {
         return Ok(());
     };
     for index in 0..3 {
@@ -397,11 +390,11 @@ async fn a_follower_with_a_full_disk_goes_on_and_makes_its_snapshot_later() -> a
         let text = service(&format!("s{number}"), "a", "http").to_string();
         cluster.apply_at(1, &text).await?;
     }
-    cluster.agreed().await?;
+    cluster.converged().await?;
     let full = cluster.status(0).await?;
     ensure!(full.applied >= full.snapshot + EVERY, "{full:?}");
     std::fs::remove_file(&filler)?;
-    wait::until("the snapshot is made", REFUSAL_LIMIT, async || {
+    wait::until("the snapshot is made", TIMEOUT, async || {
         let now = cluster.status(0).await?;
         ensure!(now.applied < now.snapshot + EVERY, "{now:?}");
         Ok::<_, anyhow::Error>(())

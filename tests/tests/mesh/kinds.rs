@@ -5,14 +5,14 @@ macro_rules! for_each_kind {
         mod native {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $test() -> anyhow::Result<()> {
-                super::$test([maille_tests::sidecar::Kind::Native; 2]).await
+                super::$test([maille_tests::sidecar::SidecarKind::Native; 2]).await
             })+
         }
 
         mod envoy {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $test() -> anyhow::Result<()> {
-                super::$test([maille_tests::sidecar::Kind::Envoy; 2]).await
+                super::$test([maille_tests::sidecar::SidecarKind::Envoy; 2]).await
             })+
         }
     };

@@ -10,13 +10,13 @@ use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
 use maille_tests::process::{self, Process};
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{client, ports, wait};
 use serde_json::json;
 use xds_api::generated::maille::v1 as api;
 
 /// Starting a process takes under a second on an idle machine.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Rounds of writes and traffic.
 const ROUNDS: usize = 20;
 /// Consistent reads for each controller and round. The leader cancels its request to the slower
@@ -48,33 +48,40 @@ async fn read_consistently(cluster: &Cluster, index: usize) -> anyhow::Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_healthy_mesh_logs_no_warning_and_no_error() -> anyhow::Result<()> {
     // Low enough that the run includes snapshots and log compaction.
-    let mut cluster = Cluster::found_with(3, |config| config["snapshotEvery"] = json!(20)).await?;
+    let mut cluster =
+        Cluster::bootstrap_with(3, |config| config["snapshotEvery"] = json!(20)).await?;
     let (address, listen) = (ports::free(), ports::free());
     let _application = Application::start_at("web", address).await?;
-    let (caller, server) = tokio::try_join!(
-        Sidecar::start(&cluster, Plan::caller(NAMESPACE, "caller")),
-        Sidecar::start(&cluster, Plan::server(NAMESPACE, "web", "http", address)),
+    let (client_proxy, server) = tokio::try_join!(
+        Sidecar::start(&cluster, SidecarSpec::client(NAMESPACE, "caller")),
+        Sidecar::start(
+            &cluster,
+            SidecarSpec::server(NAMESPACE, "web", "http", address)
+        ),
     )?;
     let upstreams = json!([{"listen": listen, "service": {"name": "web", "port": 80}}]);
     let spec = json!({"serviceAccount": "caller", "upstreams": upstreams});
     let web = service("web", "web", "http");
     let yaml = format!("{web}\n---\n{}", object("Workload", "caller", &spec));
     cluster.apply(&yaml).await?;
-    mesh::answers(listen).await?;
+    mesh::await_ok(listen).await?;
 
     for round in 0..ROUNDS {
         let policy = json!({"timeout": format!("{}s", 30 + round)});
         let policy = mesh::policy("web", &policy);
         let index = cluster.apply_at(round % 3, &policy).await?;
-        caller.clean(&cluster, index).await?;
+        client_proxy.wait_for_ack(&cluster, index).await?;
         try_join_all((0..3).map(|index| read_consistently(&cluster, index))).await?;
-        assert_eq!(mesh::ask(listen, "GET /").await?.status, 200);
+        assert_eq!(mesh::send_line(listen, "GET /").await?.status, 200);
     }
-    cluster.agreed().await?;
+    cluster.converged().await?;
 
-    let controllers = cluster.controllers.iter().map(|one| &one.process);
+    let controllers = cluster
+        .controllers
+        .iter()
+        .map(|controller| &controller.process);
     let mut found = Vec::new();
-    for process in controllers.chain([&caller.process, &server.process]) {
+    for process in controllers.chain([&client_proxy.process, &server.process]) {
         let process = process.as_ref().context("the process is running")?;
         ensure!(process.log().contains(" INFO "), "{}", process.tail());
         found.extend(warnings(process));
@@ -86,7 +93,7 @@ async fn a_healthy_mesh_logs_no_warning_and_no_error() -> anyhow::Result<()> {
 /// Waits for a warning with this text, and checks that nothing was logged at a lower level.
 async fn check_logs_only_warnings(process: Option<&Process>, text: &str) -> anyhow::Result<()> {
     let process = process.context("the process is running")?;
-    wait::until("a warning is logged", LIMIT, async || {
+    wait::until("a warning is logged", TIMEOUT, async || {
         let is_logged = warnings(process).iter().any(|line| line.contains(text));
         wait::ensure(is_logged, process.tail())
     })
@@ -101,9 +108,11 @@ async fn check_rejects_typo(program: &Path, file: &Path) -> anyhow::Result<()> {
     std::fs::write(&file, config)?;
     for command in ["check-config", "run"] {
         let arguments = [Path::new(command), Path::new("--config"), &file];
-        let done = process::run(program, &arguments, LIMIT).await?;
-        let is_explained = done.err.contains("`wraning` is not a log level; use `off`");
-        ensure!(done.code == Some(2) && is_explained, "{done:?}");
+        let output = process::run(program, &arguments, TIMEOUT).await?;
+        let is_explained = output
+            .stderr
+            .contains("`wraning` is not a log level; use `off`");
+        ensure!(output.code == Some(2) && is_explained, "{output:?}");
     }
     Ok(())
 }
@@ -111,8 +120,8 @@ async fn check_rejects_typo(program: &Path, file: &Path) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn warning_is_a_log_level_and_a_typo_is_rejected() -> anyhow::Result<()> {
     let cluster =
-        Cluster::found_with(1, |config| config["log"]["level"] = json!("warning")).await?;
-    let plan = Plan::caller(NAMESPACE, "caller");
+        Cluster::bootstrap_with(1, |config| config["log"]["level"] = json!("warning")).await?;
+    let plan = SidecarSpec::client(NAMESPACE, "caller");
     let mut sidecar = Sidecar::prepare(&cluster, plan, |config| {
         config["log"] = json!("warning");
     })
@@ -130,7 +139,7 @@ async fn warning_is_a_log_level_and_a_typo_is_rejected() -> anyhow::Result<()> {
     check_logs_only_warnings(sidecar.process.as_ref(), "direct connection").await?;
 
     // The controller warns about a join token that is used a second time.
-    let data = sidecar.file().with_file_name("data");
+    let data = sidecar.config_path().with_file_name("data");
     sidecar.process.take().context("it runs")?.kill().await?;
     std::fs::remove_dir_all(data)?;
     sidecar.restart().await?;
@@ -138,5 +147,5 @@ async fn warning_is_a_log_level_and_a_typo_is_rejected() -> anyhow::Result<()> {
 
     let binaries = Binaries::get();
     check_rejects_typo(&binaries.controller(), &cluster.config_file("c1")).await?;
-    check_rejects_typo(&binaries.proxy(), &sidecar.file()).await
+    check_rejects_typo(&binaries.proxy(), &sidecar.config_path()).await
 }

@@ -7,52 +7,52 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use maille_tests::admin::Client;
 use maille_tests::binaries::Binaries;
-use maille_tests::cluster::{Cluster, writer};
+use maille_tests::cluster::{Cluster, new_writer_id};
 use maille_tests::mesh::{NAMESPACE, service};
-use maille_tests::process::{self, Finished};
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::process::{self, ProcessOutput};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{identity, wait};
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1 as api;
 
 /// A new member catches up within a second on a small mesh.
-const JOIN_LIMIT: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// So low that a few dozen writes make several.
 const SNAPSHOT_EVERY: u64 = 40;
 
-fn often(config: &mut Value) {
+fn frequent_snapshots(config: &mut Value) {
     config["snapshotEvery"] = json!(SNAPSHOT_EVERY);
     config["keepLog"] = json!(5);
 }
 
 async fn members(cluster: &Cluster) -> anyhow::Result<Vec<api::Member>> {
-    told_by(&mut cluster.any().await?).await
+    members_seen_by(&mut cluster.any_admin().await?).await
 }
 
 /// The members as one controller sees them. Only the leader knows who of them answers.
-async fn told_by(controller: &mut Client) -> anyhow::Result<Vec<api::Member>> {
-    let answer = controller.members(api::MembersRequest {}).await?;
-    Ok(answer.into_inner().members)
+async fn members_seen_by(controller: &mut Client) -> anyhow::Result<Vec<api::Member>> {
+    let response = controller.members(api::MembersRequest {}).await?;
+    Ok(response.into_inner().members)
 }
 
 /// Waits until a controller's log is cut behind a snapshot of at least this entry: that is done beside the writes.
-async fn compacted(
+async fn wait_for_compaction(
     cluster: &Cluster,
     index: usize,
-    least: u64,
+    min_index: u64,
 ) -> anyhow::Result<api::StatusResponse> {
-    wait::until("the log is compacted", JOIN_LIMIT, async || {
+    wait::until("the log is compacted", JOIN_TIMEOUT, async || {
         let status = cluster.status(index).await?;
-        let cut = status.purged > 0 && status.snapshot > status.purged;
-        ensure!(cut && status.snapshot >= least, "{status:?}");
+        let is_purged = status.purged > 0 && status.snapshot > status.purged;
+        ensure!(is_purged && status.snapshot >= min_index, "{status:?}");
         Ok::<_, anyhow::Error>(status)
     })
     .await
 }
 
 /// Waits until a controller is a member that votes.
-pub(crate) async fn is_voter(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{name} votes"), JOIN_LIMIT, async || {
+pub(crate) async fn wait_for_voter(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+    wait::until(&format!("{name} votes"), JOIN_TIMEOUT, async || {
         let members = members(cluster).await?;
         let voter = members
             .iter()
@@ -64,25 +64,25 @@ pub(crate) async fn is_voter(cluster: &Cluster, name: &str) -> anyhow::Result<()
 }
 
 /// Starts a controller that must end with these words, as its documented exit code says.
-pub(crate) async fn is_refused(
+pub(crate) async fn expect_start_failure(
     cluster: &mut Cluster,
     index: usize,
-    words: &str,
+    expected: &str,
 ) -> anyhow::Result<()> {
     cluster.start(index)?;
     let process = cluster.controllers[index].process.take();
     let mut process = process.context("it was started")?;
-    let ended = process.ended(JOIN_LIMIT).await?;
+    let status = process.wait_exit(JOIN_TIMEOUT).await?;
     ensure!(
-        ended.code() == Some(3) && process.log().contains(words),
-        "{ended}: {}",
+        status.code() == Some(3) && process.log().contains(expected),
+        "{status}: {}",
         process.tail()
     );
     Ok(())
 }
 
-async fn write(cluster: &Cluster, count: u64) -> anyhow::Result<()> {
-    let mut client = cluster.any().await?;
+async fn write_services(cluster: &Cluster, count: u64) -> anyhow::Result<()> {
+    let mut client = cluster.any_admin().await?;
     for number in 0..count {
         let yaml = service(
             &format!("s-{number}-{:08x}", rand::random::<u32>()),
@@ -97,26 +97,26 @@ async fn write(cluster: &Cluster, count: u64) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another()
 -> anyhow::Result<()> {
-    let mut cluster = Cluster::found_with(3, often).await?;
-    write(&cluster, 3 * SNAPSHOT_EVERY).await?;
-    compacted(&cluster, 0, SNAPSHOT_EVERY).await?;
+    let mut cluster = Cluster::bootstrap_with(3, frequent_snapshots).await?;
+    write_services(&cluster, 3 * SNAPSHOT_EVERY).await?;
+    wait_for_compaction(&cluster, 0, SNAPSHOT_EVERY).await?;
 
     let new = cluster.join("c4").await?;
     cluster.start(new)?;
-    is_voter(&cluster, "c4").await?;
-    cluster.agreed().await?;
+    wait_for_voter(&cluster, "c4").await?;
+    cluster.converged().await?;
 
     // The token is used up.
     let config = cluster.controllers[new].config.clone();
     let other = cluster.join("c5").await?;
     let file = config["joinTokenFile"].as_str().context("a token file")?;
     std::fs::copy(file, cluster.path().join("c5.token"))?;
-    is_refused(&mut cluster, other, "was already used").await?;
+    expect_start_failure(&mut cluster, other, "was already used").await?;
 
     // A workload's token opens nothing to a controller, and leaves nothing behind.
     let workload = cluster.token("shop", "web").await?;
     std::fs::write(cluster.path().join("c5.token"), workload)?;
-    is_refused(
+    expect_start_failure(
         &mut cluster,
         other,
         "is for a workload, not for a controller",
@@ -129,86 +129,92 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
     let request = api::RemoveMemberRequest {
         member: "c1".into(),
     };
-    wait::until("c1 is removed", JOIN_LIMIT, async || {
-        Ok::<_, anyhow::Error>(cluster.any().await?.remove_member(request.clone()).await?)
+    wait::until("c1 is removed", JOIN_TIMEOUT, async || {
+        Ok::<_, anyhow::Error>(
+            cluster
+                .any_admin()
+                .await?
+                .remove_member(request.clone())
+                .await?,
+        )
     })
     .await?;
     // Whoever is asked may hear of it after the leader.
-    wait::until("the others are left", JOIN_LIMIT, async || {
-        let left = members(&cluster).await?.into_iter();
-        let mut left: Vec<String> = left.map(|member| member.name).collect();
-        left.sort();
-        ensure!(left == ["c2", "c3", "c4"], "{left:?}");
+    wait::until("the others are left", JOIN_TIMEOUT, async || {
+        let remaining = members(&cluster).await?.into_iter();
+        let mut remaining: Vec<String> = remaining.map(|member| member.name).collect();
+        remaining.sort();
+        ensure!(remaining == ["c2", "c3", "c4"], "{remaining:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    write(&cluster, 5).await?;
-    cluster.agreed().await?;
+    write_services(&cluster, 5).await?;
+    cluster.converged().await?;
 
     // Three vote: one more may die.
     let leader = cluster.ready().await?;
     cluster.kill(leader).await?;
-    wait::until("a write is accepted again", JOIN_LIMIT, async || {
-        write(&cluster, 1).await
+    wait::until("a write is accepted again", JOIN_TIMEOUT, async || {
+        write_services(&cluster, 1).await
     })
     .await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_outlives_the_controller_that_its_configuration_names() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    wait::until("c1 knows where all are", JOIN_LIMIT, async || {
-        let known = told_by(&mut cluster.admin(0).await?).await?;
-        let all = known.iter().all(|member| !member.xds_address.is_empty());
-        ensure!(known.len() == 3 && all, "{known:?}");
+async fn a_sidecar_outlives_the_only_controller_in_its_config() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
+    wait::until("c1 knows where all are", JOIN_TIMEOUT, async || {
+        let listed = members_seen_by(&mut cluster.admin(0).await?).await?;
+        let have_addresses = listed.iter().all(|member| !member.xds_address.is_empty());
+        ensure!(listed.len() == 3 && have_addresses, "{listed:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    let named = cluster.controllers[0].address("xds");
-    let plan = Plan::caller(NAMESPACE, "caller");
-    let name_one = |config: &mut Value| config["controllers"] = json!([named]);
-    let mut sidecar = Sidecar::prepare(&cluster, plan, name_one).await?;
+    let address = cluster.controllers[0].address("xds");
+    let plan = SidecarSpec::client(NAMESPACE, "caller");
+    let only_first = |config: &mut Value| config["controllers"] = json!([address]);
+    let mut sidecar = Sidecar::prepare(&cluster, plan, only_first).await?;
     sidecar.restart().await?;
     sidecar.ready().await?;
-    let heard = sidecar.file().with_file_name("data").join("members");
-    wait::until("it has heard of the others", JOIN_LIMIT, async || {
-        std::fs::metadata(&heard)
+    let discovered = sidecar.config_path().with_file_name("data").join("members");
+    wait::until("it has heard of the others", JOIN_TIMEOUT, async || {
+        std::fs::metadata(&discovered)
     })
     .await?;
 
     cluster.kill(0).await?;
     sidecar.restart().await?;
-    sidecar.clean(&cluster, 1).await
+    sidecar.wait_for_ack(&cluster, 1).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removal_that_would_cost_the_quorum_is_refused() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn a_removal_that_would_lose_the_quorum_is_rejected() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     let leader = cluster.ready().await?;
     let [dead, other] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.kill(dead).await?;
     let [dead, member] = [dead, other].map(|index| cluster.controllers[index].name.clone());
     // Whether somebody is dead is known when its lease has run out.
-    let said = wait::until("the removal is refused", JOIN_LIMIT, async || {
+    let error = wait::until("the removal is refused", JOIN_TIMEOUT, async || {
         let mut admin = cluster.admin(leader).await?;
-        let known = told_by(&mut admin).await?;
-        let mut lost = known.iter().filter(|member| !member.reachable);
-        ensure!(lost.any(|member| member.name == dead), "{known:?}");
+        let listed = members_seen_by(&mut admin).await?;
+        let mut lost = listed.iter().filter(|member| !member.reachable);
+        ensure!(lost.any(|member| member.name == dead), "{listed:?}");
         let request = api::RemoveMemberRequest {
             member: member.clone(),
         };
-        let answer = admin.remove_member(request).await;
-        answer.err().context("it was removed")
+        let response = admin.remove_member(request).await;
+        response.err().context("it was removed")
     })
     .await?;
-    ensure!(said.message().contains("would have no quorum"), "{said}");
+    ensure!(error.message().contains("would have no quorum"), "{error}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_over_by_name_and_before_a_planned_stop() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn leadership_transfers_on_request_and_before_a_graceful_stop() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     let leader = cluster.ready().await?;
     let next = (leader + 1) % 3;
     let member = cluster.controllers[next].name.clone();
@@ -216,41 +222,41 @@ async fn leadership_is_handed_over_by_name_and_before_a_planned_stop() -> anyhow
         member: member.clone(),
     };
     // Asked of one that does not lead.
-    let answer = cluster
+    let response = cluster
         .admin((leader + 2) % 3)
         .await?
         .transfer_leadership(request)
         .await?
         .into_inner();
-    ensure!(answer.leader == member, "{answer:?}");
+    ensure!(response.leader == member, "{response:?}");
     ensure!(cluster.ready().await? == next);
-    write(&cluster, 1).await?;
+    write_services(&cluster, 1).await?;
 
     cluster.stop(next).await?;
-    let begin = std::time::Instant::now();
-    wait::until("a write is accepted again", JOIN_LIMIT, async || {
-        write(&cluster, 1).await
+    let start = std::time::Instant::now();
+    wait::until("a write is accepted again", JOIN_TIMEOUT, async || {
+        write_services(&cluster, 1).await
     })
     .await?;
     // By a handover, and not after an election timeout; three times what it takes on an idle machine.
-    let took = begin.elapsed();
+    let elapsed = start.elapsed();
     ensure!(
-        took < Duration::from_millis(700),
-        "writes stopped for {took:?} after a planned stop"
+        elapsed < Duration::from_millis(700),
+        "writes stopped for {elapsed:?} after a planned stop"
     );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_replays_from_the_snapshot() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found_with(1, often).await?;
-    write(&cluster, 3 * SNAPSHOT_EVERY + SNAPSHOT_EVERY / 2).await?;
-    let before = cluster.agreed().await?;
-    let old = compacted(&cluster, 0, 2 * SNAPSHOT_EVERY).await?;
+    let mut cluster = Cluster::bootstrap_with(1, frequent_snapshots).await?;
+    write_services(&cluster, 3 * SNAPSHOT_EVERY + SNAPSHOT_EVERY / 2).await?;
+    let before = cluster.converged().await?;
+    let old = wait_for_compaction(&cluster, 0, 2 * SNAPSHOT_EVERY).await?;
     cluster.kill(0).await?;
     cluster.start(0)?;
     cluster.ready().await?;
-    ensure!(cluster.agreed().await? == before);
+    ensure!(cluster.converged().await? == before);
     let new = cluster.status(0).await?;
     ensure!(
         new.purged >= old.purged && new.snapshot >= old.snapshot,
@@ -260,7 +266,7 @@ async fn a_restart_replays_from_the_snapshot() -> anyhow::Result<()> {
 }
 
 /// Restores the first controller's disk from standard input, as it is done in a pod.
-async fn restore(cluster: &Cluster, snapshot: &Path) -> anyhow::Result<Finished> {
+async fn restore(cluster: &Cluster, snapshot: &Path) -> anyhow::Result<ProcessOutput> {
     let script = "exec \"$1\" restore --config \"$2\" --snapshot - < \"$3\"";
     let binary = Binaries::get().controller();
     let config = cluster.config_file("c1");
@@ -272,13 +278,13 @@ async fn restore(cluster: &Cluster, snapshot: &Path) -> anyhow::Result<Finished>
         config.as_ref(),
         snapshot.as_ref(),
     ];
-    process::run(Path::new("/bin/sh"), &arguments, JOIN_LIMIT).await
+    process::run(Path::new("/bin/sh"), &arguments, JOIN_TIMEOUT).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_saved_snapshot_is_inspected_and_restored_into_a_new_cluster() -> anyhow::Result<()> {
-    let mut old = Cluster::found(3).await?;
-    write(&old, 10).await?;
+    let mut old = Cluster::bootstrap(3).await?;
+    write_services(&old, 10).await?;
     let index = old
         .apply(&service("keep-me", "a", "http").to_string())
         .await?;
@@ -290,7 +296,7 @@ async fn a_saved_snapshot_is_inspected_and_restored_into_a_new_cluster() -> anyh
         .cli(&["snapshot", "inspect", &path, "-o", "json"])
         .await?;
     ensure!(
-        inspected.code == Some(0) && inspected.out.contains(&index.to_string()),
+        inspected.code == Some(0) && inspected.stdout.contains(&index.to_string()),
         "{inspected:?}"
     );
     let before = old.status(0).await?;
@@ -300,13 +306,13 @@ async fn a_saved_snapshot_is_inspected_and_restored_into_a_new_cluster() -> anyh
 
     // With a key of its own the new cluster could issue nothing.
     let other = Cluster::prepare(1, |_| ()).await?;
-    let refused = restore(&other, &file).await?;
-    let data = other.controllers[0].data();
+    let rejected = restore(&other, &file).await?;
+    let data = other.controllers[0].data_dir();
     ensure!(
-        refused.code == Some(3) && refused.err.contains("--keep-kek-of") && !data.exists(),
-        "{refused:?}"
+        rejected.code == Some(3) && rejected.stderr.contains("--keep-kek-of") && !data.exists(),
+        "{rejected:?}"
     );
-    let mut new = Cluster::prepare_keeping(1, &old.path().join("secrets")).await?;
+    let mut new = Cluster::prepare_for_restore(1, &old.path().join("secrets")).await?;
     let restored = restore(&new, &file).await?;
     ensure!(restored.code == Some(0), "{restored:?}");
     new.start(0)?;
@@ -321,15 +327,15 @@ async fn a_saved_snapshot_is_inspected_and_restored_into_a_new_cluster() -> anyh
         after.objects == before.objects && after.cluster_id != before.cluster_id,
         "{before:?} and then {after:?}"
     );
-    let mut client = new.any().await?;
-    let seen = client.get(api::GetRequest {
+    let mut client = new.any_admin().await?;
+    let found = client.get(api::GetRequest {
         kind: "Service".into(),
         namespace: "shop".into(),
         name: "keep-me".into(),
         ..Default::default()
     });
-    ensure!(seen.await?.into_inner().objects.len() == 1);
-    new.apply(&service(&writer()[..20], "a", "http").to_string())
+    ensure!(found.await?.into_inner().objects.len() == 1);
+    new.apply(&service(&new_writer_id()[..20], "a", "http").to_string())
         .await?;
     identity::obtain(&new, NAMESPACE, "late").await?;
     Ok(())

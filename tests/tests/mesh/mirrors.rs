@@ -7,17 +7,19 @@ use http_body_util::Full;
 use hyper::Request;
 use hyper::body::Bytes;
 use maille_tests::client;
-use maille_tests::mesh::{Mesh, answers, ask, route};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, await_ok, route, send_line};
+use maille_tests::sidecar::SidecarKind;
 use maille_tests::wait;
 use serde_json::{Value, json};
 
-for_each_kind!(a_mirror_gets_copies_and_nobody_waits_for_it);
+for_each_kind!(a_mirror_gets_copies_without_delaying_the_request);
 
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-async fn a_mirror_gets_copies_and_nobody_waits_for_it(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one", "copy", "other"]).await?;
+async fn a_mirror_gets_copies_without_delaying_the_request(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one", "copy", "other"]).await?;
     let services = [
         ("all", "one"),
         ("slow", "one"),
@@ -27,13 +29,13 @@ async fn a_mirror_gets_copies_and_nobody_waits_for_it(kinds: [Kind; 2]) -> anyho
         ("copy", "copy"),
         ("other", "other"),
     ];
-    let listeners = mesh.services("http", &services).await?;
+    let listeners = mesh.add_services("http", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
-    mesh.services("http", &[("empty", "nobody")]).await?;
-    let mirror = |to: &str, percent: u32| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": to, "port": 80}, "percent": percent}});
-    let with = |name: &str, filters: Value| {
+    mesh.add_services("http", &[("empty", "nobody")]).await?;
+    let mirror = |backend: &str, percent: u32| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": backend, "port": 80}, "percent": percent}});
+    let route_with = |name: &str, filters: Value| {
         let backends = json!([{"name": "one", "port": 80}]);
         route(
             name,
@@ -41,45 +43,49 @@ async fn a_mirror_gets_copies_and_nobody_waits_for_it(kinds: [Kind; 2]) -> anyho
         )
     };
     let routes = [
-        with("all", json!([mirror("copy", 100), mirror("other", 100)])),
-        with("slow", json!([mirror("copy", 100)])),
-        with("none", json!([mirror("copy", 0)])),
-        with("lost", json!([mirror("empty", 100)])),
+        route_with("all", json!([mirror("copy", 100), mirror("other", 100)])),
+        route_with("slow", json!([mirror("copy", 100)])),
+        route_with("none", json!([mirror("copy", 0)])),
+        route_with("lost", json!([mirror("empty", 100)])),
     ];
     mesh.apply(&routes.join("\n---\n")).await?;
 
-    let answer = ask(listeners[0], "GET /a x-key=all").await?;
-    ensure!(answer.seen()?.field("server") == "one", "{}", answer.body);
+    let response = send_line(listeners[0], "GET /a x-key=all").await?;
+    ensure!(
+        response.echoed()?.field("server") == "one",
+        "{}",
+        response.body
+    );
     for name in ["copy", "other"] {
-        copied(&mesh, name, "all").await?;
+        wait_for_copy(&mesh, name, "all").await?;
     }
     // It is known there, so only the copy is slow.
-    let answer = ask(listeners[2], "GET / x-key=known").await?;
-    ensure!(answer.status == 200, "{}", answer.status);
-    let begin = Instant::now();
+    let response = send_line(listeners[2], "GET / x-key=known").await?;
+    ensure!(response.status == 200, "{}", response.status);
+    let start = Instant::now();
     for listen in [listeners[1], listeners[3]] {
-        let answer = ask(
+        let response = send_line(
             listen,
             "GET / x-key=known x-fail-first=1 x-reply-delay=5000",
         )
         .await?;
-        ensure!(answer.status == 200, "{}", answer.status);
+        ensure!(response.status == 200, "{}", response.status);
     }
-    ensure!(begin.elapsed() < Duration::from_secs(2), "somebody waited");
-    copied(&mesh, "copy", "known").await?;
+    ensure!(start.elapsed() < Duration::from_secs(2), "somebody waited");
+    wait_for_copy(&mesh, "copy", "known").await?;
     // The application counts what has arrived whole.
     let request = Request::post("/")
         .header("host", "service.test")
         .header("x-key", "body")
         .body(Full::new(Bytes::from(vec![b'x'; 60_000])))?;
-    let answer = client::send(listeners[0], request).await?;
-    ensure!(answer.status == 200, "{}", answer.status);
-    copied(&mesh, "copy", "body").await
+    let response = client::send(listeners[0], request).await?;
+    ensure!(response.status == 200, "{}", response.status);
+    wait_for_copy(&mesh, "copy", "body").await
 }
 
 /// Waits until an application has one copy of the request with this key.
-async fn copied(mesh: &Mesh, name: &str, key: &str) -> anyhow::Result<()> {
-    wait::until(&format!("a copy at {name}"), LIMIT, async || {
+async fn wait_for_copy(mesh: &Mesh, name: &str, key: &str) -> anyhow::Result<()> {
+    wait::until(&format!("a copy at {name}"), TIMEOUT, async || {
         let copies = mesh.application(name).attempts(key);
         ensure!(copies == 1, "{copies} copies of {key}");
         Ok::<_, anyhow::Error>(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::mesh::{Mesh, NAMESPACE, object};
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{opaque, wait};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,9 +15,9 @@ use tokio::time::timeout;
 for_each_kind!(a_service_declares_the_servers_port_opaque);
 
 /// Covers a health check and two pushes.
-const REACHABLE: Duration = Duration::from_secs(20);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// One exchange over loopback, on a busy machine.
-const EXCHANGE: Duration = Duration::from_secs(5);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Messages that protocol detection would change, reject or hold back.
 const MESSAGES: [&str; 4] = [
@@ -33,25 +33,29 @@ async fn exchange(listen: SocketAddr, message: &str) -> anyhow::Result<String> {
     stream.write_all(message.as_bytes()).await?;
     let mut response = String::new();
     let mut limited = stream.take(message.len() as u64);
-    timeout(EXCHANGE, limited.read_to_string(&mut response)).await??;
+    timeout(EXCHANGE_TIMEOUT, limited.read_to_string(&mut response)).await??;
     Ok(response)
 }
 
-async fn a_service_declares_the_servers_port_opaque(kinds: [Kind; 2]) -> anyhow::Result<()> {
+async fn a_service_declares_the_servers_port_opaque(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
     let echo = opaque::serve(|mut stream| async move {
-        let (mut from, mut to) = stream.split();
-        tokio::io::copy(&mut from, &mut to).await
+        let (mut reader, mut writer) = stream.split();
+        tokio::io::copy(&mut reader, &mut writer).await
     });
-    let mut mesh = Mesh::of(kinds, "detect", &[]).await?;
-    let server = Plan::server(NAMESPACE, "echo", "detect", echo.await?).of(kinds[1]);
+    let mut mesh = Mesh::start_with_kinds(kinds, "detect", &[]).await?;
+    let server = SidecarSpec::server(NAMESPACE, "echo", "detect", echo.await?).with_kind(kinds[1]);
     let server = Sidecar::start(&mesh.cluster, server).await?;
-    let listen = mesh.services("tcp", &[("echo", "echo")]).await?[0];
+    let listen = mesh.add_services("tcp", &[("echo", "echo")]).await?[0];
     for message in MESSAGES {
-        wait::until(&format!("{message:?} is echoed"), REACHABLE, async || {
-            let response = exchange(listen, message).await?;
-            ensure!(response == message, "{response:?}");
-            Ok(())
-        })
+        wait::until(
+            &format!("{message:?} is echoed"),
+            REACHABLE_TIMEOUT,
+            async || {
+                let response = exchange(listen, message).await?;
+                ensure!(response == message, "{response:?}");
+                Ok(())
+            },
+        )
         .await?;
     }
 
@@ -62,13 +66,13 @@ async fn a_service_declares_the_servers_port_opaque(kinds: [Kind; 2]) -> anyhow:
         .apply(&object("AuthorizationPolicy", "admin", &deny))
         .await?;
     server
-        .clean(&mesh.cluster, index)
+        .wait_for_ack(&mesh.cluster, index)
         .await
         .context("the server has the rule")?;
     let request = "GET /admin HTTP/1.1\r\nHost: a\r\n\r\n";
     let response = exchange(listen, request).await.unwrap_or_default();
     match kinds[1] {
-        Kind::Native => ensure!(response.starts_with("HTTP/1.1 403"), "{response:?}"),
+        SidecarKind::Native => ensure!(response.starts_with("HTTP/1.1 403"), "{response:?}"),
         _ => ensure!(response.is_empty(), "{response:?}"),
     }
     Ok(())

@@ -3,39 +3,43 @@
 use std::net::SocketAddr;
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, answers, ask, object, object_in, route};
+use maille_tests::mesh::{Mesh, await_ok, object, object_in, route, send_line};
 use maille_tests::ports;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use serde_json::{Value, json};
 
 for_each_kind!(
-    a_route_holds_for_every_parent_and_for_the_port_that_it_names,
-    a_route_of_the_clients_namespace_holds_for_its_clients_alone,
+    a_route_applies_to_each_parent_and_its_port,
+    a_consumer_route_applies_only_to_its_namespace,
 );
 
 /// The namespace of the other client.
 const DESK: &str = "desk";
 
 /// Rules by the path that they are for, each seen by a header of the answer.
-fn rules(marks: &[(&str, &str)], backend: &Value) -> Value {
-    let rule = |(path, mark): &(&str, &str)| {
-        let set = json!([{"name": "x-rule", "value": mark}]);
+fn rules(tags: &[(&str, &str)], backend: &Value) -> Value {
+    let rule = |(path, tag): &(&str, &str)| {
+        let set = json!([{"name": "x-rule", "value": tag}]);
         let filters =
             json!([{"type": "ResponseHeaderModifier", "responseHeaderModifier": {"set": set}}]);
         json!({"matches": [{"path": {"value": path}}], "filters": filters, "backendRefs": [backend]})
     };
-    marks.iter().map(rule).collect()
+    tags.iter().map(rule).collect()
 }
 
 /// A caller of another namespace, and its listeners for ports of services of the mesh's.
-async fn desk(
+async fn start_desk_client(
     mesh: &Mesh,
-    kind: Kind,
-    called: &[(&str, u16)],
+    kind: SidecarKind,
+    targets: &[(&str, u16)],
 ) -> anyhow::Result<(Sidecar, Vec<SocketAddr>)> {
-    let sidecar = Sidecar::start(&mesh.cluster, Plan::caller(DESK, "desk").of(kind)).await?;
-    let listeners: Vec<SocketAddr> = called.iter().map(|_| ports::free()).collect();
-    let upstreams = called.iter().zip(&listeners).map(|((service, port), listen)| {
+    let sidecar = Sidecar::start(
+        &mesh.cluster,
+        SidecarSpec::client(DESK, "desk").with_kind(kind),
+    )
+    .await?;
+    let listeners: Vec<SocketAddr> = targets.iter().map(|_| ports::free()).collect();
+    let upstreams = targets.iter().zip(&listeners).map(|((service, port), listen)| {
         json!({"listen": listen, "service": {"name": service, "namespace": "shop", "port": port}})
     });
     let upstreams: Vec<Value> = upstreams.collect();
@@ -44,7 +48,7 @@ async fn desk(
         .cluster
         .apply(&object_in(DESK, "Workload", "desk", &spec))
         .await?;
-    sidecar.clean(&mesh.cluster, index).await?;
+    sidecar.wait_for_ack(&mesh.cluster, index).await?;
     Ok((sidecar, listeners))
 }
 
@@ -56,27 +60,27 @@ fn service(name: &str) -> String {
 }
 
 /// Asks, and compares status and mark.
-async fn expect(listen: SocketAddr, path: &str, status: u16, mark: &str) -> anyhow::Result<()> {
-    let answer = ask(listen, &format!("GET {path}")).await?;
+async fn expect(listen: SocketAddr, path: &str, status: u16, tag: &str) -> anyhow::Result<()> {
+    let response = send_line(listen, &format!("GET {path}")).await?;
     ensure!(
-        (answer.status, answer.header("x-rule").as_str()) == (status, mark),
-        "{path}: {} `{}`, not {status} `{mark}`",
-        answer.status,
-        answer.header("x-rule")
+        (response.status, response.header("x-rule").as_str()) == (status, tag),
+        "{path}: {} `{}`, not {status} `{tag}`",
+        response.status,
+        response.header("x-rule")
     );
     Ok(())
 }
 
-async fn a_route_holds_for_every_parent_and_for_the_port_that_it_names(
-    kinds: [Kind; 2],
+async fn a_route_applies_to_each_parent_and_its_port(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mesh = Mesh::of(kinds, "http", &["one"]).await?;
+    let mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     let services = ["web", "other", "bare"].map(service).join("\n---\n");
     mesh.apply(&services).await?;
-    let called = [("web", 80), ("web", 81), ("other", 80), ("bare", 81)];
-    let (caller, listeners) = desk(&mesh, kinds[0], &called).await?;
+    let targets = [("web", 80), ("web", 81), ("other", 80), ("bare", 81)];
+    let (client, listeners) = start_desk_client(&mesh, kinds[0], &targets).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
     let [web, web_more, other, bare] = listeners[..] else {
         unreachable!("four were asked for")
@@ -91,7 +95,7 @@ async fn a_route_holds_for_every_parent_and_for_the_port_that_it_names(
         "rules": rules(&[("/", "several")], &backend),
     });
     // Two routes of one port are one table: the longer prefix wins, of equals the route whose name comes first.
-    let whole = json!({
+    let all_ports = json!({
         "parentRefs": [parent("web", None)],
         "rules": rules(&[("/whole", "whole"), ("/", "equal")], &backend),
     });
@@ -99,16 +103,16 @@ async fn a_route_holds_for_every_parent_and_for_the_port_that_it_names(
         .cluster
         .apply(&object("HTTPRoute", "a-several", &several))
         .await?;
-    caller.clean(&mesh.cluster, index).await?;
+    client.wait_for_ack(&mesh.cluster, index).await?;
     expect(web, "/", 200, "").await?;
     expect(web_more, "/", 200, "several").await?;
     expect(other, "/", 200, "several").await?;
     expect(bare, "/", 200, "").await?;
     let index = mesh
         .cluster
-        .apply(&object("HTTPRoute", "b-whole", &whole))
+        .apply(&object("HTTPRoute", "b-whole", &all_ports))
         .await?;
-    caller.clean(&mesh.cluster, index).await?;
+    client.wait_for_ack(&mesh.cluster, index).await?;
     expect(web, "/", 200, "equal").await?;
     expect(web, "/whole", 200, "whole").await?;
     expect(web_more, "/", 200, "several").await?;
@@ -116,14 +120,14 @@ async fn a_route_holds_for_every_parent_and_for_the_port_that_it_names(
     expect(other, "/whole", 200, "several").await
 }
 
-async fn a_route_of_the_clients_namespace_holds_for_its_clients_alone(
-    kinds: [Kind; 2],
+async fn a_consumer_route_applies_only_to_its_namespace(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let shop = mesh.service("web", "one").await?;
-    let (caller, listeners) = desk(&mesh, kinds[0], &[("web", 80)]).await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let shop = mesh.add_service("web", "one").await?;
+    let (client, listeners) = start_desk_client(&mesh, kinds[0], &[("web", 80)]).await?;
     let desk = listeners[0];
-    answers(desk).await?;
+    await_ok(desk).await?;
     let consumer = json!({
         "parentRefs": [{"kind": "Service", "name": "web", "namespace": "shop", "port": 80}],
         "rules": rules(&[("/only", "consumer")], &json!({"name": "web", "namespace": "shop", "port": 80})),
@@ -132,8 +136,8 @@ async fn a_route_of_the_clients_namespace_holds_for_its_clients_alone(
         .cluster
         .apply(&object_in(DESK, "HTTPRoute", "web", &consumer))
         .await?;
-    caller.clean(&mesh.cluster, index).await?;
-    mesh.settled(index).await?;
+    client.wait_for_ack(&mesh.cluster, index).await?;
+    mesh.await_acked(index).await?;
     expect(desk, "/only", 200, "consumer").await?;
     expect(desk, "/", 404, "").await?;
     expect(shop, "/only", 200, "").await?;
@@ -143,24 +147,27 @@ async fn a_route_of_the_clients_namespace_holds_for_its_clients_alone(
         &rules(&[("/", "producer")], &json!({"name": "web", "port": 80})),
     );
     let index = mesh.cluster.apply(&producer).await?;
-    caller.clean(&mesh.cluster, index).await?;
-    mesh.settled(index).await?;
+    client.wait_for_ack(&mesh.cluster, index).await?;
+    mesh.await_acked(index).await?;
     expect(shop, "/only", 200, "producer").await?;
     expect(desk, "/only", 200, "consumer").await?;
     expect(desk, "/", 404, "").await?;
-    let shown = mesh
+    let output = mesh
         .cluster
         .cli(&["get", "httproutes", "-n", DESK, "-o", "wide"])
         .await?;
     ensure!(
-        shown.out.contains("shop/web:80: Accepted, ResolvedRefs") && shown.out.contains("synced"),
-        "{shown:?}"
+        output
+            .stdout
+            .contains("shop/web:80: Accepted, ResolvedRefs")
+            && output.stdout.contains("synced"),
+        "{output:?}"
     );
     // Without its own, the producer's holds for it too.
-    let gone = mesh
+    let deleted = mesh
         .cluster
         .cli(&["delete", "httproute", "web", "-n", DESK, "--wait=20s"])
         .await?;
-    ensure!(gone.err.contains("acknowledged by"), "{gone:?}");
+    ensure!(deleted.stderr.contains("acknowledged by"), "{deleted:?}");
     expect(desk, "/", 200, "producer").await
 }

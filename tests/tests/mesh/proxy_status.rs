@@ -3,41 +3,44 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::Grpc;
+use maille_tests::binaries::GrpcLibrary;
 use maille_tests::check::Checker;
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{Mesh, NAMESPACE, object, route};
 use maille_tests::ports;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use maille_tests::grpc_apps::{Watcher, target};
+use maille_tests::grpc_apps::{XdsWatcher, target};
 
 /// A push, a NACK, a lost stream.
-const SEEN_LIMIT: Duration = Duration::from_secs(30);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The shortest life of a certificate.
-const LEAF: &str = "1m";
+const LEAF_LIFETIME: &str = "1m";
 
 /// Returns the entries of one node in `maille proxies`.
-async fn standing(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Value>> {
+async fn proxy_entries(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Value>> {
     let listed = cluster.cli(&["proxies", "--output", "json"]).await?;
-    let all: Vec<Value> = serde_json::from_str(&listed.out).context("proxies")?;
-    Ok(all.into_iter().filter(|one| one["node"] == node).collect())
+    let entries: Vec<Value> = serde_json::from_str(&listed.stdout).context("proxies")?;
+    Ok(entries
+        .into_iter()
+        .filter(|entry| entry["node"] == node)
+        .collect())
 }
 
 /// Waits until `maille proxies` says so of one of a node's streams.
-pub(crate) async fn until(
+pub(crate) async fn wait_for_proxy(
     cluster: &Cluster,
     node: &str,
-    what: &str,
-    is: impl Fn(&Value) -> bool,
+    condition: &str,
+    predicate: impl Fn(&Value) -> bool,
 ) -> anyhow::Result<()> {
-    wait::patiently(&format!("{node} {what}"), SEEN_LIMIT, async || {
-        let own = standing(cluster, node).await?;
-        ensure!(own.iter().any(&is), "{own:?}");
+    wait::until_slow(&format!("{node} {condition}"), STATUS_TIMEOUT, async || {
+        let entries = proxy_entries(cluster, node).await?;
+        ensure!(entries.iter().any(&predicate), "{entries:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await
@@ -47,69 +50,70 @@ pub(crate) async fn until(
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_rejecting_or_absent_native_envoy_and_grpc_clients_are_named() -> anyhow::Result<()>
 {
-    let sidecar = async |kind: Kind| {
-        let outcome = who_is_behind_and_who_is_away_is_named(kind).await;
-        outcome.with_context(|| format!("{kind:?}"))
+    let sidecar = async |kind: SidecarKind| {
+        let result = check_lagging_and_absent_sidecar(kind).await;
+        result.with_context(|| format!("{kind:?}"))
     };
     tokio::try_join!(
-        sidecar(Kind::Native),
-        sidecar(Kind::Envoy),
-        a_grpc_program_that_is_behind_or_refuses_is_named(),
+        sidecar(SidecarKind::Native),
+        sidecar(SidecarKind::Envoy),
+        check_lagging_and_nacking_grpc_app(),
     )?;
     Ok(())
 }
 
-async fn who_is_behind_and_who_is_away_is_named(kind: Kind) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of([Kind::Native, kind], "http", &["one"]).await?;
-    mesh.service("one", "one").await?;
-    let fine = mesh.cluster.cli(&["check"]).await?;
+async fn check_lagging_and_absent_sidecar(kind: SidecarKind) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds([SidecarKind::Native, kind], "http", &["one"]).await?;
+    mesh.add_service("one", "one").await?;
+    let healthy = mesh.cluster.cli(&["check"]).await?;
     // Every controller has told its time.
     let clocks = format!("{} controller clock", mesh.cluster.controllers.len());
     ensure!(
-        fine.code == Some(0) && fine.out.contains(&clocks),
-        "{fine:?}"
+        healthy.code == Some(0) && healthy.stdout.contains(&clocks),
+        "{healthy:?}"
     );
 
     let Mesh {
         cluster, servers, ..
     } = &mut mesh;
     let sidecar = &mut servers.get_mut("one").context("it was started")?.sidecar;
-    let program = match kind {
-        Kind::Native => &mut sidecar.process,
+    let process = match kind {
+        SidecarKind::Native => &mut sidecar.process,
         _ => &mut sidecar.envoy,
     };
-    let running = program.as_ref().context("it runs")?;
+    let running = process.as_ref().context("it runs")?;
     running.signal(Signal::STOP)?;
     let deny = json!({"action": "Deny", "rules": [{"from": [{"identities": ["spiffe://mesh.test/ns/shop/sa/x"]}]}]});
     cluster
         .apply(&object("AuthorizationPolicy", "x", &deny))
         .await?;
-    let behind = |own: &Value| own["behindSeconds"].as_u64() > Some(0);
-    until(cluster, "shop/one", "is behind", behind).await?;
-    hangs_at(cluster, "AuthorizationPolicy", "shop/one").await?;
-    if kind == Kind::Envoy {
+    let is_lagging = |proxy: &Value| proxy["behindSeconds"].as_u64() > Some(0);
+    wait_for_proxy(cluster, "shop/one", "is behind", is_lagging).await?;
+    expect_lagging(cluster, "AuthorizationPolicy", "shop/one").await?;
+    if kind == SidecarKind::Envoy {
         // Its agent, which goes on, keeps the connection; a native sidecar's is closed before the check calls it behind.
         let named = ["shop/one (envoy)", "check its process"];
-        Checker::of(cluster)
+        Checker::for_hosts(cluster)
             .fails("proxies-current", &named)
             .await?;
     }
     running.signal(Signal::CONT)?;
     // Whoever was stopped has not renewed its lease, and who is registered no more is not missed.
-    let current = |own: &Value| own["controller"] != "" && own["behindSeconds"] == 0;
-    until(cluster, "shop/one", "is not behind any more", current).await?;
-    for gone in [program.take(), sidecar.process.take()]
+    let current = |proxy: &Value| proxy["controller"] != "" && proxy["behindSeconds"] == 0;
+    wait_for_proxy(cluster, "shop/one", "is not behind any more", current).await?;
+    for child in [process.take(), sidecar.process.take()]
         .into_iter()
         .flatten()
     {
-        gone.kill().await?;
+        child.kill().await?;
     }
-    let away = |own: &Value| own["controller"] == "" && own["certificateNotAfter"] != "-";
-    until(cluster, "shop/one", "is away", away).await?;
+    let is_absent =
+        |proxy: &Value| proxy["controller"] == "" && proxy["certificateNotAfter"] != "-";
+    wait_for_proxy(cluster, "shop/one", "is away", is_absent).await?;
     let check = cluster.cli(&["check"]).await?;
     ensure!(
         check.code == Some(1)
-            && check.out.lines().any(|line| {
+            && check.stdout.lines().any(|line| {
                 line.starts_with("proxies-connected ")
                     && line.contains("FAILED")
                     && line.contains("shop/one")
@@ -121,7 +125,7 @@ async fn who_is_behind_and_who_is_away_is_named(kind: Kind) -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_refuses_is_named_with_its_words() -> anyhow::Result<()> {
+async fn a_nacking_client_is_named_with_its_message() -> anyhow::Result<()> {
     let mesh = Mesh::start("http", &["one"]).await?;
     let cluster = &mesh.cluster;
     let service = maille_tests::mesh::service("one", "one", "http");
@@ -135,119 +139,126 @@ async fn who_refuses_is_named_with_its_words() -> anyhow::Result<()> {
             &json!([{"matches": path, "backendRefs": backends}]),
         ))
         .await?;
-    let refused = |own: &Value| {
-        let text = own["lastNack"].as_str().unwrap_or_default();
+    let has_nack = |proxy: &Value| {
+        let text = proxy["lastNack"].as_str().unwrap_or_default();
         text.contains("this client refuses it")
     };
-    until(cluster, &fleet.node(0), "has refused it", refused).await?;
+    wait_for_proxy(cluster, &fleet.node(0), "has refused it", has_nack).await?;
     let check = cluster.cli(&["check"]).await?;
     ensure!(
         check.code == Some(1)
             && check
-                .out
+                .stdout
                 .contains("shop/fleet-0 (maille-proxy) rejected RDS")
-            && check.out.contains("fix the object"),
+            && check.stdout.contains("fix the object"),
         "{check:?}"
     );
     Ok(())
 }
 
 /// What stands before the digits that a program prints.
-const MARK: &str = "mark-";
+const VERSION_PREFIX: &str = "mark-";
 
 /// A route of the service, with a condition that holds a number, and one whose expression may be too much for some.
-fn marked(number: u64, expression: &str) -> String {
+fn versioned_route(number: u64, expression: &str) -> String {
     let backends = json!([{"name": "one", "port": 80}]);
-    let header = json!({"name": "x-mark", "value": format!("{MARK}{number}")});
+    let header = json!({"name": "x-mark", "value": format!("{VERSION_PREFIX}{number}")});
     let path = json!({"type": "RegularExpression", "value": expression});
-    let marked = json!({"matches": [{"headers": [header], "path": path}], "backendRefs": backends});
-    route("one", &json!([marked, {"backendRefs": backends}]))
+    let rule = json!({"matches": [{"headers": [header], "path": path}], "backendRefs": backends});
+    route("one", &json!([rule, {"backendRefs": backends}]))
 }
 
 /// Whether `maille get -o wide` says of the one object of a kind that it is not live at a client.
-async fn hangs_at(cluster: &Cluster, kind: &str, node: &str) -> anyhow::Result<()> {
+async fn expect_lagging(cluster: &Cluster, kind: &str, node: &str) -> anyhow::Result<()> {
     let arguments = ["get", kind, "-n", NAMESPACE, "-o", "wide"];
-    let told = cluster.cli(&arguments).await?;
-    let behind = format!("lagging: {node}");
-    ensure!(told.out.contains(&behind), "{told:?}");
+    let output = cluster.cli(&arguments).await?;
+    let expected = format!("lagging: {node}");
+    ensure!(output.stdout.contains(&expected), "{output:?}");
     Ok(())
 }
 
 /// More repetitions than RE2 takes, which the C core compares with, and fewer than `maille apply` does.
-async fn a_grpc_program_that_is_behind_or_refuses_is_named() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+async fn check_lagging_and_nacking_grpc_app() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
     let service = format!("{:#}", maille_tests::mesh::service("one", "one", "grpc"));
-    let objects = [service, marked(1, "/a")].join("\n---\n");
+    let objects = [service, versioned_route(1, "/a")].join("\n---\n");
     cluster.apply(&objects).await?;
-    let told = target("one");
-    let mut program = Watcher::start(&cluster, "program", Grpc::C, (&told, MARK)).await?;
-    let node = program.agent.node();
-    wait::until("the program has the route", SEEN_LIMIT, async || {
-        ensure!(program.marks()?.contains(&1), "not told yet");
+    let app_target = target("one");
+    let mut app = XdsWatcher::start(
+        &cluster,
+        "program",
+        GrpcLibrary::C,
+        (&app_target, VERSION_PREFIX),
+    )
+    .await?;
+    let node = app.agent.node();
+    wait::until("the program has the route", STATUS_TIMEOUT, async || {
+        ensure!(app.take_marks()?.contains(&1), "not told yet");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
 
-    program.signal(Signal::STOP)?;
-    cluster.apply(&marked(2, "/a")).await?;
-    let is_program = |own: &Value| {
-        let kind = own["kind"].as_str().unwrap_or_default();
+    app.signal(Signal::STOP)?;
+    cluster.apply(&versioned_route(2, "/a")).await?;
+    let is_app = |proxy: &Value| {
+        let kind = proxy["kind"].as_str().unwrap_or_default();
         kind.starts_with("gRPC")
     };
-    let behind = |own: &Value| is_program(own) && own["behindSeconds"].as_u64() > Some(0);
-    until(&cluster, &node, "is behind", behind).await?;
-    hangs_at(&cluster, "HTTPRoute", &node).await?;
+    let is_lagging = |proxy: &Value| is_app(proxy) && proxy["behindSeconds"].as_u64() > Some(0);
+    wait_for_proxy(&cluster, &node, "is behind", is_lagging).await?;
+    expect_lagging(&cluster, "HTTPRoute", &node).await?;
     let named = format!("{node} (gRPC");
-    let check = Checker::of(&cluster);
+    let check = Checker::for_hosts(&cluster);
     check
         .fails("proxies-current", &[&named, "check its process"])
         .await?;
-    program.signal(Signal::CONT)?;
-    let current = |own: &Value| is_program(own) && own["behindSeconds"] == 0;
-    until(&cluster, &node, "is not behind any more", current).await?;
+    app.signal(Signal::CONT)?;
+    let current = |proxy: &Value| is_app(proxy) && proxy["behindSeconds"] == 0;
+    wait_for_proxy(&cluster, &node, "is not behind any more", current).await?;
 
-    cluster.apply(&marked(3, "/a{1001}")).await?;
+    cluster.apply(&versioned_route(3, "/a{1001}")).await?;
     let words = "invalid repetition size";
-    let refused = |own: &Value| {
-        let text = own["lastNack"].as_str().unwrap_or_default();
-        is_program(own) && text.contains(words)
+    let has_nack = |proxy: &Value| {
+        let text = proxy["lastNack"].as_str().unwrap_or_default();
+        is_app(proxy) && text.contains(words)
     };
-    until(&cluster, &node, "has refused it", refused).await?;
-    hangs_at(&cluster, "HTTPRoute", &node).await?;
+    wait_for_proxy(&cluster, &node, "has refused it", has_nack).await?;
+    expect_lagging(&cluster, "HTTPRoute", &node).await?;
     let rejected = [named.as_str(), "rejected RDS", words, "fix the object"];
     check.fails("proxies-accept", &rejected).await?;
 
-    cluster.apply(&marked(4, "/a{1000}")).await?;
-    let mended = |own: &Value| is_program(own) && own["lastNack"] == "";
-    until(&cluster, &node, "has taken the mended one", mended).await?;
+    cluster.apply(&versioned_route(4, "/a{1000}")).await?;
+    let is_fixed = |proxy: &Value| is_app(proxy) && proxy["lastNack"] == "";
+    wait_for_proxy(&cluster, &node, "has taken the mended one", is_fixed).await?;
     // It notes a moment after it has said so what is in force.
-    let mut marks = Vec::new();
-    wait::until("the mended one is in force", SEEN_LIMIT, async || {
-        marks.extend(program.marks()?);
-        ensure!(marks.last() == Some(&4), "{marks:?}");
+    let mut versions = Vec::new();
+    wait::until("the mended one is in force", STATUS_TIMEOUT, async || {
+        versions.extend(app.take_marks()?);
+        ensure!(versions.last() == Some(&4), "{versions:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    ensure!(!marks.contains(&3), "what it refused was in force");
+    ensure!(!versions.contains(&3), "what it refused was in force");
     Ok(())
 }
 
 /// Without a quorum no certificate is renewed: after the shortest life there is, everybody's has ended. `lapsed` runs it beside what waits for the same.
-pub(crate) async fn whose_certificate_has_ended_is_named() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found_with(3, |config| config["leafLifetime"] = json!(LEAF)).await?;
+pub(crate) async fn check_expired_certificates_are_reported() -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::bootstrap_with(3, |config| config["leafLifetime"] = json!(LEAF_LIFETIME)).await?;
     let mut sidecars = Vec::new();
     for (name, kind) in [
-        ("native", Kind::Native),
-        ("envoy", Kind::Envoy),
-        ("grpc", Kind::Grpc),
+        ("native", SidecarKind::Native),
+        ("envoy", SidecarKind::Envoy),
+        ("grpc", SidecarKind::Grpc),
     ] {
-        let plan = Plan::server(NAMESPACE, name, "http", ports::free()).of(kind);
+        let plan = SidecarSpec::server(NAMESPACE, name, "http", ports::free()).with_kind(kind);
         sidecars.push(Sidecar::start(&cluster, plan).await?);
     }
-    for gone in [1, 2] {
-        cluster.kill(gone).await?;
+    for index in [1, 2] {
+        cluster.kill(index).await?;
     }
-    let check = Checker::of(&cluster);
+    let check = Checker::for_hosts(&cluster);
     check
         .fails("certificates-renew", &["has not been renewed"])
         .await?;

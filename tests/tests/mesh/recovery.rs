@@ -9,33 +9,33 @@ use maille_tests::fleet::Fleet;
 use maille_tests::identity;
 use maille_tests::mesh::{NAMESPACE, object, service};
 use maille_tests::ports;
-use maille_tests::process::{self, Finished};
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::process::{self, ProcessOutput};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::wait;
 use serde_json::json;
 
-use crate::members::{is_refused, is_voter};
-use crate::monotonic_versions::{applied, mark, marked};
+use crate::members::{expect_start_failure, wait_for_voter};
+use crate::monotonic_versions::{applied_version, parse_version, versioned_route};
 
 /// It reads a small log, and asks two controllers.
-const RECOVER_LIMIT: Duration = Duration::from_secs(30);
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// From a write to its being at a client that had lost its controller.
-const TOLD_LIMIT: Duration = Duration::from_secs(60);
+const PUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `maille-controller recover` on the disk of the first.
-async fn recover(cluster: &Cluster, more: &[&str]) -> anyhow::Result<Finished> {
+async fn recover(cluster: &Cluster, extra: &[&str]) -> anyhow::Result<ProcessOutput> {
     let config = cluster.config_file("c1");
     let config = config.to_str().context("a path of the test's own")?;
-    let arguments = [&["recover", "--config", config][..], more].concat();
-    process::run(&Binaries::get().controller(), &arguments, RECOVER_LIMIT).await
+    let arguments = [&["recover", "--config", config][..], extra].concat();
+    process::run(&Binaries::get().controller(), &arguments, RECOVER_TIMEOUT).await
 }
 
 /// It refuses, for this reason.
-async fn refuses(cluster: &Cluster, words: &str) -> anyhow::Result<()> {
-    let refused = recover(cluster, &["--yes"]).await?;
+async fn expect_recover_error(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
+    let output = recover(cluster, &["--yes"]).await?;
     ensure!(
-        refused.code == Some(3) && refused.err.contains(words),
-        "{refused:?}"
+        output.code == Some(3) && output.stderr.contains(expected),
+        "{output:?}"
     );
     Ok(())
 }
@@ -44,69 +44,75 @@ async fn refuses(cluster: &Cluster, words: &str) -> anyhow::Result<()> {
 struct Clients {
     fleet: Fleet,
     sidecar: Sidecar,
-    seen: [Vec<u64>; 2],
+    versions: [Vec<u64>; 2],
 }
 
 impl Clients {
     async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let fleet = Fleet::start_at(cluster, NAMESPACE, [0], "out/told.shop:80", "").await?;
-        let sidecar = Sidecar::start(cluster, Plan::caller(NAMESPACE, "native")).await?;
+        let sidecar = Sidecar::start(cluster, SidecarSpec::client(NAMESPACE, "native")).await?;
         let upstream = json!({"listen": ports::free(), "service": {"name": "told", "port": 80}});
         let spec = json!({"serviceAccount": "native", "upstreams": [upstream]});
         cluster.apply(&object("Workload", "native", &spec)).await?;
         Ok(Self {
             fleet,
             sidecar,
-            seen: Default::default(),
+            versions: Default::default(),
         })
     }
 
     /// Waits until both act on this version; neither may ever have gone back.
-    async fn have(&mut self, number: u64) -> anyhow::Result<()> {
-        let what = format!("both clients have version {number}");
-        wait::until(&what, TOLD_LIMIT, async || {
-            let came = self.fleet.taken(0).into_iter();
-            let marks = came.filter_map(|one| mark(one.body.as_deref().unwrap_or_default()));
-            self.seen[0].extend(marks);
-            self.seen[1].extend(applied(&self.sidecar).await?);
-            let both = self.seen.iter().all(|one| one.last() == Some(&number));
-            wait::ensure(both, format!("{:?}", self.seen)).map_err(anyhow::Error::msg)
+    async fn wait_for_version(&mut self, number: u64) -> anyhow::Result<()> {
+        let condition = format!("both clients have version {number}");
+        wait::until(&condition, PUSH_TIMEOUT, async || {
+            let received = self.fleet.take_updates(0).into_iter();
+            let new_versions =
+                received.filter_map(|item| parse_version(item.body.as_deref().unwrap_or_default()));
+            self.versions[0].extend(new_versions);
+            self.versions[1].extend(applied_version(&self.sidecar).await?);
+            let both = self
+                .versions
+                .iter()
+                .all(|item| item.last() == Some(&number));
+            wait::ensure(both, format!("{:?}", self.versions)).map_err(anyhow::Error::msg)
         })
         .await?;
-        let forward = self.seen.iter().all(|one| one.is_sorted());
-        ensure!(forward, "a client went back: {:?}", self.seen);
+        let is_monotonic = self.versions.iter().all(|item| item.is_sorted());
+        ensure!(is_monotonic, "a client went back: {:?}", self.versions);
         Ok(())
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_disk_of_three_carries_the_mesh_on() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    let told = format!("{:#}", service("told", "told", "http"));
-    cluster.apply(&[told, marked(0)].join("\n---\n")).await?;
+async fn the_mesh_recovers_from_one_disk_of_three() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
+    let manifest = format!("{:#}", service("told", "told", "http"));
+    cluster
+        .apply(&[manifest, versioned_route(0)].join("\n---\n"))
+        .await?;
     let mut clients = Clients::start(&cluster).await?;
-    cluster.apply(&marked(1)).await?;
-    clients.have(1).await?;
-    cluster.agreed().await?;
+    cluster.apply(&versioned_route(1)).await?;
+    clients.wait_for_version(1).await?;
+    cluster.converged().await?;
     let before = cluster.status(0).await?;
 
-    refuses(&cluster, "is in use by another process").await?;
+    expect_recover_error(&cluster, "is in use by another process").await?;
     cluster.kill(2).await?;
     cluster.kill(0).await?;
-    refuses(&cluster, "c2 at ").await?;
+    expect_recover_error(&cluster, "c2 at ").await?;
     cluster.kill(1).await?;
     let plan = recover(&cluster, &[]).await?;
     ensure!(
         plan.code == Some(0)
             && ["last entry", "c2 (", "c3 (", "Nothing was changed"]
                 .iter()
-                .all(|words| plan.out.contains(words)),
+                .all(|expected| plan.stdout.contains(expected)),
         "{plan:?}"
     );
-    let done = recover(&cluster, &["--yes"]).await?;
+    let recovered = recover(&cluster, &["--yes"]).await?;
     ensure!(
-        done.code == Some(0) && done.out.contains("Recovered:"),
-        "{done:?}"
+        recovered.code == Some(0) && recovered.stdout.contains("Recovered:"),
+        "{recovered:?}"
     );
 
     // Alone it leads, and issues: to a client that has never been there, too.
@@ -117,12 +123,12 @@ async fn one_disk_of_three_carries_the_mesh_on() -> anyhow::Result<()> {
         after.cluster_id == before.cluster_id && after.objects == before.objects,
         "{before:?} and then {after:?}"
     );
-    cluster.apply(&marked(2)).await?;
-    clients.have(2).await?;
+    cluster.apply(&versioned_route(2)).await?;
+    clients.wait_for_version(2).await?;
     identity::obtain(&cluster, NAMESPACE, "late").await?;
 
     // An old disk comes back.
-    is_refused(
+    expect_start_failure(
         &mut cluster,
         1,
         "recovered without this controller's data directory",
@@ -132,14 +138,14 @@ async fn one_disk_of_three_carries_the_mesh_on() -> anyhow::Result<()> {
     for name in ["c4", "c5"] {
         let new = cluster.join(name).await?;
         cluster.start(new)?;
-        is_voter(&cluster, name).await?;
+        wait_for_voter(&cluster, name).await?;
     }
-    cluster.agreed().await?;
+    cluster.converged().await?;
     // Three vote: one may die.
     cluster.kill(3).await?;
-    wait::until("a write is accepted again", TOLD_LIMIT, async || {
-        cluster.apply(&marked(3)).await
+    wait::until("a write is accepted again", PUSH_TIMEOUT, async || {
+        cluster.apply(&versioned_route(3)).await
     })
     .await?;
-    clients.have(3).await
+    clients.wait_for_version(3).await
 }

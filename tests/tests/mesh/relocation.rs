@@ -10,10 +10,10 @@ use maille_tests::{ports, wait};
 use serde_json::json;
 use xds_api::generated::maille::v1 as api;
 
-use crate::members::{is_refused, is_voter};
+use crate::members::{expect_start_failure, wait_for_voter};
 
 /// Healing takes about two seconds on an idle machine.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Moves the peer ports of stopped controllers to another IP address, and updates all `peers`.
 fn relocate(cluster: &mut Cluster, moved: &[usize]) -> anyhow::Result<()> {
@@ -24,7 +24,7 @@ fn relocate(cluster: &mut Cluster, moved: &[usize]) -> anyhow::Result<()> {
         config["advertise"] = json!({"peers": address});
     }
     let controllers = cluster.controllers.iter();
-    let peers: Vec<_> = controllers.map(|one| one.address("peers")).collect();
+    let peers: Vec<_> = controllers.map(|item| item.address("peers")).collect();
     for index in 0..peers.len() {
         cluster.controllers[index].config["peers"] = json!(peers);
         save_config(cluster, index)?;
@@ -40,8 +40,8 @@ fn save_config(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
 
 /// Waits until the leader reaches exactly the running controllers, as voters at their configured
 /// addresses. Then writes through each of them, and returns the members' IDs by name.
-async fn healed(cluster: &mut Cluster) -> anyhow::Result<Vec<u64>> {
-    let ids = wait::until("the leader reaches all members", LIMIT, async || {
+async fn wait_until_healed(cluster: &mut Cluster) -> anyhow::Result<Vec<u64>> {
+    let ids = wait::until("the leader reaches all members", TIMEOUT, async || {
         let leader = cluster.ready().await?;
         let mut admin = cluster.admin(leader).await?;
         let response = admin.members(api::MembersRequest {}).await?;
@@ -50,11 +50,11 @@ async fn healed(cluster: &mut Cluster) -> anyhow::Result<Vec<u64>> {
         let running = cluster.running().into_iter();
         let mut expected: Vec<_> = running
             .map(|index| &cluster.controllers[index])
-            .map(|one| (one.name.clone(), one.address("peers").to_string(), true))
+            .map(|item| (item.name.clone(), item.address("peers").to_string(), true))
             .collect();
         expected.sort();
         let found = members.iter().cloned();
-        let found = found.map(|one| (one.name, one.peer_address, one.voter && one.reachable));
+        let found = found.map(|item| (item.name, item.peer_address, item.voter && item.reachable));
         ensure!(found.eq(expected), "{members:?}");
         Ok(members.iter().map(|member| member.id).collect())
     })
@@ -64,26 +64,26 @@ async fn healed(cluster: &mut Cluster) -> anyhow::Result<Vec<u64>> {
         let yaml = service(&name, "a", "http").to_string();
         cluster.apply_at(index, &yaml).await?;
     }
-    cluster.agreed().await?;
+    cluster.converged().await?;
     Ok(ids)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_moves_to_another_address() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    let before = healed(&mut cluster).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
+    let before = wait_until_healed(&mut cluster).await?;
     let follower = (cluster.ready().await? + 1) % 3;
     cluster.stop(follower).await?;
     relocate(&mut cluster, &[follower])?;
     cluster.start(follower)?;
-    assert_eq!(healed(&mut cluster).await?, before);
+    assert_eq!(wait_until_healed(&mut cluster).await?, before);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_controllers_move_to_other_addresses() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    let before = healed(&mut cluster).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
+    let before = wait_until_healed(&mut cluster).await?;
     for index in 0..3 {
         cluster.kill(index).await?;
     }
@@ -93,7 +93,7 @@ async fn all_controllers_move_to_other_addresses() -> anyhow::Result<()> {
     cluster.start(1)?;
     cluster.ready().await?;
     cluster.start(2)?;
-    assert_eq!(healed(&mut cluster).await?, before);
+    assert_eq!(wait_until_healed(&mut cluster).await?, before);
     Ok(())
 }
 
@@ -102,7 +102,7 @@ async fn set_join_token(cluster: &mut Cluster, index: usize) -> anyhow::Result<(
     let created = cluster.cli(&["token", "create", "--controller"]).await?;
     ensure!(created.code == Some(0), "{created:?}");
     let file = cluster.path().join("controller.token");
-    std::fs::write(&file, created.out)?;
+    std::fs::write(&file, created.stdout)?;
     let config = cluster.controllers[index].config.as_object_mut();
     let config = config.context("the configuration is a mapping")?;
     config.remove("bootstrapExpect");
@@ -112,8 +112,8 @@ async fn set_join_token(cluster: &mut Cluster, index: usize) -> anyhow::Result<(
 
 async fn wipe(cluster: &mut Cluster, index: usize) -> anyhow::Result<()> {
     cluster.kill(index).await?;
-    std::fs::remove_dir_all(cluster.controllers[index].data())?;
-    wait::until("another controller is the leader", LIMIT, async || {
+    std::fs::remove_dir_all(cluster.controllers[index].data_dir())?;
+    wait::until("another controller is the leader", TIMEOUT, async || {
         ensure!(cluster.ready().await? != index, "the leader is dead");
         Ok(())
     })
@@ -122,13 +122,13 @@ async fn wipe(cluster: &mut Cluster, index: usize) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_controller_rejoins_under_its_name() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    let before = healed(&mut cluster).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
+    let before = wait_until_healed(&mut cluster).await?;
 
     wipe(&mut cluster, 1).await?;
     set_join_token(&mut cluster, 1).await?;
     cluster.start(1)?;
-    let after = healed(&mut cluster).await?;
+    let after = wait_until_healed(&mut cluster).await?;
     // It has forgotten its votes, so it must not get its old ID back.
     ensure!(!before.contains(&after[1]), "{before:?}, then {after:?}");
     assert_eq!([after[0], after[2]], [before[0], before[2]]);
@@ -139,21 +139,21 @@ async fn a_wiped_controller_rejoins_under_its_name() -> anyhow::Result<()> {
     ensure!(removed.code == Some(0), "{removed:?}");
     set_join_token(&mut cluster, 2).await?;
     cluster.start(2)?;
-    healed(&mut cluster).await.map(drop)
+    wait_until_healed(&mut cluster).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_member_keeps_its_name_and_the_token_stays_valid() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    let before = healed(&mut cluster).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
+    let before = wait_until_healed(&mut cluster).await?;
     let new = cluster.join("c4").await?;
     cluster.controllers[new].config["name"] = json!("c2");
     save_config(&cluster, new)?;
-    is_refused(&mut cluster, new, "which is still running").await?;
-    assert_eq!(healed(&mut cluster).await?, before);
+    expect_start_failure(&mut cluster, new, "which is still running").await?;
+    assert_eq!(wait_until_healed(&mut cluster).await?, before);
 
     cluster.controllers[new].config["name"] = json!("c4");
     save_config(&cluster, new)?;
     cluster.start(new)?;
-    is_voter(&cluster, "c4").await
+    wait_for_voter(&cluster, "c4").await
 }

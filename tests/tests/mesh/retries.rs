@@ -3,31 +3,31 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, answers, ask, policy};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, await_ok, policy, send_line};
+use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
 for_each_kind!(
-    a_failure_is_tried_again_where_the_policy_says_so,
+    a_failure_is_retried_if_the_policy_lists_it,
     a_budget_bounds_retries_under_total_failure,
-    retries_wait_as_the_back_off_says,
+    retries_follow_the_backoff,
 );
 
 /// Policy, trouble in the first attempts, and how many attempts the application must see with which final status.
 struct Case {
     name: &'static str,
     retries: Value,
-    trouble: &'static str,
+    fault: &'static str,
     attempts: u64,
     status: u16,
 }
 
 fn cases() -> Vec<Case> {
     let on = |on: Value| json!({"attempts": 2, "on": on, "backoff": {"base": "1ms"}, "budget": {"percent": 100, "minConcurrency": 10}});
-    let case = |name, retries, trouble, attempts, status| Case {
+    let case = |name, retries, fault, attempts, status| Case {
         name,
         retries,
-        trouble,
+        fault,
         attempts,
         status,
     };
@@ -154,44 +154,47 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_failure_is_tried_again_where_the_policy_says_so(
-    [calls, _]: [Kind; 2],
+async fn a_failure_is_retried_if_the_policy_lists_it(
+    [client_kind, _]: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
     // An Envoy before the application answers a reset with 503: nobody can tell then.
-    let mut mesh = Mesh::of([calls, Kind::Native], "http", &["one"]).await?;
+    let mut mesh =
+        Mesh::start_with_kinds([client_kind, SidecarKind::Native], "http", &["one"]).await?;
     let cases = cases();
     let services: Vec<(&str, &str)> = cases.iter().map(|case| (case.name, "one")).collect();
-    let listeners = mesh.services("http", &services).await?;
+    let listeners = mesh.add_services("http", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
     let policies: Vec<String> = cases
         .iter()
         .map(|case| policy(case.name, &json!({"retries": case.retries})))
         .collect();
     mesh.apply(&policies.join("\n---\n")).await?;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (case, listen) in cases.iter().zip(&listeners) {
-        let answer = ask(
+        let response = send_line(
             *listen,
-            &format!("GET / x-key={} {}", case.name, case.trouble),
+            &format!("GET / x-key={} {}", case.name, case.fault),
         )
         .await?;
         let attempts = mesh.application("one").attempts(case.name);
-        if (attempts, answer.status) != (case.attempts, case.status) {
-            wrong.push(format!(
+        if (attempts, response.status) != (case.attempts, case.status) {
+            failures.push(format!(
                 "{}: {attempts} attempts, status {}; expected {} and {}",
-                case.name, answer.status, case.attempts, case.status
+                case.name, response.status, case.attempts, case.status
             ));
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-async fn a_budget_bounds_retries_under_total_failure(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let listen = mesh.service("budget", "one").await?;
+async fn a_budget_bounds_retries_under_total_failure(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let listen = mesh.add_service("budget", "one").await?;
     let retries = json!({"attempts": 5, "on": ["5xx"], "backoff": {"base": "1ms"}, "budget": {"percent": 20, "minConcurrency": 1}});
     mesh.apply(&policy("budget", &json!({"retries": retries})))
         .await?;
@@ -200,12 +203,17 @@ async fn a_budget_bounds_retries_under_total_failure(kinds: [Kind; 2]) -> anyhow
     for _ in 0..20 {
         workers.spawn(async move {
             for _ in 0..requests / 20 {
-                let answer = ask(
+                let response = send_line(
                     listen,
                     "GET / x-key=budget x-reply-status=500 x-reply-delay=20",
                 )
                 .await?;
-                ensure!(answer.status == 500, "{} {}", answer.status, answer.body);
+                ensure!(
+                    response.status == 500,
+                    "{} {}",
+                    response.status,
+                    response.body
+                );
             }
             Ok(())
         });
@@ -224,13 +232,13 @@ async fn a_budget_bounds_retries_under_total_failure(kinds: [Kind; 2]) -> anyhow
     Ok(())
 }
 
-async fn retries_wait_as_the_back_off_says(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
+async fn retries_follow_the_backoff(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     let listeners = mesh
-        .services("http", &[("short", "one"), ("long", "one")])
+        .add_services("http", &[("short", "one"), ("long", "one")])
         .await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
     let retries = |base: &str| json!({"retries": {"attempts": 3, "on": ["5xx"], "backoff": {"base": base, "max": base}, "budget": {"percent": 100, "minConcurrency": 10}}});
     mesh.apply(
@@ -241,25 +249,30 @@ async fn retries_wait_as_the_back_off_says(kinds: [Kind; 2]) -> anyhow::Result<(
         .join("\n---\n"),
     )
     .await?;
-    let mut took = [Duration::ZERO; 2];
+    let mut elapsed = [Duration::ZERO; 2];
     // Full jitter: a single pause may be short, the mean of 12 is not.
     for round in 0..4 {
-        for (at, listen) in listeners.iter().enumerate() {
-            let begin = Instant::now();
-            let answer = ask(
+        for (index, listen) in listeners.iter().enumerate() {
+            let start = Instant::now();
+            let response = send_line(
                 *listen,
-                &format!("GET / x-key={at}-{round} x-reply-status=500 x-fail-first=3"),
+                &format!("GET / x-key={index}-{round} x-reply-status=500 x-fail-first=3"),
             )
             .await?;
-            took[at] += begin.elapsed();
-            ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
+            elapsed[index] += start.elapsed();
+            ensure!(
+                response.status == 200,
+                "{} {}",
+                response.status,
+                response.body
+            );
         }
     }
     // 12 pauses of 200 ms in the mean; the standard deviation of their sum is 0.4 s.
     ensure!(
-        took[1] > Duration::from_millis(800) && took[1] < Duration::from_secs(6),
-        "12 pauses took {took:?}"
+        elapsed[1] > Duration::from_millis(800) && elapsed[1] < Duration::from_secs(6),
+        "12 pauses took {elapsed:?}"
     );
-    ensure!(took[0] * 2 < took[1], "{took:?}");
+    ensure!(elapsed[0] * 2 < elapsed[1], "{elapsed:?}");
     Ok(())
 }

@@ -4,16 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
-use maille_tests::client::{self, Answer};
-use maille_tests::mesh::{Mesh, answers, ask, object, policy};
-use maille_tests::sidecar::Kind;
+use maille_tests::client::{self, HttpResponse};
+use maille_tests::mesh::{Mesh, await_ok, object, policy, send_line};
+use maille_tests::sidecar::SidecarKind;
 use maille_tests::{ports, wait};
 use serde_json::{Value, json};
 
 for_each_kind!(
-    a_grpc_status_is_tried_again_where_the_policy_says_so,
-    a_stream_that_the_application_refused_or_reset_is_seen_as_that,
-    a_request_that_never_left_goes_to_another_endpoint_whatever_the_policy,
+    a_grpc_status_is_retried_if_the_policy_lists_it,
+    refused_and_reset_streams_are_distinguished,
+    an_unsent_request_fails_over_under_any_policy,
 );
 
 /// One further attempt where `on` names the failure.
@@ -22,26 +22,26 @@ fn retries(on: &str) -> Value {
 }
 
 /// A gRPC call whose first attempt meets `trouble`, a header.
-async fn call(listen: SocketAddr, key: &str, trouble: (&str, u32)) -> anyhow::Result<Answer> {
-    let (header, value) = trouble;
+async fn call(listen: SocketAddr, key: &str, fault: (&str, u32)) -> anyhow::Result<HttpResponse> {
+    let (header, value) = fault;
     let line = format!("/test.Echo/Call x-key={key} x-fail-first=1 {header}={value}");
-    client::call(listen, &line).await
+    client::call_grpc(listen, &line).await
 }
 
 /// Waits until calls to a listener succeed.
-async fn answers_calls(listen: SocketAddr) -> anyhow::Result<()> {
+async fn wait_until_reachable(listen: SocketAddr) -> anyhow::Result<()> {
     wait::until("the service answers", Duration::from_secs(20), async || {
-        let answer = call(listen, "warm", ("x-reply-grpc-status", 0)).await?;
-        ensure!(answer.grpc_status() == "0", "{answer:?}");
+        let response = call(listen, "warm", ("x-reply-grpc-status", 0)).await?;
+        ensure!(response.grpc_status() == "0", "{response:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await
 }
 
-async fn a_grpc_status_is_tried_again_where_the_policy_says_so(
-    kinds: [Kind; 2],
+async fn a_grpc_status_is_retried_if_the_policy_lists_it(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "grpc", &["one"]).await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, "grpc", &["one"]).await?;
     // Name in the policy and its number.
     let cases = [
         ("cancelled", 1),
@@ -51,19 +51,19 @@ async fn a_grpc_status_is_tried_again_where_the_policy_says_so(
         ("unavailable", 14),
     ];
     let services: Vec<(&str, &str)> = cases.iter().map(|case| (case.0, "one")).collect();
-    let listeners = mesh.services("grpc", &services).await?;
+    let listeners = mesh.add_services("grpc", &services).await?;
     let policies: Vec<String> = cases
         .iter()
         .map(|(name, _)| policy(name, &retries(name)))
         .collect();
     mesh.apply(&policies.join("\n---\n")).await?;
     for ((name, number), listen) in cases.iter().zip(&listeners) {
-        answers_calls(*listen).await?;
-        let answer = call(*listen, name, ("x-reply-grpc-status", *number)).await?;
+        wait_until_reachable(*listen).await?;
+        let response = call(*listen, name, ("x-reply-grpc-status", *number)).await?;
         let attempts = mesh.application("one").attempts(name);
         ensure!(
-            attempts == 2 && answer.grpc_status() == "0",
-            "{name}: {attempts} attempts, {answer:?}"
+            attempts == 2 && response.grpc_status() == "0",
+            "{name}: {attempts} attempts, {response:?}"
         );
         let other = format!("{name}-other");
         call(*listen, &other, ("x-reply-grpc-status", 5)).await?;
@@ -75,11 +75,12 @@ async fn a_grpc_status_is_tried_again_where_the_policy_says_so(
     Ok(())
 }
 
-async fn a_stream_that_the_application_refused_or_reset_is_seen_as_that(
-    [calls, _]: [Kind; 2],
+async fn refused_and_reset_streams_are_distinguished(
+    [client_kind, _]: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
     // An Envoy before the application answers for it: nobody can tell then.
-    let mut mesh = Mesh::of([calls, Kind::Native], "grpc", &["one"]).await?;
+    let mut mesh =
+        Mesh::start_with_kinds([client_kind, SidecarKind::Native], "grpc", &["one"]).await?;
     // The condition, what the application does, and how often it is asked.
     let cases = [
         ("refused-stream", "x-reply-refuse", 2),
@@ -89,51 +90,55 @@ async fn a_stream_that_the_application_refused_or_reset_is_seen_as_that(
         (
             "reset",
             "x-reply-refuse",
-            if calls == Kind::Envoy { 2 } else { 1 },
+            if client_kind == SidecarKind::Envoy {
+                2
+            } else {
+                1
+            },
         ),
     ];
     let listeners = mesh
-        .services("grpc", &[("refused-stream", "one"), ("reset", "one")])
+        .add_services("grpc", &[("refused-stream", "one"), ("reset", "one")])
         .await?;
     for listen in &listeners {
-        answers_calls(*listen).await?;
+        wait_until_reachable(*listen).await?;
     }
     let policies = ["refused-stream", "reset"].map(|name| policy(name, &retries(name)));
     mesh.apply(&policies.join("\n---\n")).await?;
-    for (condition, trouble, expected) in cases {
+    for (condition, fault, expected) in cases {
         let listen = listeners[usize::from(condition == "reset")];
-        let key = format!("{condition}-{trouble}");
-        let answer = call(listen, &key, (trouble, 1)).await?;
+        let key = format!("{condition}-{fault}");
+        let response = call(listen, &key, (fault, 1)).await?;
         let attempts = mesh.application("one").attempts(&key);
-        let end = if expected == 2 { "0" } else { "14" };
+        let expected_status = if expected == 2 { "0" } else { "14" };
         ensure!(
-            attempts == expected && answer.grpc_status() == end,
-            "{key}: {attempts} attempts, {answer:?}"
+            attempts == expected && response.grpc_status() == expected_status,
+            "{key}: {attempts} attempts, {response:?}"
         );
     }
     Ok(())
 }
 
-async fn a_request_that_never_left_goes_to_another_endpoint_whatever_the_policy(
-    kinds: [Kind; 2],
+async fn an_unsent_request_fails_over_under_any_policy(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     // A second endpoint on which nobody listens.
-    let nobody = ports::free();
+    let dead = ports::free();
     let workload = object(
         "Workload",
         "nobody",
-        &json!({"addresses": [nobody.ip()], "ports": [{"name": "main", "port": nobody.port()}]}),
+        &json!({"addresses": [dead.ip()], "ports": [{"name": "main", "port": dead.port()}]}),
     );
     let mut workload: Value = serde_json::from_str(&workload)?;
     workload["metadata"]["labels"] = json!({"app": "one"});
     let names = ["connect-failure", "reset", "none", "only-nobody"];
     let services = names.map(|name| (name, "one"));
-    let listeners = mesh.services("http", &services).await?;
+    let listeners = mesh.add_services("http", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
-    let spread = |name: &str, app: &str, retries: Value| {
+    let service_and_policy = |name: &str, app: &str, retries: Value| {
         let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"});
         let service = json!({"selector": {"app": app}, "ports": [port]});
         let policy = policy(
@@ -145,19 +150,19 @@ async fn a_request_that_never_left_goes_to_another_endpoint_whatever_the_policy(
     workload["metadata"]["labels"]["alone"] = json!("yes");
     let documents = [
         workload.to_string(),
-        spread(names[0], "one", retries("connect-failure")),
-        spread(names[1], "one", retries("reset")),
-        spread(names[2], "one", json!({"retries": {"attempts": 0}})),
+        service_and_policy(names[0], "one", retries("connect-failure")),
+        service_and_policy(names[1], "one", retries("reset")),
+        service_and_policy(names[2], "one", json!({"retries": {"attempts": 0}})),
     ];
     mesh.apply(&documents.join("\n---\n")).await?;
     for (name, listen) in names.iter().zip(&listeners).take(3) {
         for number in 0..20 {
-            let answer = ask(*listen, "GET /").await?;
+            let response = send_line(*listen, "GET /").await?;
             ensure!(
-                answer.status == 200,
+                response.status == 200,
                 "{name}, request {number}: {} {}",
-                answer.status,
-                answer.body
+                response.status,
+                response.body
             );
         }
     }
@@ -165,11 +170,11 @@ async fn a_request_that_never_left_goes_to_another_endpoint_whatever_the_policy(
     let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"});
     let alone = json!({"selector": {"alone": "yes"}, "ports": [port]});
     mesh.apply(&object("Service", names[3], &alone)).await?;
-    let answer = ask(listeners[3], "GET /").await?;
-    let says_why = match kinds[0] {
-        Kind::Native | Kind::Grpc => answer.header("maille-error") == "connect",
-        Kind::Envoy => answer.body.contains("connection failure"),
+    let response = send_line(listeners[3], "GET /").await?;
+    let has_reason = match kinds[0] {
+        SidecarKind::Native | SidecarKind::Grpc => response.header("maille-error") == "connect",
+        SidecarKind::Envoy => response.body.contains("connection failure"),
     };
-    ensure!(answer.status == 503 && says_why, "{answer:?}");
+    ensure!(response.status == 503 && has_reason, "{response:?}");
     Ok(())
 }

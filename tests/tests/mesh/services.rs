@@ -6,25 +6,25 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use maille_tests::application::Application;
 use maille_tests::cluster;
-use maille_tests::mesh::{Mesh, NAMESPACE, Server, answers, ask, object, policy};
+use maille_tests::mesh::{Mesh, MeshServer, NAMESPACE, await_ok, object, policy, send_line};
 use maille_tests::opaque;
 use maille_tests::ports;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::outlier_ejection::{all_three, spread};
+use super::outlier_ejection::{count_by_server, wait_for_all_servers};
 
 for_each_kind!(
-    ports_and_namespaces_lead_where_they_say,
-    another_target_port_is_called_behind_the_same_address,
-    a_server_that_speaks_first_is_heard_declared_or_not,
+    requests_reach_the_right_port_and_namespace,
+    a_target_port_change_takes_effect_at_the_same_address,
+    a_server_first_protocol_works_declared_or_not,
 );
 
 /// Twenty checks, 200 ms apart.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TOLERANT_PERIOD: Duration = Duration::from_secs(4);
 
 /// An object of any namespace, with a label `app`.
 fn labelled(kind: &str, namespace: &str, name: &str, app: &str, spec: &Value) -> String {
@@ -48,13 +48,15 @@ fn listeners(workload: &str, services: &[Value]) -> (String, Vec<SocketAddr>) {
     )
 }
 
-async fn ports_and_namespaces_lead_where_they_say(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    mesh.server(Plan::server("else", "abroad", "http", ports::free()))
+async fn requests_reach_the_right_port_and_namespace(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    mesh.add_server(SidecarSpec::server("else", "abroad", "http", ports::free()))
         .await?;
     let port = |name: &str, port: u16, target: Value| json!({"name": name, "port": port, "targetPort": target, "appProtocol": "http"});
     let two = json!({"selector": {"app": "one"}, "ports": [port("first", 8080, json!(80)), port("second", 8081, json!("main"))]});
-    let abroad = json!({"selector": {"app": "abroad"}, "ports": [port("main", 80, json!(80))]});
+    let remote = json!({"selector": {"app": "abroad"}, "ports": [port("main", 80, json!(80))]});
     // The route is for one port of the two, and sends what it takes into another namespace.
     let filters = json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x-rule", "value": "second"}]}}]);
     let backend = json!([{"name": "abroad", "namespace": "else", "port": 80}]);
@@ -72,38 +74,38 @@ async fn ports_and_namespaces_lead_where_they_say(kinds: [Kind; 2]) -> anyhow::R
     );
     let documents = [
         object("Service", "two", &two),
-        labelled("Service", "else", "abroad", "abroad", &abroad),
+        labelled("Service", "else", "abroad", "abroad", &remote),
         object("HTTPRoute", "two", &route),
         workload,
     ];
     mesh.apply(&documents.join("\n---\n")).await?;
     let expected = [("one", ""), ("abroad", "second"), ("abroad", "")];
     for (listen, (server, rule)) in listeners.iter().zip(expected) {
-        answers(*listen).await?;
-        let seen = ask(*listen, "GET /").await?.seen()?;
-        let found = (seen.field("server"), seen.header("x-rule"));
-        ensure!(found == (server.into(), rule.into()), "{found:?}");
+        await_ok(*listen).await?;
+        let observed = send_line(*listen, "GET /").await?.echoed()?;
+        let actual = (observed.field("server"), observed.header("x-rule"));
+        ensure!(actual == (server.into(), rule.into()), "{actual:?}");
     }
     Ok(())
 }
 
 /// Both ports are behind one mesh port, so the endpoint's address stays: an Envoy before 1.40 would go on calling the first.
-async fn another_target_port_is_called_behind_the_same_address(
-    kinds: [Kind; 2],
+async fn a_target_port_change_takes_effect_at_the_same_address(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &[]).await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &[]).await?;
     let other = Application::start("other").await?;
-    let mut plan = Plan::server(NAMESPACE, "one", "http", ports::free());
+    let mut plan = SidecarSpec::server(NAMESPACE, "one", "http", ports::free());
     let port = ("other".to_owned(), 81, "http".to_owned(), other.address());
     plan.ports.push(port);
-    mesh.server(plan).await?;
-    let listen = mesh.service("one", "one").await?;
+    mesh.add_server(plan).await?;
+    let listen = mesh.add_service("one", "one").await?;
     for (target, expected) in [(81, "other"), (80, "one")] {
         let port = json!({"name": "main", "port": 80, "targetPort": target, "appProtocol": "http"});
         let service = json!({"selector": {"app": "one"}, "ports": [port]});
         mesh.apply(&object("Service", "one", &service)).await?;
         wait::until(expected, Duration::from_secs(15), async || {
-            let server = ask(listen, "GET /").await?.seen()?.field("server");
+            let server = send_line(listen, "GET /").await?.echoed()?.field("server");
             ensure!(server == expected, "{server} answered");
             Ok::<_, anyhow::Error>(())
         })
@@ -123,10 +125,10 @@ async fn greeter() -> anyhow::Result<SocketAddr> {
     Ok(listening.await?)
 }
 
-async fn a_server_that_speaks_first_is_heard_declared_or_not(
-    kinds: [Kind; 2],
+async fn a_server_first_protocol_works_declared_or_not(
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mesh = Mesh::of(kinds, "http", &[]).await?;
+    let mesh = Mesh::start_with_kinds(kinds, "http", &[]).await?;
     let address = greeter().await?;
     let workload = |name: &str, protocol: Option<&str>| {
         let mut port = json!({"name": "mail", "port": address.port()});
@@ -148,7 +150,7 @@ async fn a_server_that_speaks_first_is_heard_declared_or_not(
         )
     };
     let names = ["declared", "found"];
-    let (caller, listeners) = listeners(
+    let (client, listeners) = listeners(
         "caller",
         &names.map(|name| json!({"name": name, "port": 25})),
     );
@@ -157,11 +159,11 @@ async fn a_server_that_speaks_first_is_heard_declared_or_not(
         service("declared", Some("tcp")),
         workload("found", None),
         service("found", None),
-        caller,
+        client,
     ];
     mesh.apply(&documents.join("\n---\n")).await?;
     for (name, listen) in names.iter().zip(listeners) {
-        let talk = wait::until(name, Duration::from_secs(15), async || {
+        let exchange = wait::until(name, Duration::from_secs(15), async || {
             let mut stream = TcpStream::connect(listen).await?;
             let mut greeting = [0; 11];
             stream.read_exact(&mut greeting).await?;
@@ -170,28 +172,28 @@ async fn a_server_that_speaks_first_is_heard_declared_or_not(
             stream.read_to_string(&mut rest).await?;
             Ok::<_, std::io::Error>((greeting.escape_ascii().to_string(), rest))
         });
-        let heard = talk.await?;
+        let received = exchange.await?;
         ensure!(
-            heard == ("220 hello\\r\\n".into(), "EHLO".into()),
-            "{heard:?}"
+            received == ("220 hello\\r\\n".into(), "EHLO".into()),
+            "{received:?}"
         );
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn near_endpoints_are_preferred_and_far_ones_stand_in() -> anyhow::Result<()> {
-    nearest_first(Kind::Native).await
+async fn near_endpoints_are_preferred_with_failover_to_far_ones() -> anyhow::Result<()> {
+    check_locality_failover(SidecarKind::Native).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_prefers_near_endpoints_too() -> anyhow::Result<()> {
-    nearest_first(Kind::Envoy).await
+    check_locality_failover(SidecarKind::Envoy).await
 }
 
-async fn nearest_first(kind: Kind) -> anyhow::Result<()> {
+async fn check_locality_failover(kind: SidecarKind) -> anyhow::Result<()> {
     let mesh = Mesh::start("http", &[]).await?;
-    let plan = Plan::caller(NAMESPACE, "local").of(kind);
+    let plan = SidecarSpec::client(NAMESPACE, "local").with_kind(kind);
     let mut local = Sidecar::prepare(&mesh.cluster, plan, |config| {
         config["workload"]["locality"] = json!("eu/a");
     })
@@ -218,29 +220,29 @@ async fn nearest_first(kind: Kind) -> anyhow::Result<()> {
         workload,
     ]);
     let index = mesh.cluster.apply(&documents.join("\n---\n")).await?;
-    local.clean(&mesh.cluster, index).await?;
+    local.wait_for_ack(&mesh.cluster, index).await?;
     let listen = listeners[0];
-    answers(listen).await?;
+    await_ok(listen).await?;
     for expected in ["near", "region", "far"] {
         for _ in 0..10 {
-            let server = ask(listen, "GET /").await?.seen()?.field("server");
+            let server = send_line(listen, "GET /").await?.echoed()?.field("server");
             ensure!(
                 server == expected,
                 "{server} answered, {expected} is nearer"
             );
         }
-        let mut admin = mesh.cluster.any().await?;
+        let mut admin = mesh.cluster.any_admin().await?;
         let index = cluster::delete(&mut admin, "Workload", NAMESPACE, expected).await?;
-        local.clean(&mesh.cluster, index).await?;
+        local.wait_for_ack(&mesh.cluster, index).await?;
     }
-    let answer = ask(listen, "GET /").await?;
-    ensure!(answer.status == 503, "{}", answer.status);
+    let response = send_line(listen, "GET /").await?;
+    ensure!(response.status == 503, "{}", response.status);
     Ok(())
 }
 
 /// A server whose health is asked as `health` says.
-async fn checked(mesh: &mut Mesh, name: &str, health: &Value) -> anyhow::Result<()> {
-    let plan = Plan::server(NAMESPACE, name, "http", ports::free()).label("app", "checked");
+async fn start_checked_server(mesh: &mut Mesh, name: &str, health: &Value) -> anyhow::Result<()> {
+    let plan = SidecarSpec::server(NAMESPACE, name, "http", ports::free()).label("app", "checked");
     let application = Application::start_at(name, plan.ports[0].3).await?;
     let mut sidecar = Sidecar::prepare(&mesh.cluster, plan, |config| {
         config["workload"]["ports"][0]["health"] = health.clone();
@@ -248,7 +250,7 @@ async fn checked(mesh: &mut Mesh, name: &str, health: &Value) -> anyhow::Result<
     .await?;
     sidecar.restart().await?;
     sidecar.ready().await?;
-    let server = Server {
+    let server = MeshServer {
         application,
         sidecar,
     };
@@ -257,66 +259,67 @@ async fn checked(mesh: &mut Mesh, name: &str, health: &Value) -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_that_says_it_is_unwell_gets_nothing() -> anyhow::Result<()> {
+async fn an_application_that_fails_its_health_check_gets_no_requests() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
     let http = |unhealthy: u32| json!({"http": {"path": "/up"}, "interval": "200ms", "timeout": "1s", "healthyAfter": 2, "unhealthyAfter": unhealthy});
-    checked(&mut mesh, "quick", &http(2)).await?;
-    checked(&mut mesh, "patient", &http(20)).await?;
-    let listen = mesh.service("checked", "checked").await?;
+    start_checked_server(&mut mesh, "quick", &http(2)).await?;
+    start_checked_server(&mut mesh, "patient", &http(20)).await?;
+    let listen = mesh.add_service("checked", "checked").await?;
     mesh.apply(&policy(
         "checked",
         &json!({"balancer": {"type": "roundRobin"}}),
     ))
     .await?;
-    let seen = async || {
+    let observed = async || {
         let mut servers = std::collections::BTreeSet::new();
         for _ in 0..20 {
-            let answer = ask(listen, "GET /").await?;
-            servers.insert(match answer.status {
-                200 => answer.seen()?.field("server"),
+            let response = send_line(listen, "GET /").await?;
+            servers.insert(match response.status {
+                200 => response.echoed()?.field("server"),
                 other => other.to_string(),
             });
         }
         Ok::<_, anyhow::Error>(servers.into_iter().collect::<Vec<_>>().join(" "))
     };
-    let until = async |what: &str, expected: &str| {
-        wait::until(what, Duration::from_secs(20), async || {
-            let found = seen().await?;
-            ensure!(found == expected, "{found}");
+    let wait_for = async |condition: &str, expected: &str| {
+        wait::until(condition, Duration::from_secs(20), async || {
+            let actual = observed().await?;
+            ensure!(actual == expected, "{actual}");
             Ok::<_, anyhow::Error>(())
         })
         .await
         .context(expected.to_owned())
     };
-    until("both serve", "patient quick").await?;
+    wait_for("both serve", "patient quick").await?;
     mesh.application("quick").fail(true);
-    until("two failures were enough", "patient").await?;
+    wait_for("two failures were enough", "patient").await?;
     mesh.application("quick").fail(false);
-    until("two successes were enough", "patient quick").await?;
+    wait_for("two successes were enough", "patient quick").await?;
     // The patient one fails requests for longer than the quick one did.
     mesh.application("patient").fail(true);
-    let begin = Instant::now();
-    while begin.elapsed() < PATIENCE / 2 {
-        let found = seen().await?;
+    let start = Instant::now();
+    while start.elapsed() < TOLERANT_PERIOD / 2 {
+        let actual = observed().await?;
         // A look that took so long may have seen the end of it.
-        let is_over = begin.elapsed() >= PATIENCE * 9 / 10;
+        let is_over = start.elapsed() >= TOLERANT_PERIOD * 9 / 10;
         ensure!(
-            is_over || found == "500 quick",
-            "it was not patient: {found}"
+            is_over || actual == "500 quick",
+            "it was not patient: {actual}"
         );
     }
-    until("twenty failures were enough", "quick").await
+    wait_for("twenty failures were enough", "quick").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_envoy_calls_only_those_that_are_well_however_few_they_are() -> anyhow::Result<()> {
-    let mut mesh = Mesh::of([Kind::Envoy, Kind::Native], "http", &[]).await?;
+async fn an_envoy_uses_only_healthy_endpoints_however_few_they_are() -> anyhow::Result<()> {
+    let mut mesh =
+        Mesh::start_with_kinds([SidecarKind::Envoy, SidecarKind::Native], "http", &[]).await?;
     let health = json!({"http": {"path": "/up"}, "interval": "200ms", "unhealthyAfter": 1});
     for name in ["one", "two", "three"] {
-        checked(&mut mesh, name, &health).await?;
+        start_checked_server(&mut mesh, name, &health).await?;
     }
-    let listen = mesh.service("checked", "checked").await?;
-    all_three(listen).await?;
+    let listen = mesh.add_service("checked", "checked").await?;
+    wait_for_all_servers(listen).await?;
     for name in ["two", "three"] {
         mesh.application(name).fail(true);
     }
@@ -324,8 +327,8 @@ async fn an_envoy_calls_only_those_that_are_well_however_few_they_are() -> anyho
         "the one that is well gets all",
         Duration::from_secs(20),
         async || {
-            let seen = spread(listen, "GET /", 30).await?;
-            ensure!(seen.keys().eq(["one"]), "{seen:?}");
+            let observed = count_by_server(listen, "GET /", 30).await?;
+            ensure!(observed.keys().eq(["one"]), "{observed:?}");
             Ok::<_, anyhow::Error>(())
         },
     )
@@ -333,29 +336,29 @@ async fn an_envoy_calls_only_those_that_are_well_however_few_they_are() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_of_another_account_is_no_endpoint() -> anyhow::Result<()> {
+async fn a_sidecar_of_another_account_is_not_an_endpoint() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
     let account =
         |account: &str| object("Workload", "guarded", &json!({"serviceAccount": account}));
     mesh.cluster.apply(&account("right")).await?;
-    let plan = Plan::server(NAMESPACE, "guarded", "http", ports::free());
+    let plan = SidecarSpec::server(NAMESPACE, "guarded", "http", ports::free());
     let application = Application::start_at("guarded", plan.ports[0].3).await?;
     let mut sidecar = Sidecar::prepare(&mesh.cluster, plan, |_| ()).await?;
     sidecar.restart().await?;
-    let listen = mesh.services("http", &[("guarded", "guarded")]).await?[0];
+    let listen = mesh.add_services("http", &[("guarded", "guarded")]).await?[0];
     let process = sidecar.process.as_ref().context("it runs")?;
-    let refused = "requires the service account `right`, but the sidecar authenticated as";
+    let reason = "requires the service account `right`, but the sidecar authenticated as";
     wait::until("it is refused", Duration::from_secs(20), async || {
         let log = process.log();
-        wait::ensure(log.contains(refused), log)
+        wait::ensure(log.contains(reason), log)
     })
     .await?;
-    let answer = ask(listen, "GET /").await?;
+    let response = send_line(listen, "GET /").await?;
     ensure!(
-        answer.status == 503 && application.requests() == 0,
-        "{answer:?}"
+        response.status == 503 && application.requests() == 0,
+        "{response:?}"
     );
     mesh.cluster.apply(&account("guarded")).await?;
     sidecar.ready().await?;
-    answers(listen).await
+    await_ok(listen).await
 }

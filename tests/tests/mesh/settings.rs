@@ -4,17 +4,17 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use maille_tests::client;
-use maille_tests::dns::Resolver;
-use maille_tests::mesh::{Mesh, NAMESPACE, answers, ask, object, policy};
+use maille_tests::dns::DnsClient;
+use maille_tests::mesh::{Mesh, NAMESPACE, await_ok, object, policy, send_line};
 use maille_tests::ports;
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use xds_api::generated::maille::v1::ProxiesRequest;
 
-use super::balancing::sticks;
-use super::outlier_ejection::{pool, spread};
+use super::balancing::check_consistent_hashing;
+use super::outlier_ejection::{count_by_server, start_pool};
 
 fn settings(spec: &Value) -> String {
     json!({
@@ -25,26 +25,26 @@ fn settings(spec: &Value) -> String {
 }
 
 /// The configuration that a sidecar was told.
-async fn told(sidecar: &Sidecar) -> anyhow::Result<Value> {
-    let answer = client::get(sidecar.admin, "/config").await?;
-    Ok(serde_json::from_str(&answer.body)?)
+async fn config_dump(sidecar: &Sidecar) -> anyhow::Result<Value> {
+    let response = client::get(sidecar.admin, "/config").await?;
+    Ok(serde_json::from_str(&response.body)?)
 }
 
 /// What a sidecar was told of plain text on one of its ports.
-async fn mtls(sidecar: &Sidecar, port: u16) -> anyhow::Result<String> {
-    let inbound = &told(sidecar).await?["inbound"];
-    let own = inbound["ports"].get(port.to_string());
-    let mode = own.unwrap_or(&inbound["default"])["mtls"].as_str();
+async fn mtls_mode(sidecar: &Sidecar, port: u16) -> anyhow::Result<String> {
+    let inbound = &config_dump(sidecar).await?["inbound"];
+    let port_config = inbound["ports"].get(port.to_string());
+    let mode = port_config.unwrap_or(&inbound["default"])["mtls"].as_str();
     mode.map(str::to_owned)
         .with_context(|| format!("no mode in {inbound}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_most_exact_mode_holds_for_a_port() -> anyhow::Result<()> {
+async fn the_most_specific_mtls_mode_applies_to_a_port() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["one", "two"]).await?;
-    mesh.server(Plan::server("else", "three", "http", ports::free()))
+    mesh.add_server(SidecarSpec::server("else", "three", "http", ports::free()))
         .await?;
-    let listen = mesh.service("one", "one").await?;
+    let listen = mesh.add_service("one", "one").await?;
     let overrides = json!([
         {"namespace": "else", "mode": "Permissive"},
         {"namespace": NAMESPACE, "matchLabels": {"app": "two"}, "mode": "Permissive"},
@@ -63,32 +63,32 @@ async fn the_most_exact_mode_holds_for_a_port() -> anyhow::Result<()> {
         (&loose, "one", 80, "permissive"),
         (&loose, "three", 80, "strict"),
     ];
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (spec, name, port, expected) in cases {
         mesh.apply(&settings(spec)).await?;
-        let found = mtls(&mesh.servers[name].sidecar, port).await?;
-        if found != expected {
-            wrong.push(format!(
-                "{name}:{port}: {found}, expected {expected}, by {spec}"
+        let actual = mtls_mode(&mesh.servers[name].sidecar, port).await?;
+        if actual != expected {
+            failures.push(format!(
+                "{name}:{port}: {actual}, expected {expected}, by {spec}"
             ));
         }
         // What is mutual TLS anyway goes on whatever the mode.
-        answers(listen).await?;
+        await_ok(listen).await?;
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn addresses_come_from_the_ranges_and_answers_live_as_long_as_said() -> anyhow::Result<()> {
+async fn virtual_ips_use_the_configured_ranges_and_dns_ttl() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["one"]).await?;
     let range = json!({"v4": "241.7.9.0/24", "v6": "fd00:7::/112"});
     mesh.apply(&settings(
         &json!({"vipRange": range, "dns": {"ttl": "42s"}}),
     ))
     .await?;
-    mesh.services("http", &[("named", "one")]).await?;
-    let resolver = Resolver::new(mesh.caller.dns).await?;
+    mesh.add_services("http", &[("named", "one")]).await?;
+    let resolver = DnsClient::new(mesh.caller.dns).await?;
     let (v4, ttl) = resolver.v4("named.shop.mesh").await?;
     ensure!(
         v4.to_string().starts_with("241.7.9.") && ttl == 42,
@@ -107,22 +107,27 @@ async fn addresses_come_from_the_ranges_and_answers_live_as_long_as_said() -> an
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_live_as_long_as_said() -> anyhow::Result<()> {
+async fn certificates_have_the_configured_lifetime() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
     mesh.apply(&settings(&json!({"identity": {"leafLifetime": "20m"}})))
         .await?;
-    mesh.server(Plan::server(NAMESPACE, "short", "http", ports::free()))
-        .await?;
-    let mut admin = mesh.cluster.any().await?;
+    mesh.add_server(SidecarSpec::server(
+        NAMESPACE,
+        "short",
+        "http",
+        ports::free(),
+    ))
+    .await?;
+    let mut admin = mesh.cluster.any_admin().await?;
     let proxies = admin.proxies(ProxiesRequest {}).await?;
     let proxies = proxies.into_inner().proxies;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-    let left = |node: &str| {
+    let remaining = |node: &str| {
         let proxy = proxies.iter().find(|proxy| proxy.node == node);
         proxy.map(|proxy| proxy.certificate_not_after - now.as_secs().cast_signed())
     };
-    let short = left("shop/short").context("the server is there")?;
-    let long = left("shop/caller").context("the caller is there")?;
+    let short = remaining("shop/short").context("the server is there")?;
+    let long = remaining("shop/caller").context("the caller is there")?;
     ensure!(
         (1_000..=1_200).contains(&short) && long > 23 * 3_600,
         "{short} s are left of the new one, {long} s of the old one"
@@ -131,10 +136,10 @@ async fn certificates_live_as_long_as_said() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn defaults_hold_where_no_policy_says_otherwise() -> anyhow::Result<()> {
-    let mut mesh = pool([Kind::Native; 2]).await?;
-    let plain = mesh.service("plain", "pool").await?;
-    let own = mesh.service("own", "pool").await?;
+async fn defaults_apply_unless_a_policy_overrides_them() -> anyhow::Result<()> {
+    let mut mesh = start_pool([SidecarKind::Native; 2]).await?;
+    let plain = mesh.add_service("plain", "pool").await?;
+    let custom = mesh.add_service("own", "pool").await?;
     let mut defaults = json!({
         "balancer": {"type": "ringHash", "hashHeader": "x-user"},
         "retries": {"attempts": 1, "on": [409], "backoff": {"base": "1ms"}, "budget": {"percent": 100}},
@@ -150,29 +155,29 @@ async fn defaults_hold_where_no_policy_says_otherwise() -> anyhow::Result<()> {
     mesh.apply(&documents.join("\n---\n")).await?;
 
     // The balancer: one user, one server.
-    sticks(plain).await?;
-    sticks(own).await?;
+    check_consistent_hashing(plain).await?;
+    check_consistent_hashing(custom).await?;
     let attempts = |key: &str| {
         let names = ["one", "two", "three"];
         let each = names.map(|name| mesh.application(name).attempts(key));
         each.iter().sum::<u64>()
     };
-    for (listen, key, expected) in [(plain, "plain", 2), (own, "own", 1)] {
-        ask(listen, &format!("GET / x-key={key} x-reply-status=409")).await?;
+    for (listen, key, expected) in [(plain, "plain", 2), (custom, "own", 1)] {
+        send_line(listen, &format!("GET / x-key={key} x-reply-status=409")).await?;
         ensure!(attempts(key) == expected, "{key}: {}", attempts(key));
     }
-    for (listen, expected) in [(plain, 5), (own, 0)] {
+    for (listen, expected) in [(plain, 5), (custom, 0)] {
         let mut calls = JoinSet::new();
         for _ in 0..8 {
-            calls.spawn(async move { ask(listen, "GET / x-reply-delay=1500").await });
+            calls.spawn(async move { send_line(listen, "GET / x-reply-delay=1500").await });
         }
-        let mut refused = 0;
+        let mut rejected = 0;
         while let Some(call) = calls.join_next().await {
-            refused += u32::from(call??.header("maille-error") == "overloaded");
+            rejected += u32::from(call??.header("maille-error") == "overloaded");
         }
-        ensure!(refused == expected, "{refused} of 8 were refused");
+        ensure!(rejected == expected, "{rejected} of 8 were refused");
     }
-    let clusters = &told(&mesh.caller).await?["clusters"];
+    let clusters = &config_dump(&mesh.caller).await?["clusters"];
     for name in ["plain", "own"] {
         let timeout = &clusters[format!("shop/{name}:80")]["connectTimeout"];
         ensure!(timeout == "3s", "{name}: {timeout}");
@@ -182,8 +187,8 @@ async fn defaults_hold_where_no_policy_says_otherwise() -> anyhow::Result<()> {
     let users = async |listen| {
         let mut failed = 0;
         for user in 0..40 {
-            let seen = spread(listen, &format!("GET / x-user=user-{user}"), 1).await?;
-            failed += seen.get("500").copied().unwrap_or_default();
+            let counts = count_by_server(listen, &format!("GET / x-user=user-{user}"), 1).await?;
+            failed += counts.get("500").copied().unwrap_or_default();
         }
         Ok::<_, anyhow::Error>(failed)
     };
@@ -193,16 +198,16 @@ async fn defaults_hold_where_no_policy_says_otherwise() -> anyhow::Result<()> {
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    let failed = users(own).await?;
+    let failed = users(custom).await?;
     ensure!(failed > 3, "{failed} of 40 failed without ejection");
     mesh.application("two").fail(false);
     // Last: nothing else is to have so little time.
     defaults["timeout"] = json!("700ms");
     mesh.apply(&settings(&json!({"defaults": defaults})))
         .await?;
-    for (listen, expected) in [(plain, 504), (own, 200)] {
-        let answer = ask(listen, "GET / x-reply-delay=1200").await?;
-        ensure!(answer.status == expected, "{}", answer.status);
+    for (listen, expected) in [(plain, 504), (custom, 200)] {
+        let response = send_line(listen, "GET / x-reply-delay=1200").await?;
+        ensure!(response.status == expected, "{}", response.status);
     }
     Ok(())
 }
@@ -210,7 +215,7 @@ async fn defaults_hold_where_no_policy_says_otherwise() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_for_one_port_wins_over_one_for_all() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["one"]).await?;
-    let listen = mesh.service("narrow", "one").await?;
+    let listen = mesh.add_service("narrow", "one").await?;
     let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": "main", "appProtocol": "http"});
     let ports = json!([port("first", 80), port("second", 81)]);
     let service = json!({"selector": {"app": "one"}, "ports": ports});
@@ -231,8 +236,12 @@ async fn a_policy_for_one_port_wins_over_one_for_all() -> anyhow::Result<()> {
             .map(|(name, spec)| object("TrafficPolicy", name, spec));
         mesh.apply(&documents.collect::<Vec<_>>().join("\n---\n"))
             .await?;
-        let answer = ask(listen, "GET / x-reply-delay=1000").await?;
-        ensure!(answer.status == status, "{policies:?}: {}", answer.status);
+        let response = send_line(listen, "GET / x-reply-delay=1000").await?;
+        ensure!(
+            response.status == status,
+            "{policies:?}: {}",
+            response.status
+        );
         for (name, _) in policies {
             mesh.delete("TrafficPolicy", name).await?;
         }

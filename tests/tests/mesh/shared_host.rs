@@ -15,43 +15,43 @@ use maille_tests::application::Application;
 use maille_tests::binaries::Binaries;
 use maille_tests::client;
 use maille_tests::cluster::{Cluster, TRUST_DOMAIN};
-use maille_tests::dns::Resolver;
-use maille_tests::mesh::{Mesh, NAMESPACE, answers, ask, object};
+use maille_tests::dns::DnsClient;
+use maille_tests::mesh::{Mesh, NAMESPACE, await_ok, object, send_line};
 use maille_tests::ports;
-use maille_tests::process::{self, Finished, Process};
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::process::{self, Process, ProcessOutput};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 /// Set where the test runs in its namespace.
-const INSIDE: &str = "MAILLE_TEST_IN_NAMESPACE";
+const IN_NAMESPACE_VAR: &str = "MAILLE_TEST_IN_NAMESPACE";
 /// Users that no host has by name, of each workload and of none.
-const WEB: u32 = 61_001;
-const API: u32 = 61_002;
-const NOBODYS: u32 = 61_003;
+const WEB_UID: u32 = 61_001;
+const API_UID: u32 = 61_002;
+const UNCLAIMED_UID: u32 = 61_003;
 /// Certificates, registration, health checks and pushes; other tests may hold both cores.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// A drain: withdrawals, `drainDelay` and `drainTimeout`.
-const STOP_LIMIT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `body` in a network namespace in which there is nothing but the loopback. `test` is the test's whole name.
-pub(crate) fn in_a_namespace(test: &str, body: impl Future<Output = anyhow::Result<()>>) {
-    if std::env::var_os(INSIDE).is_some() {
+pub(crate) fn run_in_netns(test: &str, body: impl Future<Output = anyhow::Result<()>>) {
+    if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         return runtime.block_on(body).unwrap();
     }
-    let possible = [
+    let prerequisites = [
         "true",
         "iptables -t nat -S OUTPUT",
         "setpriv --version",
         "curl --version",
     ];
-    for command in possible {
-        let tried = Command::new("unshare")
+    for command in prerequisites {
+        let result = Command::new("unshare")
             .args(["--net", "sh", "-c", command])
             .output();
-        if !tried.as_ref().is_ok_and(|output| output.status.success()) {
+        if !result.as_ref().is_ok_and(|output| output.status.success()) {
             return maille_tests::tier::skip(format!("cannot run `{command}` in a namespace"));
         }
     }
@@ -62,7 +62,7 @@ pub(crate) fn in_a_namespace(test: &str, body: impl Future<Output = anyhow::Resu
         .args(["--net", "sh", "-c", script])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, "1")
+        .env(IN_NAMESPACE_VAR, "1")
         .status()
         .unwrap();
     assert!(status.success(), "{test} failed in its namespace");
@@ -101,12 +101,12 @@ impl Host {
             metrics,
         };
         let config = host.config(cluster, token);
-        std::fs::write(host.file(), format!("{config:#}\n"))?;
+        std::fs::write(host.config_path(), format!("{config:#}\n"))?;
         host.restart()?;
         Ok(host)
     }
 
-    fn file(&self) -> PathBuf {
+    fn config_path(&self) -> PathBuf {
         self.home.join("proxy.yaml")
     }
 
@@ -114,7 +114,7 @@ impl Host {
         let controllers: Vec<_> = cluster
             .controllers
             .iter()
-            .map(|one| one.address("xds").to_string())
+            .map(|controller| controller.address("xds").to_string())
             .collect();
         let workload = |(name, port, users): (&'static str, u16, Value)| {
             json!({
@@ -128,13 +128,13 @@ impl Host {
                 }],
             })
         };
-        let members = [
-            ("web", 80, json!([WEB])),
-            ("api", 81, json!([API, "70000-79999"])),
+        let workloads = [
+            ("web", 80, json!([WEB_UID])),
+            ("api", 81, json!([API_UID, "70000-79999"])),
         ];
         json!({
             "controllers": controllers, "trustDomain": TRUST_DOMAIN, "dataDir": self.home.join("data"),
-            "workloads": members.map(workload),
+            "workloads": workloads.map(workload),
             "listen": {
                 "outbound": [self.outbound], "mesh": [self.mesh], "dns": [self.dns],
                 "admin": self.admin, "metrics": [self.metrics],
@@ -144,39 +144,39 @@ impl Host {
     }
 
     fn restart(&mut self) -> anyhow::Result<()> {
-        let arguments = ["run".into(), "--config".into(), self.file()];
+        let arguments = ["run".into(), "--config".into(), self.config_path()];
         let process = Process::start("host", &self.home, &Binaries::get().proxy(), &arguments)?;
         self.process = Some(process);
         Ok(())
     }
 
     /// Waits until `/ready` says this.
-    async fn says(&mut self, status: u16, text: &str) -> anyhow::Result<()> {
+    async fn wait_for_readiness(&mut self, status: u16, text: &str) -> anyhow::Result<()> {
         let process = self.process.as_mut().context("it does not run")?;
         let metrics = self.metrics;
-        let what = format!("the host's sidecar says {status} {text}");
-        let said = wait::until(&what, LIMIT, async || {
-            process.alive()?;
-            let answer = client::get(metrics, "/ready").await?;
-            let found = answer.status == status && answer.body.contains(text);
-            ensure!(found, "{} {}", answer.status, answer.body);
+        let condition = format!("the host's sidecar says {status} {text}");
+        let result = wait::until(&condition, TIMEOUT, async || {
+            process.ensure_alive()?;
+            let response = client::get(metrics, "/ready").await?;
+            let is_expected = response.status == status && response.body.contains(text);
+            ensure!(is_expected, "{} {}", response.status, response.body);
             Ok::<_, anyhow::Error>(())
         });
-        said.await.with_context(|| process.tail())
+        result.await.with_context(|| process.tail())
     }
 
     /// A page of its administration.
-    async fn page(&self, path: &str) -> anyhow::Result<Value> {
-        let answer = client::get(self.admin, path).await?;
-        serde_json::from_str(&answer.body).context(answer.body)
+    async fn admin_page(&self, path: &str) -> anyhow::Result<Value> {
+        let response = client::get(self.admin, path).await?;
+        serde_json::from_str(&response.body).context(response.body)
     }
 
     /// The sum of a metric's series that have all of `parts`.
     async fn count(&self, metric: &str, parts: &[&str]) -> anyhow::Result<u64> {
         let text = client::get(self.metrics, "/metrics").await?.body;
-        let wanted =
+        let is_match =
             |line: &&str| line.starts_with(metric) && parts.iter().all(|part| line.contains(part));
-        let values = text.lines().filter(wanted);
+        let values = text.lines().filter(is_match);
         let values = values.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
         Ok(values.sum())
     }
@@ -188,12 +188,12 @@ impl Host {
             "--mode host --proxy-uid 0 --outbound-port {outbound} --mesh-port {mesh} --ipv6 off"
         );
         let arguments: Vec<_> = arguments.split(' ').collect();
-        let done = process::run(&Binaries::get().init(), &arguments, LIMIT).await?;
+        let output = process::run(&Binaries::get().init(), &arguments, TIMEOUT).await?;
         ensure!(
-            done.code == Some(0),
+            output.code == Some(0),
             "maille-init: {}{}",
-            done.out,
-            done.err
+            output.stdout,
+            output.stderr
         );
         Ok(())
     }
@@ -217,17 +217,23 @@ async fn call_as(user: u32, address: IpAddr) -> anyhow::Result<(u16, String)> {
         "\n%{http_code}",
         &url,
     ];
-    let Finished { out, .. } = process::run(Path::new("setpriv"), &arguments, LIMIT).await?;
+    let ProcessOutput { stdout: out, .. } =
+        process::run(Path::new("setpriv"), &arguments, TIMEOUT).await?;
     let (body, status) = out.rsplit_once('\n').context(out.clone())?;
     Ok((status.parse()?, body.to_owned()))
 }
 
 /// Waits until a program of this user is answered so, and the answer holds `text`.
-async fn answered(user: u32, address: IpAddr, status: u16, text: &str) -> anyhow::Result<()> {
-    let what = format!("user {user} is answered with {status} {text} at {address}");
-    wait::until(&what, LIMIT, async || {
-        let (found, body) = call_as(user, address).await?;
-        ensure!(found == status && body.contains(text), "{found} {body}");
+async fn wait_for_response(
+    user: u32,
+    address: IpAddr,
+    status: u16,
+    text: &str,
+) -> anyhow::Result<()> {
+    let condition = format!("user {user} is answered with {status} {text} at {address}");
+    wait::until(&condition, TIMEOUT, async || {
+        let (actual, body) = call_as(user, address).await?;
+        ensure!(actual == status && body.contains(text), "{actual} {body}");
         Ok::<_, anyhow::Error>(())
     })
     .await
@@ -238,7 +244,7 @@ fn identity(account: &str) -> String {
 }
 
 /// The host, a server `db` elsewhere, a Service for each of the three, and the caller's listeners for `web` and `api`.
-struct World {
+struct Fixture {
     mesh: Mesh,
     host: Host,
     web: SocketAddr,
@@ -246,8 +252,8 @@ struct World {
     db: IpAddr,
 }
 
-impl World {
-    async fn new() -> anyhow::Result<World> {
+impl Fixture {
+    async fn new() -> anyhow::Result<Fixture> {
         let mut mesh = Mesh::start("http", &["db"]).await?;
         let tokens = mesh.cluster.path().to_owned();
         for name in ["web", "api"] {
@@ -255,9 +261,9 @@ impl World {
             std::fs::write(tokens.join(name), token)?;
         }
         let mut host = Host::start(&mesh.cluster, |name| tokens.join(name)).await?;
-        host.says(200, "ready").await?;
+        host.wait_for_readiness(200, "ready").await?;
         let services = [("db", "db"), ("web", "web"), ("api", "api")];
-        let [_, web, api] = mesh.services("http", &services).await?[..] else {
+        let [_, web, api] = mesh.add_services("http", &services).await?[..] else {
             anyhow::bail!("three listeners");
         };
         // `api` has another port on its host than the Service.
@@ -265,12 +271,12 @@ impl World {
         let spec = json!({"selector": {"app": "api"}, "ports": [port]});
         mesh.apply(&object("Service", "api", &spec)).await?;
         host.redirect().await?;
-        let resolver = Resolver::new(host.dns).await?;
-        let db = wait::until("the host's DNS knows db", LIMIT, async || {
+        let resolver = DnsClient::new(host.dns).await?;
+        let db = wait::until("the host's DNS knows db", TIMEOUT, async || {
             resolver.v4(&format!("db.{NAMESPACE}.mesh")).await
         });
         let (db, _) = db.await?;
-        Ok(World {
+        Ok(Fixture {
             mesh,
             host,
             web,
@@ -280,16 +286,16 @@ impl World {
     }
 
     /// A caller elsewhere is answered by the right application, under the right identity.
-    async fn each_answers(&self) -> anyhow::Result<()> {
+    async fn check_inbound(&self) -> anyhow::Result<()> {
         for (name, listen) in [("web", self.web), ("api", self.api)] {
-            answers(listen).await?;
-            let seen = ask(listen, "GET /").await?.seen()?;
+            await_ok(listen).await?;
+            let echo = send_line(listen, "GET /").await?.echoed()?;
             ensure!(
-                seen.field("server") == name,
+                echo.field("server") == name,
                 "{name}: {}",
-                seen.field("server")
+                echo.field("server")
             );
-            let forwarded = seen.header("x-forwarded-client-cert");
+            let forwarded = echo.header("x-forwarded-client-cert");
             let expected = format!("By={};URI={}", identity(name), identity("caller"));
             ensure!(forwarded == expected, "{name}: {forwarded}");
         }
@@ -297,9 +303,9 @@ impl World {
     }
 
     /// A server elsewhere sees another identity by each user.
-    async fn each_calls(&self) -> anyhow::Result<()> {
-        for (user, name) in [(WEB, "web"), (API, "api"), (70_001, "api")] {
-            answered(user, self.db, 200, &format!("URI={}", identity(name))).await?;
+    async fn check_outbound(&self) -> anyhow::Result<()> {
+        for (user, name) in [(WEB_UID, "web"), (API_UID, "api"), (70_001, "api")] {
+            wait_for_response(user, self.db, 200, &format!("URI={}", identity(name))).await?;
         }
         Ok(())
     }
@@ -308,11 +314,11 @@ impl World {
 #[test]
 fn two_workloads_of_a_host_are_two_members() {
     let test = "shared_host::two_workloads_of_a_host_are_two_members";
-    in_a_namespace(test, async {
-        let mut world = World::new().await?;
-        world.each_answers().await?;
-        world.each_calls().await?;
-        let host = &world.host;
+    run_in_netns(test, async {
+        let mut fixture = Fixture::new().await?;
+        fixture.check_inbound().await?;
+        fixture.check_outbound().await?;
+        let host = &fixture.host;
         for name in ["web", "api"] {
             let workload = format!("workload=\"{NAMESPACE}/{name}\"");
             for direction in ["inbound", "outbound"] {
@@ -327,29 +333,29 @@ fn two_workloads_of_a_host_are_two_members() {
         let selector = json!({"matchLabels": {"app": "db"}});
         let spec = json!({"selector": selector, "action": "Allow", "rules": rules});
         let policy = object("AuthorizationPolicy", "only-web", &spec);
-        world.mesh.apply(&policy).await?;
-        answered(API, world.db, 403, "").await?;
-        answered(WEB, world.db, 200, "").await?;
+        fixture.mesh.apply(&policy).await?;
+        wait_for_response(API_UID, fixture.db, 403, "").await?;
+        wait_for_response(WEB_UID, fixture.db, 200, "").await?;
 
         // Whoever is nobody's goes nowhere, is counted each time and named once.
         for _ in 0..3 {
-            let (status, body) = call_as(NOBODYS, world.db).await?;
+            let (status, body) = call_as(UNCLAIMED_UID, fixture.db).await?;
             ensure!(status == 0, "{status} {body}");
         }
-        let refused = host
+        let rejected = host
             .count("maille_errors_total", &["unclaimed_user"])
             .await?;
-        ensure!(refused == 3, "{refused} refusals were counted");
+        ensure!(rejected == 3, "{rejected} refusals were counted");
         // At its end everything that it has said is in the log.
-        let mut process = world.host.process.take().context("it runs")?;
+        let mut process = fixture.host.process.take().context("it runs")?;
         process.signal(Signal::TERM)?;
-        process.ended(STOP_LIMIT).await?;
+        process.wait_exit(STOP_TIMEOUT).await?;
         let log = process.log();
-        let named = log
+        let warnings = log
             .lines()
             .filter(|line| line.contains("belongs to no workload"));
-        let named: Vec<_> = named.filter(|line| line.contains("61003")).collect();
-        ensure!(named.len() == 1, "{named:?}");
+        let warnings: Vec<_> = warnings.filter(|line| line.contains("61003")).collect();
+        ensure!(warnings.len() == 1, "{warnings:?}");
         Ok(())
     });
 }
@@ -357,30 +363,31 @@ fn two_workloads_of_a_host_are_two_members() {
 #[test]
 fn what_becomes_of_one_workload_leaves_the_other() {
     let test = "shared_host::what_becomes_of_one_workload_leaves_the_other";
-    in_a_namespace(test, async {
-        let mut world = World::new().await?;
-        world.each_answers().await?;
+    run_in_netns(test, async {
+        let mut fixture = Fixture::new().await?;
+        fixture.check_inbound().await?;
         let leaves = async |host: &Host| -> anyhow::Result<Vec<Value>> {
-            let page = host.page("/certificates").await?;
+            let page = host.admin_page("/certificates").await?;
             let leaf = |name| page["workloads"][name]["chain"][0]["sha256"].clone();
             Ok(vec![leaf("shop/web"), leaf("shop/api")])
         };
-        let before = leaves(&world.host).await?;
+        let before = leaves(&fixture.host).await?;
         ensure!(
             before[0] != before[1] && before[0].is_string(),
             "{before:?}"
         );
 
         // One application is gone: only its endpoint is unhealthy.
-        let at = world.host.applications["web"].address();
-        world.host.applications.remove("web");
+        let address = fixture.host.applications["web"].address();
+        fixture.host.applications.remove("web");
         let health = |config: &Value, service: &str| {
             let name = format!("{NAMESPACE}/{service}:80");
             config["endpoints"][name][0]["health"].clone()
         };
-        let caller = world.mesh.caller.admin;
-        wait::until("web's endpoint is unhealthy", LIMIT, async || {
-            let config: Value = serde_json::from_str(&client::get(caller, "/config").await?.body)?;
+        let client_admin = fixture.mesh.caller.admin;
+        wait::until("web's endpoint is unhealthy", TIMEOUT, async || {
+            let config: Value =
+                serde_json::from_str(&client::get(client_admin, "/config").await?.body)?;
             let [web, api] = ["web", "api"].map(|service| health(&config, service));
             ensure!(
                 web == "unhealthy" && api == "healthy",
@@ -389,32 +396,32 @@ fn what_becomes_of_one_workload_leaves_the_other() {
             Ok::<_, anyhow::Error>(())
         })
         .await?;
-        ensure!(ask(world.api, "GET /").await?.status == 200);
-        let again = Application::start_at("web", at).await?;
-        world.host.applications.insert("web", again);
-        world.each_answers().await?;
+        ensure!(send_line(fixture.api, "GET /").await?.status == 200);
+        let restarted = Application::start_at("web", address).await?;
+        fixture.host.applications.insert("web", restarted);
+        fixture.check_inbound().await?;
 
         // A restart needs no token and keeps both.
         for name in ["web", "api"] {
-            std::fs::remove_file(world.mesh.cluster.path().join(name))?;
+            std::fs::remove_file(fixture.mesh.cluster.path().join(name))?;
         }
-        let process = world.host.process.take().context("it runs")?;
-        let ended = process.stop(STOP_LIMIT).await?;
-        ensure!(ended.success(), "{ended}");
-        world.host.restart()?;
-        world.host.says(200, "ready").await?;
-        ensure!(leaves(&world.host).await? == before, "other certificates");
-        world.each_answers().await?;
-        world.each_calls().await
+        let process = fixture.host.process.take().context("it runs")?;
+        let exit = process.stop(STOP_TIMEOUT).await?;
+        ensure!(exit.success(), "{exit}");
+        fixture.host.restart()?;
+        fixture.host.wait_for_readiness(200, "ready").await?;
+        ensure!(leaves(&fixture.host).await? == before, "other certificates");
+        fixture.check_inbound().await?;
+        fixture.check_outbound().await
     });
 }
 
 #[tokio::test]
-async fn a_used_up_token_of_one_workload_leaves_the_other() -> anyhow::Result<()> {
+async fn a_used_token_of_one_workload_does_not_affect_the_other() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
     let tokens = mesh.cluster.path().to_owned();
     // Somebody else has used `api`'s.
-    Sidecar::start(&mesh.cluster, Plan::caller(NAMESPACE, "api")).await?;
+    Sidecar::start(&mesh.cluster, SidecarSpec::client(NAMESPACE, "api")).await?;
     let used = tokens.join(format!("proxy-{NAMESPACE}-api")).join("token");
     std::fs::copy(used, tokens.join("api"))?;
     std::fs::write(
@@ -422,25 +429,27 @@ async fn a_used_up_token_of_one_workload_leaves_the_other() -> anyhow::Result<()
         mesh.cluster.token(NAMESPACE, "web").await?,
     )?;
     let mut host = Host::start(&mesh.cluster, |name| tokens.join(name)).await?;
-    host.says(503, "a certificate of shop/api (").await?;
-    host.says(503, "rejected the join token").await?;
-    let listen = mesh.service("web", "web").await?;
-    ensure!(ask(listen, "GET /").await?.status == 200);
-    let status = host.page("/status").await?;
+    host.wait_for_readiness(503, "a certificate of shop/api (")
+        .await?;
+    host.wait_for_readiness(503, "rejected the join token")
+        .await?;
+    let listen = mesh.add_service("web", "web").await?;
+    ensure!(send_line(listen, "GET /").await?.status == 200);
+    let status = host.admin_page("/status").await?;
     ensure!(status["workloads"]["shop/web"]["identity"] == identity("web").as_str());
-    let trouble = status["workloads"]["shop/api"]["trouble"].to_string();
-    ensure!(trouble.contains("maille token create"), "{trouble}");
+    let error = status["workloads"]["shop/api"]["trouble"].to_string();
+    ensure!(error.contains("maille token create"), "{error}");
     // The token that it says it needs is enough.
     std::fs::write(
         tokens.join("api"),
         mesh.cluster.token(NAMESPACE, "api").await?,
     )?;
-    host.says(200, "ready").await
+    host.wait_for_readiness(200, "ready").await
 }
 
 /// An Envoy or a gRPC program is one workload: neither its agent nor what is told to it takes a host's configuration.
 #[tokio::test]
-async fn an_agent_does_not_stand_beside_several() -> anyhow::Result<()> {
+async fn an_agent_rejects_a_config_with_several_workloads() -> anyhow::Result<()> {
     let home = tempfile::tempdir()?;
     let file = home.path().join("host.yaml");
     let workload = json!({"namespace": NAMESPACE, "name": "web", "addresses": ["127.0.0.1"]});
@@ -455,10 +464,10 @@ async fn an_agent_does_not_stand_beside_several() -> anyhow::Result<()> {
     ] {
         let mut arguments: Vec<OsString> = words.split(' ').map(Into::into).collect();
         arguments.push(file.clone());
-        let ended = process::run(&program, &arguments, LIMIT).await?;
-        ensure!(ended.code != Some(0), "{words}: {ended:?}");
+        let exit = process::run(&program, &arguments, TIMEOUT).await?;
+        ensure!(exit.code != Some(0), "{words}: {exit:?}");
         let expected = "workloads: only a sidecar can serve several workloads";
-        ensure!(ended.err.contains(expected), "{words}: {}", ended.err);
+        ensure!(exit.stderr.contains(expected), "{words}: {}", exit.stderr);
     }
     Ok(())
 }

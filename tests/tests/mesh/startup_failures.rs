@@ -10,24 +10,24 @@ use maille_tests::{process, wait};
 use serde_json::json;
 
 /// A process that refuses ends soon.
-const REFUSAL_LIMIT: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A log segment's records begin behind a page of their own for the header.
 const SEGMENT_HEADER: usize = 4096;
 
 /// Starts a controller that must end by itself with these words in its log.
-async fn ends(cluster: &mut Cluster, index: usize, expected: &[&str]) -> anyhow::Result<()> {
+async fn expect_exit(cluster: &mut Cluster, index: usize, expected: &[&str]) -> anyhow::Result<()> {
     // What earlier ones of its name have said does not count.
-    let said = cluster
+    let earlier = cluster
         .path()
         .join(format!("{}.log", cluster.controllers[index].name));
-    let said = std::fs::read_to_string(said).map_or(0, |log| log.len());
+    let earlier = std::fs::read_to_string(earlier).map_or(0, |log| log.len());
     cluster.start(index)?;
     let mut process = cluster.controllers[index]
         .process
         .take()
         .context("it was started")?;
-    let status = process.ended(REFUSAL_LIMIT).await?;
-    let log = process.log().split_off(said);
+    let status = process.wait_exit(EXIT_TIMEOUT).await?;
+    let log = process.log().split_off(earlier);
     ensure!(
         !status.success(),
         "it ended with success\n{}",
@@ -44,16 +44,19 @@ async fn ends(cluster: &mut Cluster, index: usize, expected: &[&str]) -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_refuses_what_is_not_its_own() -> anyhow::Result<()> {
+async fn a_foreign_data_directory_and_a_busy_port_are_rejected() -> anyhow::Result<()> {
     // Another cluster's data directory.
-    let mut first = Cluster::found(1).await?;
+    let mut first = Cluster::bootstrap(1).await?;
     first
         .apply(&service("kept", "a", "http").to_string())
         .await?;
     first.stop(0).await?;
     let mut second = Cluster::prepare(1, |_| ()).await?;
-    copy(&first.controllers[0].data(), &second.controllers[0].data())?;
-    ends(&mut second, 0, &["belongs to cluster", "set dataDir to"]).await?;
+    copy(
+        &first.controllers[0].data_dir(),
+        &second.controllers[0].data_dir(),
+    )?;
+    expect_exit(&mut second, 0, &["belongs to cluster", "set dataDir to"]).await?;
     // The first is as it was.
     first.start(0)?;
     first.ready().await?;
@@ -63,95 +66,95 @@ async fn a_controller_refuses_what_is_not_its_own() -> anyhow::Result<()> {
     let mut third = Cluster::prepare(1, |_| ()).await?;
     let port = third.controllers[0].address("xds");
     let _taken = std::net::TcpListener::bind(port)?;
-    ends(&mut third, 0, &[&port.to_string(), "in use", "listen.xds"]).await?;
+    expect_exit(&mut third, 0, &[&port.to_string(), "in use", "listen.xds"]).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_controllers_with_one_name_are_refused() -> anyhow::Result<()> {
+async fn two_controllers_with_one_name_are_rejected() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(3, |_| ()).await?;
     for index in [0, 1] {
         cluster.start(index)?;
     }
-    wait::until("the first two see each other", REFUSAL_LIMIT, async || {
+    wait::until("the first two see each other", EXIT_TIMEOUT, async || {
         let logs = cluster
             .controllers
             .iter()
-            .filter_map(|one| one.process.as_ref());
+            .filter_map(|controller| controller.process.as_ref());
         let logs: Vec<String> = logs.map(process::Process::log).collect();
-        let seen = logs
+        let is_waiting = logs
             .iter()
             .any(|log| log.contains("waiting for 1 more of the expected controllers"));
-        ensure!(seen, "{}", logs.join("\n---\n"));
+        ensure!(is_waiting, "{}", logs.join("\n---\n"));
         Ok::<_, anyhow::Error>(())
     })
     .await?;
     // The third claims the first's name.
-    let own = cluster.controllers[2].config.clone();
-    let mut config = own.clone();
+    let original = cluster.controllers[2].config.clone();
+    let mut config = original.clone();
     config["name"] = json!("c1");
     std::fs::write(cluster.config_file("c3"), format!("{config:#}"))?;
     let first = cluster.controllers[0].address("peers").to_string();
-    ends(
+    expect_exit(
         &mut cluster,
         2,
         &["`c1`", &first, "give each its own `name`"],
     )
     .await?;
     // The two it came to are unharmed, and found the cluster with it once it has a name of its own.
-    std::fs::write(cluster.config_file("c3"), format!("{own:#}"))?;
+    std::fs::write(cluster.config_file("c3"), format!("{original:#}"))?;
     cluster.start(2)?;
     cluster.ready().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_log_is_refused_and_the_others_go_on() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn a_corrupt_log_stops_only_its_own_controller() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     let leader = cluster.ready().await?;
     for number in 0..20 {
         cluster
             .apply(&service(&format!("s-{number}"), "a", "http").to_string())
             .await?;
     }
-    cluster.agreed().await?;
+    cluster.converged().await?;
     let victim = (leader + 1) % 3;
     cluster.stop(victim).await?;
-    let segment = segment(&cluster.controllers[victim].data())?;
+    let segment = segment(&cluster.controllers[victim].data_dir())?;
     let name = segment
         .file_name()
         .context("a name")?
         .to_string_lossy()
         .into_owned();
-    let good = std::fs::read(&segment)?;
-    let last = good
+    let intact = std::fs::read(&segment)?;
+    let last = intact
         .iter()
         .rposition(|byte| *byte != 0)
         .context("an empty segment")?;
-    let flipped = |at: usize| {
-        let mut bytes = good.clone();
-        bytes[at] ^= 0x40;
+    let flip_byte = |offset: usize| {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 0x40;
         std::fs::write(&segment, bytes)
     };
     // In the middle of the records, and in the last one: after an end in good order the mark vouches for that too.
-    for at in [SEGMENT_HEADER + (last - SEGMENT_HEADER) / 2, last] {
-        flipped(at)?;
-        ends(
+    for offset in [SEGMENT_HEADER + (last - SEGMENT_HEADER) / 2, last] {
+        flip_byte(offset)?;
+        expect_exit(
             &mut cluster,
             victim,
             &["corrupt", &name, "controller token"],
         )
         .await
-        .with_context(|| format!("byte {at} of {last}"))?;
+        .with_context(|| format!("byte {offset} of {last}"))?;
     }
     cluster
         .apply(&service("after", "a", "http").to_string())
         .await?;
     // A byte behind the records is what a torn write leaves: nobody was told of it, and the controller goes on.
-    flipped(last + 100)?;
+    flip_byte(last + 100)?;
     cluster.start(victim)?;
     cluster.ready().await?;
-    cluster.agreed().await?;
+    cluster.converged().await?;
     let log = cluster.controllers[victim]
         .process
         .as_ref()
@@ -162,10 +165,10 @@ async fn a_damaged_log_is_refused_and_the_others_go_on() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_copy_of_a_disk_is_refused() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+async fn an_older_copy_of_a_disk_is_rejected() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(3).await?;
     let victim = (cluster.ready().await? + 1) % 3;
-    let data = cluster.controllers[victim].data();
+    let data = cluster.controllers[victim].data_dir();
     let older = cluster.path().join("older");
     cluster.stop(victim).await?;
     copy(&data, &older)?;
@@ -174,12 +177,12 @@ async fn an_older_copy_of_a_disk_is_refused() -> anyhow::Result<()> {
     for name in ["first", "second"] {
         let text = service(name, "a", "http").to_string();
         cluster.apply(&text).await?;
-        cluster.agreed().await?;
+        cluster.converged().await?;
     }
     cluster.stop(victim).await?;
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&older, &data)?;
-    ends(&mut cluster, victim, &["an older copy", "members remove"]).await?;
+    expect_exit(&mut cluster, victim, &["an older copy", "members remove"]).await?;
     // Whoever leads next has never heard of it, and nobody runs any more who has: what it held is passed on.
     let leader = cluster.ready().await?;
     let mut others = cluster.running();
@@ -189,7 +192,7 @@ async fn an_older_copy_of_a_disk_is_refused() -> anyhow::Result<()> {
         cluster.start(other)?;
         cluster.ready().await?;
     }
-    ends(&mut cluster, victim, &["an older copy", "members remove"]).await
+    expect_exit(&mut cluster, victim, &["an older copy", "members remove"]).await
 }
 
 /// The log's first segment: it holds all that a short test writes.

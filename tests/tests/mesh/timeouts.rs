@@ -3,21 +3,18 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, answers, ask, object, policy, route};
+use maille_tests::mesh::{Mesh, await_ok, object, policy, route, send_line};
 use maille_tests::ports;
-use maille_tests::sidecar::Kind;
+use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
-for_each_kind!(
-    a_request_ends_when_its_time_is_up,
-    a_connect_ends_when_its_time_is_up,
-);
+for_each_kind!(a_slow_request_times_out, a_slow_connect_times_out,);
 
 /// Processes share two cores with other tests: a limit may be felt this much late, never early.
-const LATE: Duration = Duration::from_millis(900);
+const LATE_MARGIN: Duration = Duration::from_millis(900);
 /// Envoy's clock ticks in milliseconds, and a timer counts from when its event loop last woke, which is before the request was read.
-const EARLY: Duration = Duration::from_millis(5);
+const EARLY_MARGIN: Duration = Duration::from_millis(5);
 
 /// A route's timeouts, a policy, a request, and how it ends: with which status, and not before when.
 struct Case {
@@ -91,13 +88,13 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_request_ends_when_its_time_is_up(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
+async fn a_slow_request_times_out(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     let cases = cases();
     let services: Vec<(&str, &str)> = cases.iter().map(|case| (case.name, "one")).collect();
-    let listeners = mesh.services("http", &services).await?;
+    let listeners = mesh.add_services("http", &services).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
     let mut documents = Vec::new();
     for case in &cases {
@@ -111,19 +108,19 @@ async fn a_request_ends_when_its_time_is_up(kinds: [Kind; 2]) -> anyhow::Result<
     }
     mesh.apply(&documents.join("\n---\n")).await?;
     for (case, listen) in cases.iter().zip(&listeners) {
-        let begin = Instant::now();
-        let answer = ask(*listen, case.request).await?;
-        let (took, after) = (begin.elapsed(), Duration::from_millis(case.after));
+        let start = Instant::now();
+        let response = send_line(*listen, case.request).await?;
+        let (elapsed, after) = (start.elapsed(), Duration::from_millis(case.after));
         ensure!(
-            answer.status == case.status,
+            response.status == case.status,
             "{}: {} {}",
             case.name,
-            answer.status,
-            answer.body
+            response.status,
+            response.body
         );
         ensure!(
-            took + EARLY >= after && took < after + LATE,
-            "{}: after {took:?}, expected {after:?}",
+            elapsed + EARLY_MARGIN >= after && elapsed < after + LATE_MARGIN,
+            "{}: after {elapsed:?}, expected {after:?}",
             case.name
         );
     }
@@ -131,7 +128,7 @@ async fn a_request_ends_when_its_time_is_up(kinds: [Kind; 2]) -> anyhow::Result<
 }
 
 /// A listener whose queue is full: the kernel answers no further connect.
-pub(crate) fn deaf() -> (Socket, Vec<Socket>, std::net::SocketAddr) {
+pub(crate) fn full_listener() -> (Socket, Vec<Socket>, std::net::SocketAddr) {
     let address = ports::free();
     let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     listener.bind(&address.into()).unwrap();
@@ -147,33 +144,36 @@ pub(crate) fn deaf() -> (Socket, Vec<Socket>, std::net::SocketAddr) {
     (listener, fill, address)
 }
 
-async fn a_connect_ends_when_its_time_is_up(kinds: [Kind; 2]) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &["one"]).await?;
-    let (_listener, _fill, address) = deaf();
+async fn a_slow_connect_times_out(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
+    let (_listener, _fill, address) = full_listener();
     let workload =
         json!({"addresses": [address.ip()], "ports": [{"name": "main", "port": address.port()}]});
     let labelled = object("Workload", "deaf", &workload).replace(
         "\"name\": \"deaf\"",
         "\"name\": \"deaf\", \"labels\": {\"app\": \"deaf\"}",
     );
-    let listen = mesh.services("http", &[("deaf", "deaf")]).await?[0];
+    let listen = mesh.add_services("http", &[("deaf", "deaf")]).await?[0];
     let service = json!({"selector": {"app": "deaf"}, "ports": [{"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"}]});
-    let limit = Duration::from_millis(400);
+    let timeout = Duration::from_millis(400);
     let documents = [
         labelled,
         object("Service", "deaf", &service),
         policy("deaf", &json!({"connectTimeout": "400ms"})),
     ];
     mesh.apply(&documents.join("\n---\n")).await?;
-    let begin = Instant::now();
-    let answer = ask(listen, "GET /").await?;
-    let took = begin.elapsed();
+    let start = Instant::now();
+    let response = send_line(listen, "GET /").await?;
+    let elapsed = start.elapsed();
     ensure!(
-        answer.status == 503 || answer.status == 504,
+        response.status == 503 || response.status == 504,
         "{} {}",
-        answer.status,
-        answer.body
+        response.status,
+        response.body
     );
-    ensure!(took >= limit && took < limit + LATE, "after {took:?}");
+    ensure!(
+        elapsed >= timeout && elapsed < timeout + LATE_MARGIN,
+        "after {elapsed:?}"
+    );
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, answers, ask, object};
-use maille_tests::sidecar::Kind;
+use maille_tests::mesh::{Mesh, await_ok, object, send_line};
+use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
 for_each_kind!(
@@ -34,35 +34,35 @@ async fn shares(
 ) -> anyhow::Result<BTreeMap<String, f64>> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for _ in 0..requests {
-        let who = match ask(listen, "GET /").await {
-            Ok(answer) if answer.status == 200 => answer.seen()?.field("server"),
-            Ok(answer) => answer.status.to_string(),
+        let key = match send_line(listen, "GET /").await {
+            Ok(response) if response.status == 200 => response.echoed()?.field("server"),
+            Ok(response) => response.status.to_string(),
             Err(_) => REFUSED.to_owned(),
         };
-        *counts.entry(who).or_default() += 1;
+        *counts.entry(key).or_default() += 1;
     }
     Ok(counts
         .into_iter()
-        .map(|(who, count)| (who, count as f64 / requests as f64))
+        .map(|(key, count)| (key, count as f64 / requests as f64))
         .collect())
 }
 
-async fn backends_get_their_shares_of_requests(kinds: [Kind; 2]) -> anyhow::Result<()> {
+async fn backends_get_their_shares_of_requests(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
     backends_get_their_shares(kinds, "http", "HTTPRoute", ["503", "500"]).await
 }
 
-async fn backends_get_their_shares_of_connections(kinds: [Kind; 2]) -> anyhow::Result<()> {
+async fn backends_get_their_shares_of_connections(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
     backends_get_their_shares(kinds, "tcp", "TCPRoute", [REFUSED; 2]).await
 }
 
 /// `empty`, `none`: what becomes of the share of a service without endpoints, and where there is no backend.
 async fn backends_get_their_shares(
-    kinds: [Kind; 2],
+    kinds: [SidecarKind; 2],
     protocol: &str,
     route: &str,
     [empty, none]: [&'static str; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, protocol, &["one", "two", "three"]).await?;
+    let mut mesh = Mesh::start_with_kinds(kinds, protocol, &["one", "two", "three"]).await?;
     let backend = |name: &str, weight: Option<u32>| match weight {
         Some(weight) => json!({"name": name, "port": 80, "weight": weight}),
         None => json!({"name": name, "port": 80}),
@@ -104,10 +104,10 @@ async fn backends_get_their_shares(
         .map(|case| (case.0, "one"))
         .chain([("one", "one"), ("two", "two"), ("three", "three")])
         .collect();
-    let listeners = mesh.services(protocol, &services).await?;
-    mesh.services(protocol, &[("empty", "nobody")]).await?;
+    let listeners = mesh.add_services(protocol, &services).await?;
+    mesh.add_services(protocol, &[("empty", "nobody")]).await?;
     for listen in &listeners {
-        answers(*listen).await?;
+        await_ok(*listen).await?;
     }
     let routes: Vec<String> = cases
         .iter()
@@ -120,33 +120,38 @@ async fn backends_get_their_shares(
     mesh.apply(&routes.join("\n---\n")).await?;
     for ((name, _, expected), listen) in cases.iter().zip(&listeners) {
         let certain = expected.len() == 1;
-        let found = shares(*listen, if certain { 50 } else { REQUESTS }).await?;
-        let good = expected.iter().all(|(who, share)| {
-            (found.get(*who).copied().unwrap_or_default() - share).abs() <= tolerance(*share)
+        let actual = shares(*listen, if certain { 50 } else { REQUESTS }).await?;
+        let is_within = expected.iter().all(|(key, share)| {
+            (actual.get(*key).copied().unwrap_or_default() - share).abs() <= tolerance(*share)
         });
         ensure!(
-            good && found.len() == expected.len(),
-            "{name}: expected {expected:?}, found {found:?}"
+            is_within && actual.len() == expected.len(),
+            "{name}: expected {expected:?}, found {actual:?}"
         );
     }
     Ok(())
 }
 
 async fn a_service_without_endpoints_is_unavailable_and_one_that_comes_is_used(
-    kinds: [Kind; 2],
+    kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    let mut mesh = Mesh::of(kinds, "http", &[]).await?;
-    let listen = mesh.services("http", &[("empty", "late")]).await?[0];
-    let answer = ask(listen, "GET /").await?;
-    ensure!(answer.status == 503, "{} {}", answer.status, answer.body);
-    let plan = maille_tests::sidecar::Plan::server(
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &[]).await?;
+    let listen = mesh.add_services("http", &[("empty", "late")]).await?[0];
+    let response = send_line(listen, "GET /").await?;
+    ensure!(
+        response.status == 503,
+        "{} {}",
+        response.status,
+        response.body
+    );
+    let plan = maille_tests::sidecar::SidecarSpec::server(
         maille_tests::mesh::NAMESPACE,
         "late",
         "http",
         maille_tests::ports::free(),
     );
-    mesh.server(plan).await?;
-    answers(listen).await?;
+    mesh.add_server(plan).await?;
+    await_ok(listen).await?;
     ensure!(mesh.application("late").requests() > 0);
     Ok(())
 }

@@ -19,28 +19,31 @@ use maille_tests::wait;
 use rustls::ClientConfig;
 use std::sync::Arc;
 
-use bystanders::Neighbours;
+use bystanders::Bystanders;
 
 /// A controller may grow by this much while an offender is there: twice the largest request, and what 100,000 names take.
-const GROWTH_KIB: u64 = 96 * 1024;
+const MAX_GROWTH_KIB: u64 = 96 * 1024;
 /// The well-behaved get a change within this, whatever happens beside them, in a debug build on a busy machine.
-const ACK_LIMIT: Duration = Duration::from_secs(5);
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// While an offence lasts, the others get a change this often: whoever reads nothing for a minute is taken for an offender, too.
-const ROUND_EVERY: Duration = Duration::from_secs(10);
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One controller, and a certificate of the account `offender`.
-struct Site {
+struct Fixture {
     cluster: Cluster,
-    offender: Arc<ClientConfig>,
+    abuser_tls: Arc<ClientConfig>,
 }
 
-impl Site {
-    async fn found() -> anyhow::Result<Site> {
-        let cluster = Cluster::found(1).await?;
-        let offender = identity::obtain(&cluster, "bench", "offender")
+impl Fixture {
+    async fn start() -> anyhow::Result<Fixture> {
+        let cluster = Cluster::bootstrap(1).await?;
+        let abuser_tls = identity::obtain(&cluster, "bench", "offender")
             .await?
             .tls(b"h2")?;
-        Ok(Site { cluster, offender })
+        Ok(Fixture {
+            cluster,
+            abuser_tls,
+        })
     }
 
     fn process(&self) -> anyhow::Result<&Process> {
@@ -53,18 +56,18 @@ impl Site {
     }
 
     /// Waits until the log names somebody in a line that says this.
-    async fn log_names(&self, node: &str, text: &str) -> anyhow::Result<()> {
+    async fn wait_for_log(&self, node: &str, text: &str) -> anyhow::Result<()> {
         let process = self.process()?;
-        let named = |line: &str| line.contains(node) && line.contains(text);
-        let what = format!("a line of the log has `{node}` and `{text}`");
-        wait::until(&what, ACK_LIMIT, async || {
-            wait::ensure(process.log().lines().any(named), process.tail())
+        let is_match = |line: &str| line.contains(node) && line.contains(text);
+        let condition = format!("a line of the log has `{node}` and `{text}`");
+        wait::until(&condition, ACK_TIMEOUT, async || {
+            wait::ensure(process.log().lines().any(is_match), process.tail())
         })
         .await
     }
 }
 
-fn head() {
+fn print_header() {
     eprintln!(
         "{:<26} | {:>8} | {:>8} | {:>8} | {:>8} | {:>11} | {:>11} | what the offender got",
         "offence", "RSS, MiB", "peak", "after", "CPU, ms", "ACK before", "ACK beside"
@@ -73,48 +76,48 @@ fn head() {
 
 /// An offence, whose line of the table this prints: neither does the controller grow by it, nor do the others wait as long as it lasts. Answers what the
 /// offender got.
-async fn measured(
-    site: &Site,
-    neighbours: &mut Neighbours,
-    what: &'static str,
-    committed: impl Future<Output = anyhow::Result<String>>,
+async fn measure(
+    fixture: &Fixture,
+    bystanders: &mut Bystanders,
+    name: &'static str,
+    attempt: impl Future<Output = anyhow::Result<String>>,
 ) -> anyhow::Result<String> {
-    let quiet = neighbours.round(&site.cluster).await?;
-    let pid = site.pid()?;
+    let ack_before = bystanders.round(&fixture.cluster).await?;
+    let pid = fixture.pid()?;
     let (before, cpu) = (proc_stats::memory(pid)?, proc_stats::cpu(pid)?);
-    proc_stats::forget_peak(pid)?;
-    let mut committed = pin!(committed);
-    let mut beside = Duration::ZERO;
-    let got = loop {
-        let within = tokio::time::timeout(ROUND_EVERY, committed.as_mut());
-        let (got, round) = tokio::join!(within, neighbours.round(&site.cluster));
-        let got = got.ok().transpose().context(what)?;
-        beside = beside.max(round?);
-        if let Some(got) = got {
-            break got;
+    proc_stats::reset_peak(pid)?;
+    let mut attempt = pin!(attempt);
+    let mut ack_during = Duration::ZERO;
+    let outcome = loop {
+        let within = tokio::time::timeout(ROUND_INTERVAL, attempt.as_mut());
+        let (outcome, round) = tokio::join!(within, bystanders.round(&fixture.cluster));
+        let outcome = outcome.ok().transpose().context(name)?;
+        ack_during = ack_during.max(round?);
+        if let Some(outcome) = outcome {
+            break outcome;
         }
     };
-    let (peak, spent) = (proc_stats::peak(pid)?, proc_stats::cpu(pid)?);
-    let again = neighbours.round(&site.cluster).await?;
+    let (peak, cpu_after) = (proc_stats::peak_memory(pid)?, proc_stats::cpu(pid)?);
+    let ack_after = bystanders.round(&fixture.cluster).await?;
     let after = proc_stats::memory(pid)?;
     eprintln!(
-        "{what:<26} | {:>8} | {:>8} | {:>8} | {:>8} | {:>8} ms | {:>8} ms | {got}",
+        "{name:<26} | {:>8} | {:>8} | {:>8} | {:>8} | {:>8} ms | {:>8} ms | {outcome}",
         before / 1024,
         peak / 1024,
         after / 1024,
-        spent.saturating_sub(cpu).as_millis(),
-        quiet.as_millis(),
-        beside.as_millis(),
+        cpu_after.saturating_sub(cpu).as_millis(),
+        ack_before.as_millis(),
+        ack_during.as_millis(),
     );
     ensure!(
-        peak.max(after) < before + GROWTH_KIB,
-        "{what}: from {before} to {peak} KiB, then {after}"
+        peak.max(after) < before + MAX_GROWTH_KIB,
+        "{name}: from {before} to {peak} KiB, then {after}"
     );
     ensure!(
-        beside.max(again) < ACK_LIMIT,
-        "{what}: others waited {beside:?}"
+        ack_during.max(ack_after) < ACK_TIMEOUT,
+        "{name}: others waited {ack_during:?}"
     );
-    Ok(got)
+    Ok(outcome)
 }
 
 /// Skips the test without root. The controller is not dumpable, so only root can reset its peak RSS.
@@ -127,26 +130,25 @@ fn can_measure() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_a_client_sends_is_answered_and_bounded_and_the_others_are_served()
--> anyhow::Result<()> {
+async fn abusive_clients_are_bounded_and_others_are_still_served() -> anyhow::Result<()> {
     if !can_measure() {
         return Ok(());
     }
-    let site = Site::found().await?;
-    let mut neighbours = Neighbours::open(&site.cluster).await?;
-    head();
-    for offence in cases::ALL {
-        let name = format!("bench/{}", offence.node);
-        let committed = (offence.commit)(&site, &name);
-        let got = measured(&site, &mut neighbours, offence.what, committed).await?;
+    let fixture = Fixture::start().await?;
+    let mut bystanders = Bystanders::open(&fixture.cluster).await?;
+    print_header();
+    for case in cases::ALL {
+        let name = format!("bench/{}", case.node);
+        let attempt = (case.commit)(&fixture, &name);
+        let outcome = measure(&fixture, &mut bystanders, case.what, attempt).await?;
         ensure!(
-            got.contains(offence.expected),
-            "{}: it got {got}, not {}",
-            offence.what,
-            offence.expected
+            outcome.contains(case.expected),
+            "{}: it got {outcome}, not {}",
+            case.what,
+            case.expected
         );
-        if let Some(text) = offence.logged {
-            site.log_names(&name, text).await?;
+        if let Some(text) = case.logged {
+            fixture.wait_for_log(&name, text).await?;
         }
     }
     Ok(())

@@ -28,49 +28,49 @@ const RDS: TypeUrl = TypeUrl::Route;
 const ALL: [TypeUrl; 4] = [CDS, EDS, LDS, RDS];
 
 /// A form, and whether all types are on one stream.
-type Way = (Form, bool);
+type Variant = (Form, bool);
 
-const STATE: [Way; 2] = [
+const SOTW: [Variant; 2] = [
     (Form::StateOfTheWorld, true),
     (Form::StateOfTheWorld, false),
 ];
-const DELTA: [Way; 2] = [(Form::Delta, true), (Form::Delta, false)];
-const BOTH: [Way; 4] = [STATE[0], STATE[1], DELTA[0], DELTA[1]];
-const AGGREGATED: [Way; 2] = [STATE[0], DELTA[0]];
+const DELTA: [Variant; 2] = [(Form::Delta, true), (Form::Delta, false)];
+const BOTH: [Variant; 4] = [SOTW[0], SOTW[1], DELTA[0], DELTA[1]];
+const AGGREGATED: [Variant; 2] = [SOTW[0], DELTA[0]];
 
 /// The namespace and the service account of all clients. Nothing is written there.
 const CLIENTS: &str = "clients";
 /// A push and its acknowledgement, beside all other cases. Less than a client waits for a response, so that an error says how far the client is.
-const QUIET_LIMIT: Duration = Duration::from_secs(9);
+const QUIET_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A controller, and what its clients and its administrator come with.
-struct Site {
+struct Fixture {
     cluster: Cluster,
     admin: Client,
     tls: Arc<ClientConfig>,
 }
 
-impl Site {
-    async fn found() -> anyhow::Result<Site> {
-        let cluster = Cluster::found(1).await?;
-        let own = identity::obtain(&cluster, CLIENTS, CLIENTS).await?;
-        Ok(Site {
-            admin: cluster.any().await?,
-            tls: own.tls(b"h2")?,
+impl Fixture {
+    async fn start() -> anyhow::Result<Fixture> {
+        let cluster = Cluster::bootstrap(1).await?;
+        let client_identity = identity::obtain(&cluster, CLIENTS, CLIENTS).await?;
+        Ok(Fixture {
+            admin: cluster.any_admin().await?,
+            tls: client_identity.tls(b"h2")?,
             cluster,
         })
     }
 
     /// Opens a client's stream with a request for these names of a type.
-    async fn talk(
+    async fn open_stream(
         &self,
         client: &Claim,
-        (form, aggregated): Way,
+        (form, aggregated): Variant,
         kind: TypeUrl,
         names: &[String],
     ) -> anyhow::Result<Talk> {
-        let of = (!aggregated).then_some(kind);
-        let service = Service::ALL.into_iter().find(|one| one.kind == of);
+        let only_type = (!aggregated).then_some(kind);
+        let service = Service::ALL.into_iter().find(|item| item.kind == only_type);
         let service = service.context("every type has a service")?;
         let server = self.cluster.controllers[0].address("xds");
         let channel = identity::channel(Arc::clone(&self.tls), server).await?;
@@ -95,7 +95,7 @@ struct Case {
     /// The mesh's, after what the case has written last.
     index: u64,
     client: Claim,
-    talk: Talk,
+    stream: Talk,
     form: Form,
     kind: TypeUrl,
 }
@@ -134,7 +134,7 @@ fn change(kind: TypeUrl, name: char) -> String {
 }
 
 /// Writes objects that name no namespace into this one; answers the mesh index.
-async fn put(admin: &mut Client, namespace: &str, yaml: &str) -> anyhow::Result<u64> {
+async fn apply_yaml(admin: &mut Client, namespace: &str, yaml: &str) -> anyhow::Result<u64> {
     let metadata = format!("metadata: {{namespace: {namespace}, ");
     cluster::apply(admin, &yaml.replace("metadata: {", &metadata)).await
 }
@@ -142,21 +142,23 @@ async fn put(admin: &mut Client, namespace: &str, yaml: &str) -> anyhow::Result<
 impl Case {
     /// Makes services; the client's first request is for some of them.
     async fn open(
-        site: &Site,
+        fixture: &Fixture,
         (agent, services): (&str, &str),
-        way: Way,
+        variant: Variant,
         kind: TypeUrl,
-        wanted: &str,
+        subscribed: &str,
     ) -> anyhow::Result<Case> {
         let namespace = format!("case-{:016x}", rand::random::<u64>());
-        let mut admin = site.admin.clone();
-        let services: String = services.chars().map(|one| service(one, "http")).collect();
-        let index = put(&mut admin, &namespace, &services).await?;
+        let mut admin = fixture.admin.clone();
+        let services: String = services.chars().map(|item| service(item, "http")).collect();
+        let index = apply_yaml(&mut admin, &namespace, &services).await?;
         let client = client(agent, &namespace);
-        let wanted = resources(&namespace, kind, wanted);
+        let subscribed = resources(&namespace, kind, subscribed);
         Ok(Case {
-            talk: site.talk(&client, way, kind, &wanted).await?,
-            form: way.0,
+            stream: fixture
+                .open_stream(&client, variant, kind, &subscribed)
+                .await?,
+            form: variant.0,
             namespace,
             admin,
             index,
@@ -166,18 +168,23 @@ impl Case {
     }
 
     /// A native client wants some services' resources.
-    async fn start(site: &Site, way: Way, kind: TypeUrl, wanted: &str) -> anyhow::Result<Case> {
+    async fn start(
+        fixture: &Fixture,
+        variant: Variant,
+        kind: TypeUrl,
+        subscribed: &str,
+    ) -> anyhow::Result<Case> {
         let native = (NATIVE_AGENT, "abcst");
-        let (_, aggregated) = way;
+        let (_, aggregated) = variant;
         if !aggregated || kind == LDS {
-            return Case::open(site, native, way, kind, wanted).await;
+            return Case::open(fixture, native, variant, kind, subscribed).await;
         }
         // With all types on one stream nothing of them is known before the listeners are.
-        let mut case = Case::open(site, native, way, LDS, "ab").await?;
-        case.talk.take().await?;
-        (case.talk.requests, case.talk.responses) = (0, 0);
+        let mut case = Case::open(fixture, native, variant, LDS, "ab").await?;
+        case.stream.take().await?;
+        (case.stream.requests, case.stream.responses) = (0, 0);
         case.kind = kind;
-        case.want(wanted).await?;
+        case.subscribe(subscribed).await?;
         Ok(case)
     }
 
@@ -185,64 +192,64 @@ impl Case {
         resources(&self.namespace, self.kind, services)
     }
 
-    async fn want(&mut self, services: &str) -> anyhow::Result<()> {
+    async fn subscribe(&mut self, services: &str) -> anyhow::Result<()> {
         let names = self.resources(services);
-        Ok(self.talk.want(self.kind, &names).await?)
+        Ok(self.stream.want(self.kind, &names).await?)
     }
 
-    async fn put(&mut self, yaml: &str) -> anyhow::Result<()> {
-        self.index = put(&mut self.admin, &self.namespace, yaml).await?;
+    async fn apply_yaml(&mut self, yaml: &str) -> anyhow::Result<()> {
+        self.index = apply_yaml(&mut self.admin, &self.namespace, yaml).await?;
         Ok(())
     }
 
     async fn change(&mut self, service: char) -> anyhow::Result<()> {
-        self.put(&change(self.kind, service)).await
+        self.apply_yaml(&change(self.kind, service)).await
     }
 
     /// The next response: all that is wanted where it must be whole, and what is new elsewhere.
     async fn expect(&mut self, all: &str, new: &str) -> anyhow::Result<Heard> {
-        let heard = self.talk.take().await?;
-        let whole = self.form == Form::StateOfTheWorld && matches!(self.kind, CDS | LDS);
-        let names = self.resources(if whole { all } else { new });
+        let response = self.stream.take().await?;
+        let is_full_state = self.form == Form::StateOfTheWorld && matches!(self.kind, CDS | LDS);
+        let names = self.resources(if is_full_state { all } else { new });
         ensure!(
-            heard.kind == self.kind && heard.names() == names,
-            "{names:?} were expected: {heard:?}"
+            response.kind == self.kind && response.names() == names,
+            "{names:?} were expected: {response:?}"
         );
-        Ok(heard)
+        Ok(response)
     }
 
     /// Waits until the server has read all that was said: what is newly wanted in the end is answered.
-    async fn fence(&mut self, wanted: &str, service: char) -> anyhow::Result<()> {
-        let all = format!("{wanted}{service}");
-        self.want(&all).await?;
+    async fn fence(&mut self, subscribed: &str, service: char) -> anyhow::Result<()> {
+        let all = format!("{subscribed}{service}");
+        self.subscribe(&all).await?;
         let existing = all.replace('-', "");
         self.expect(&existing, &service.to_string()).await?;
         Ok(())
     }
 
     /// Nothing more is said of the case's type: the server has looked at everything, and waits for no acknowledgement.
-    async fn quiet(&mut self) -> anyhow::Result<()> {
+    async fn expect_quiet(&mut self) -> anyhow::Result<()> {
         // Nobody is told of this. Who has taken it has taken all before it, the answer to the last acknowledgement included.
         let after = format!(
             "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {{name: after-{}}}\nspec: {{addresses: [192.0.2.1]}}\n",
             self.index
         );
-        self.put(&after).await?;
+        self.apply_yaml(&after).await?;
         let node = self.client.id();
         loop {
-            let clean = wait::until("all is acknowledged", QUIET_LIMIT, async || {
+            let acked = wait::until("all is acknowledged", QUIET_TIMEOUT, async || {
                 let client = (&*node, &*self.client.agent);
                 admin::acknowledged(&mut self.admin, client, self.index).await
             });
             tokio::select! {
-                clean = clean => break clean?,
-                heard = self.talk.take() => {
-                    let heard = heard?;
-                    ensure!(heard.kind != self.kind, "nothing was expected: {heard:?}");
+                acked = acked => break acked?,
+                response = self.stream.take() => {
+                    let response = response?;
+                    ensure!(response.kind != self.kind, "nothing was expected: {response:?}");
                 }
             }
         }
-        let (requests, responses) = (self.talk.requests, self.talk.responses);
+        let (requests, responses) = (self.stream.requests, self.stream.responses);
         ensure!(
             responses < requests,
             "{responses} responses to {requests} requests"
@@ -252,28 +259,28 @@ impl Case {
 }
 
 /// Plays a row in every way; its clients begin with the resources of these services.
-async fn play(
-    site: &Site,
+async fn run_scenario(
+    fixture: &Fixture,
     cases: usize,
-    (kinds, ways): (&[TypeUrl], &[Way]),
+    (kinds, variants): (&[TypeUrl], &[Variant]),
     first: &str,
     scenario: impl AsyncFn(&mut Case) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut played = 0;
+    let mut count = 0;
     for kind in kinds {
-        for way in ways {
+        for variant in variants {
             let case = async {
-                let mut case = Case::start(site, *way, *kind, first).await?;
+                let mut case = Case::start(fixture, *variant, *kind, first).await?;
                 scenario(&mut case).await?;
-                case.quiet().await
+                case.expect_quiet().await
             };
-            let (form, aggregated) = way;
+            let (form, aggregated) = variant;
             let label = || format!("{} {form:?}, aggregated: {aggregated}", kind.short());
             case.await.with_context(label)?;
-            played += 1;
+            count += 1;
         }
     }
-    ensure!(played == cases, "{played} cases were played, not {cases}");
+    ensure!(count == cases, "{count} cases were played, not {cases}");
     Ok(())
 }
 
@@ -285,33 +292,31 @@ macro_rules! play_all {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_running_controller_passes_the_table() -> anyhow::Result<()> {
-    let site = Site::found().await?;
+async fn a_running_controller_passes_the_conformance_scenarios() -> anyhow::Result<()> {
+    let fixture = Fixture::start().await?;
     play_all!(
-        &site,
-        a_wildcard_brings_all_and_every_change_brings_all_again,
-        a_subscription_brings_what_it_names,
-        a_change_brings_the_whole_subset_or_what_changed,
-        what_does_not_exist_comes_when_it_does,
+        &fixture,
+        a_wildcard_resends_everything_on_each_change,
+        a_subscription_returns_the_named_resources,
+        a_change_sends_the_full_set_or_the_changed_resource,
+        a_missing_resource_is_sent_once_it_exists,
         two_types_share_a_stream,
         a_nonce_of_another_type_is_ignored,
-        what_is_left_is_not_sent_any_more,
-        nothing_is_sent_when_all_is_left,
-        in_deltas_one_name_after_the_other_is_sent,
-        in_deltas_a_change_brings_what_changed,
-        in_deltas_what_goes_is_said_and_comes_back,
+        an_unsubscribed_resource_is_not_sent,
+        nothing_is_sent_after_unsubscribing_from_all,
+        delta_sends_only_newly_subscribed_names,
+        delta_sends_only_the_changed_resource,
+        delta_reports_a_removal_and_a_recreation,
     )?;
     Ok(())
 }
 
-async fn a_wildcard_brings_all_and_every_change_brings_all_again(
-    site: &Site,
-) -> anyhow::Result<()> {
-    play(site, 1, (&[CDS], &[STATE[0]]), "", async |case| {
+async fn a_wildcard_resends_everything_on_each_change(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 1, (&[CDS], &[SOTW[0]]), "", async |case| {
         case.expect("ab", "ab").await?;
         case.change('b').await?;
         case.expect("ab", "b").await?;
-        case.put(
+        case.apply_yaml(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {parentRefs: [{kind: Service, name: a}], rules: [{backendRefs: [{name: a, port: 80}, {name: c, port: 80}]}]}\n",
         )
         .await?;
@@ -321,16 +326,18 @@ async fn a_wildcard_brings_all_and_every_change_brings_all_again(
     .await
 }
 
-async fn a_subscription_brings_what_it_names(site: &Site) -> anyhow::Result<()> {
-    play(site, 8, (&[LDS, RDS], &BOTH), "ab", async |case| {
+async fn a_subscription_returns_the_named_resources(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 8, (&[LDS, RDS], &BOTH), "ab", async |case| {
         case.expect("ab", "ab").await?;
         Ok(())
     })
     .await
 }
 
-async fn a_change_brings_the_whole_subset_or_what_changed(site: &Site) -> anyhow::Result<()> {
-    play(site, 8, (&ALL, &STATE), "ab", async |case| {
+async fn a_change_sends_the_full_set_or_the_changed_resource(
+    fixture: &Fixture,
+) -> anyhow::Result<()> {
+    run_scenario(fixture, 8, (&ALL, &SOTW), "ab", async |case| {
         let before = case.expect("ab", "ab").await?;
         case.change('b').await?;
         let after = case.expect("ab", "b").await?;
@@ -341,50 +348,50 @@ async fn a_change_brings_the_whole_subset_or_what_changed(site: &Site) -> anyhow
     .await
 }
 
-async fn what_does_not_exist_comes_when_it_does(site: &Site) -> anyhow::Result<()> {
-    play(site, 16, (&ALL, &BOTH), "ax", async |case| {
-        let heard = case.expect("a", "a").await?;
-        ensure!(heard.missing == case.resources("x"), "{heard:?}");
-        case.put(&service('x', "http")).await?;
+async fn a_missing_resource_is_sent_once_it_exists(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 16, (&ALL, &BOTH), "ax", async |case| {
+        let response = case.expect("a", "a").await?;
+        ensure!(response.missing == case.resources("x"), "{response:?}");
+        case.apply_yaml(&service('x', "http")).await?;
         case.expect("ax", "x").await?;
         Ok(())
     })
     .await
 }
 
-async fn two_types_share_a_stream(site: &Site) -> anyhow::Result<()> {
+async fn two_types_share_a_stream(fixture: &Fixture) -> anyhow::Result<()> {
     let kinds = [CDS, EDS, RDS];
-    play(site, 6, (&kinds, &AGGREGATED), "a", async |case| {
+    run_scenario(fixture, 6, (&kinds, &AGGREGATED), "a", async |case| {
         case.expect("a", "a").await?;
         case.change('a').await?;
         case.expect("a", "a").await?;
-        case.put(&change(LDS, 'b')).await?;
-        let heard = case.talk.take().await?;
-        ensure!(heard.kind == LDS, "{heard:?}");
+        case.apply_yaml(&change(LDS, 'b')).await?;
+        let response = case.stream.take().await?;
+        ensure!(response.kind == LDS, "{response:?}");
         Ok(())
     })
     .await
 }
 
-async fn a_nonce_of_another_type_is_ignored(site: &Site) -> anyhow::Result<()> {
-    play(site, 1, (&[RDS], &[STATE[0]]), "a", async |case| {
-        let heard = case.expect("a", "a").await?;
-        case.talk.say(LDS, &heard.nonce).await?;
-        case.put(&change(LDS, 'b')).await?;
-        let heard = case.talk.take().await?;
-        ensure!(heard.kind == LDS, "{heard:?}");
+async fn a_nonce_of_another_type_is_ignored(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 1, (&[RDS], &[SOTW[0]]), "a", async |case| {
+        let response = case.expect("a", "a").await?;
+        case.stream.say(LDS, &response.nonce).await?;
+        case.apply_yaml(&change(LDS, 'b')).await?;
+        let response = case.stream.take().await?;
+        ensure!(response.kind == LDS, "{response:?}");
         Ok(())
     })
     .await
 }
 
-async fn what_is_left_is_not_sent_any_more(site: &Site) -> anyhow::Result<()> {
-    play(site, 16, (&ALL, &BOTH), "ab", async |case| {
+async fn an_unsubscribed_resource_is_not_sent(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 16, (&ALL, &BOTH), "ab", async |case| {
         case.expect("ab", "ab").await?;
-        case.want("a").await?;
+        case.subscribe("a").await?;
         case.fence("a", 's').await?;
         case.change('b').await?;
-        case.quiet().await?;
+        case.expect_quiet().await?;
         case.change('a').await?;
         case.expect("as", "a").await?;
         Ok(())
@@ -392,10 +399,10 @@ async fn what_is_left_is_not_sent_any_more(site: &Site) -> anyhow::Result<()> {
     .await
 }
 
-async fn nothing_is_sent_when_all_is_left(site: &Site) -> anyhow::Result<()> {
-    play(site, 8, (&ALL, &STATE), "ab", async |case| {
+async fn nothing_is_sent_after_unsubscribing_from_all(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 8, (&ALL, &SOTW), "ab", async |case| {
         case.expect("ab", "ab").await?;
-        case.want("-").await?;
+        case.subscribe("-").await?;
         case.fence("-", 's').await?;
         case.change('a').await?;
         case.change('b').await
@@ -403,20 +410,20 @@ async fn nothing_is_sent_when_all_is_left(site: &Site) -> anyhow::Result<()> {
     .await
 }
 
-async fn in_deltas_one_name_after_the_other_is_sent(site: &Site) -> anyhow::Result<()> {
-    play(site, 8, (&ALL, &DELTA), "a", async |case| {
+async fn delta_sends_only_newly_subscribed_names(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 8, (&ALL, &DELTA), "a", async |case| {
         case.expect("a", "a").await?;
-        case.want("ab").await?;
+        case.subscribe("ab").await?;
         case.expect("ab", "b").await?;
-        case.want("abc").await?;
+        case.subscribe("abc").await?;
         case.expect("abc", "c").await?;
         Ok(())
     })
     .await
 }
 
-async fn in_deltas_a_change_brings_what_changed(site: &Site) -> anyhow::Result<()> {
-    play(site, 8, (&ALL, &DELTA), "abc", async |case| {
+async fn delta_sends_only_the_changed_resource(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 8, (&ALL, &DELTA), "abc", async |case| {
         let before = case.expect("abc", "abc").await?;
         case.change('b').await?;
         let after = case.expect("abc", "b").await?;
@@ -426,16 +433,19 @@ async fn in_deltas_a_change_brings_what_changed(site: &Site) -> anyhow::Result<(
     .await
 }
 
-async fn in_deltas_what_goes_is_said_and_comes_back(site: &Site) -> anyhow::Result<()> {
-    play(site, 8, (&ALL, &DELTA), "ab", async |case| {
+async fn delta_reports_a_removal_and_a_recreation(fixture: &Fixture) -> anyhow::Result<()> {
+    run_scenario(fixture, 8, (&ALL, &DELTA), "ab", async |case| {
         case.expect("ab", "ab").await?;
-        let own = case.resources("b");
+        let expected = case.resources("b");
         case.index = cluster::delete(&mut case.admin, "Service", &case.namespace, "b").await?;
-        let gone = case.talk.take_of(case.kind).await?;
-        ensure!(gone.removed == own && gone.resources.is_empty(), "{gone:?}");
-        case.put(&service('b', "http")).await?;
-        let back = case.talk.take_of(case.kind).await?;
-        ensure!(back.names() == own, "{back:?}");
+        let removal = case.stream.take_of(case.kind).await?;
+        ensure!(
+            removal.removed == expected && removal.resources.is_empty(),
+            "{removal:?}"
+        );
+        case.apply_yaml(&service('b', "http")).await?;
+        let recreation = case.stream.take_of(case.kind).await?;
+        ensure!(recreation.names() == expected, "{recreation:?}");
         Ok(())
     })
     .await

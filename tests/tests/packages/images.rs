@@ -33,9 +33,9 @@ fn capabilities(root: &Path, bounding_set: &str) -> [u64; 2] {
         .spawn()
         .unwrap();
     // The connection shows that the proxy has started.
-    let limit = Some(std::time::Duration::from_secs(60));
+    let timeout = Some(std::time::Duration::from_secs(60));
     socket2::SockRef::from(&listener)
-        .set_read_timeout(limit)
+        .set_read_timeout(timeout)
         .unwrap();
     let started = listener.accept();
     let status = fs::read_to_string(format!("/proc/{}/status", proxy.id())).unwrap();

@@ -25,7 +25,7 @@ const PROXY_UID: &str = "2740";
 
 /// What a command printed; its failure is the test's.
 fn run(command: &mut Command) -> String {
-    let output = outcome(command);
+    let output = output_of(command);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(
         output.status.success(),
@@ -37,7 +37,7 @@ fn run(command: &mut Command) -> String {
     text(&output.stdout)
 }
 
-fn outcome(command: &mut Command) -> Output {
+fn output_of(command: &mut Command) -> Output {
     let started = command.output();
     started.unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"))
 }
@@ -59,13 +59,13 @@ fn build(out: &Path) -> BTreeMap<String, PathBuf> {
     named.collect()
 }
 
-fn there(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
 
 #[test]
-fn packages_are_whole_and_the_same_every_time() {
-    if !there("dpkg-deb") {
+fn packages_are_complete_and_reproducible() {
+    if !is_installed("dpkg-deb") {
         return skip("there is no dpkg-deb");
     }
     let directory = tempfile::tempdir().unwrap();
@@ -85,8 +85,8 @@ fn packages_are_whole_and_the_same_every_time() {
         for line in contents.lines() {
             assert!(line.contains(" root/root "), "{name}: {line}");
         }
-        for own in ["copyright", "changelog.gz"] {
-            let file = format!("./usr/share/doc/{name}/{own}");
+        for doc in ["copyright", "changelog.gz"] {
+            let file = format!("./usr/share/doc/{name}/{doc}");
             assert!(contents.contains(&file), "{name} has no {file}");
         }
     }
@@ -108,8 +108,8 @@ fn packages_are_whole_and_the_same_every_time() {
 }
 
 #[test]
-fn what_is_unpacked_runs_and_its_units_and_examples_hold() {
-    if !there("dpkg-deb") {
+fn unpacked_binaries_run_and_units_and_examples_are_valid() {
+    if !is_installed("dpkg-deb") {
         return skip("there is no dpkg-deb");
     }
     let directory = tempfile::tempdir().unwrap();
@@ -120,8 +120,8 @@ fn what_is_unpacked_runs_and_its_units_and_examples_hold() {
     }
     let program = |name: &str| Command::new(root.join("usr/bin").join(name));
     for name in ["maille", "maille-controller", "maille-proxy", "maille-init"] {
-        let said = run(program(name).arg("--version"));
-        assert_eq!(said.trim(), format!("{name} {}", env!("CARGO_PKG_VERSION")));
+        let text = run(program(name).arg("--version"));
+        assert_eq!(text.trim(), format!("{name} {}", env!("CARGO_PKG_VERSION")));
     }
     for (name, example) in [
         ("maille-controller", "controller.yaml"),
@@ -144,16 +144,19 @@ fn what_is_unpacked_runs_and_its_units_and_examples_hold() {
         let text = run(Command::new("zcat").arg(root.join("usr/share/man").join(page)));
         assert!(text.contains(title), "{page}: {text}");
     }
-    options_of_init_hold(&root);
-    units_hold(&root);
+    check_init_options(&root);
+    check_units(&root);
 }
 
 /// The commands of `maille-init.service` with the options that its configuration suggests, without setting anything.
-fn options_of_init_hold(root: &Path) {
+fn check_init_options(root: &Path) {
     let unit = fs::read_to_string(root.join("lib/systemd/system/maille-init.service")).unwrap();
-    let set = value(&unit, "ExecStart");
-    assert!(set.contains(&format!("--proxy-uid {PROXY_UID} ")), "{set}");
-    assert_eq!(value(&unit, "ExecReload"), set);
+    let start_command = unit_value(&unit, "ExecStart");
+    assert!(
+        start_command.contains(&format!("--proxy-uid {PROXY_UID} ")),
+        "{start_command}"
+    );
+    assert_eq!(unit_value(&unit, "ExecReload"), start_command);
     let suggested = fs::read_to_string(root.join("etc/maille/init.conf")).unwrap();
     let suggested = suggested
         .lines()
@@ -161,8 +164,8 @@ fn options_of_init_hold(root: &Path) {
     let suggested = suggested.unwrap().trim_end_matches('"');
     let resolver = root.join("resolv.conf");
     fs::write(&resolver, "nameserver 192.0.2.53\n").unwrap();
-    let set = set.replace("$MAILLE_INIT_OPTIONS", suggested);
-    let words = set.split_whitespace().skip(1);
+    let start_command = start_command.replace("$MAILLE_INIT_OPTIONS", suggested);
+    let words = start_command.split_whitespace().skip(1);
     let rules = run(Command::new(root.join("usr/bin/maille-init"))
         .args(words)
         .arg("--resolv-conf")
@@ -174,7 +177,7 @@ fn options_of_init_hold(root: &Path) {
 }
 
 /// What stands behind `key=` in a unit.
-fn value<'a>(unit: &'a str, key: &str) -> &'a str {
+fn unit_value<'a>(unit: &'a str, key: &str) -> &'a str {
     let lines = unit.lines().filter_map(|line| line.strip_prefix(key));
     let mut values = lines.filter_map(|rest| rest.strip_prefix('='));
     let value = values.next();
@@ -182,14 +185,17 @@ fn value<'a>(unit: &'a str, key: &str) -> &'a str {
 }
 
 /// systemd itself reads the units; what they promise of the users and limits is looked for here.
-fn units_hold(root: &Path) {
+fn check_units(root: &Path) {
     let units = root.join("lib/systemd/system");
     let read = |name: &str| fs::read_to_string(units.join(format!("{name}.service"))).unwrap();
     for name in UNITS {
         let unit = read(name);
-        assert_eq!(value(&unit, "NoNewPrivileges"), "yes", "{name}");
-        assert_eq!(value(&unit, "ProtectSystem"), "strict", "{name}");
-        let program = value(&unit, "ExecStart").split_whitespace().next().unwrap();
+        assert_eq!(unit_value(&unit, "NoNewPrivileges"), "yes", "{name}");
+        assert_eq!(unit_value(&unit, "ProtectSystem"), "strict", "{name}");
+        let program = unit_value(&unit, "ExecStart")
+            .split_whitespace()
+            .next()
+            .unwrap();
         assert!(
             root.join(program.trim_start_matches('/')).is_file(),
             "{name}: {program} is not installed"
@@ -197,45 +203,51 @@ fn units_hold(root: &Path) {
     }
     // What fails is started again and again.
     for name in UNITS {
-        assert_eq!(value(&read(name), "StartLimitIntervalSec"), "0", "{name}");
+        assert_eq!(
+            unit_value(&read(name), "StartLimitIntervalSec"),
+            "0",
+            "{name}"
+        );
     }
     // These have keys in their memory.
     for name in ["maille-controller", "maille-proxy", "maille-agent"] {
-        assert_eq!(value(&read(name), "LimitCORE"), "1", "{name}");
+        assert_eq!(unit_value(&read(name), "LimitCORE"), "1", "{name}");
     }
     let proxy = read("maille-proxy");
-    assert_eq!(value(&proxy, "User"), "maille-proxy");
+    assert_eq!(unit_value(&proxy, "User"), "maille-proxy");
     assert_eq!(
-        value(&proxy, "ConditionPathExists"),
+        unit_value(&proxy, "ConditionPathExists"),
         "/etc/maille/proxy.yaml"
     );
-    let seconds: u32 = value(&proxy, "TimeoutStopSec").parse().unwrap();
+    let seconds: u32 = unit_value(&proxy, "TimeoutStopSec").parse().unwrap();
     // The withdrawal, the defaults of drainDelay and drainTimeout, what has begun meanwhile, the end of the tasks.
     assert!(
         seconds > 5 + 1 + 30 + 2 + 2,
         "{seconds} s cut a drain short"
     );
-    let sockets: u32 = value(&proxy, "FileDescriptorStoreMax").parse().unwrap();
+    let sockets: u32 = unit_value(&proxy, "FileDescriptorStoreMax")
+        .parse()
+        .unwrap();
     // By default two for each of 64 workers, and four for DNS.
     assert!(sockets >= 2 * 64 + 4, "{sockets} are not all that is kept");
     // What holds the one holds the other: both have the workload's key.
-    let held = |unit: &str| {
+    let hardening = |unit: &str| {
         let (_, rest) = unit.split_once("NoNewPrivileges=").unwrap();
         rest.split_once("[Install]").unwrap().0.to_owned()
     };
     let agent = read("maille-agent");
-    assert_eq!(held(&agent), held(&proxy));
-    assert_eq!(value(&agent, "Conflicts"), "maille-proxy.service");
+    assert_eq!(hardening(&agent), hardening(&proxy));
+    assert_eq!(unit_value(&agent, "Conflicts"), "maille-proxy.service");
     // The time and the network may wait for names, which these answer where DNS is redirected: none would ever start.
     for unit in [&proxy, &agent] {
-        let after = value(unit, "After");
+        let after = unit_value(unit, "After");
         let waits = ["time-sync", "online"].map(|target| after.contains(target));
         assert_eq!(waits, [false, false], "{after}");
         // At boot whoever needs names waits until they do.
-        assert_eq!(value(unit, "Type"), "notify");
-        assert_eq!(value(unit, "Before"), "nss-lookup.target");
+        assert_eq!(unit_value(unit, "Type"), "notify");
+        assert_eq!(unit_value(unit, "Before"), "nss-lookup.target");
     }
-    if !there("systemd-analyze") {
+    if !is_installed("systemd-analyze") {
         return skip("there is no systemd-analyze");
     }
     // Of the system's own units only those that others name are looked for.
@@ -249,30 +261,30 @@ fn units_hold(root: &Path) {
         }
     }
     for name in UNITS {
-        let output = outcome(
+        let output = output_of(
             Command::new("systemd-analyze")
                 .arg("verify")
                 .arg("--man=no")
                 .arg(format!("--root={}", root.display()))
                 .arg(format!("{name}.service")),
         );
-        let said = String::from_utf8_lossy(&output.stderr);
+        let text = String::from_utf8_lossy(&output.stderr);
         // Before systemd 254 there is no pause that grows.
         let is_new =
             |line: &&str| line.contains("RestartSteps") || line.contains("RestartMaxDelay");
-        let said: Vec<&str> = said.lines().filter(|line| !is_new(line)).collect();
-        let said = said.join("\n");
+        let text: Vec<&str> = text.lines().filter(|line| !is_new(line)).collect();
+        let text = text.join("\n");
         // What it does not understand it says, and goes on.
         assert!(
-            output.status.success() && !said.contains(name),
-            "{name}: {said}"
+            output.status.success() && !text.contains(name),
+            "{name}: {text}"
         );
     }
 }
 
 #[test]
 fn packages_install_without_starting_anything_and_purge_without_a_trace() {
-    if !there("dpkg") {
+    if !is_installed("dpkg") {
         return skip("there is no dpkg");
     }
     if !rustix::process::geteuid().is_root() {
@@ -315,8 +327,8 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
         metadata.permissions().mode() & 0o777
     };
     assert_eq!(mode("var/lib/maille"), 0o700);
-    let wanted = root.join("etc/systemd/system/multi-user.target.wants");
-    let enabled = |unit: &str| wanted.join(format!("{unit}.service")).is_symlink();
+    let wants_dir = root.join("etc/systemd/system/multi-user.target.wants");
+    let enabled = |unit: &str| wants_dir.join(format!("{unit}.service")).is_symlink();
     assert_eq!(UNITS.map(enabled), [true, true, false, false]);
 
     // Again, as an upgrade does: what a person has written stays.

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use maille_tests::wait;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::{build, outcome, run, skip, there};
+use super::{build, is_installed, output_of, run, skip};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two calls, so that they leave the processors to what is called.
-const PAUSE: Duration = Duration::from_millis(5);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 /// Where the sidecar takes redirected connections by default.
 const OUTBOUND: &str = "127.0.0.1:4740";
 
@@ -26,7 +26,7 @@ const OUTBOUND: &str = "127.0.0.1:4740";
 /// `$1` is the control group, `$2` the machine's `/mnt`, `$3` what boots it.
 ///
 /// What this shell starts first has the pid 1 in the new namespace. Once that has ended nothing more can be started there.
-const HOLD: &str = r#"
+const SUPERVISE: &str = r#"
 trap '' HUP INT TERM
 {
     echo 0 > "$1/cgroup.procs" &&
@@ -112,7 +112,7 @@ echo 'nameserver 192.0.2.53' > /etc/resolv.conf
 
 /// A machine with the files of this one, of which none changes, and a network without a way out. It goes when it is dropped.
 struct Machine {
-    holder: Child,
+    supervisor: Child,
     /// That of its systemd, as it is known here.
     pid: String,
 }
@@ -128,8 +128,8 @@ impl Machine {
         let name = directory.file_name()?.to_str()?;
         let group = root.join(format!("maille-packages-{name}"));
         fs::create_dir(&group).ok()?;
-        let mut holder = Command::new("unshare")
-            .args(["--pid", "sh", "-c", HOLD, "hold"])
+        let mut supervisor = Command::new("unshare")
+            .args(["--pid", "sh", "-c", SUPERVISE, "hold"])
             .arg(&group)
             .arg(directory)
             .arg(BOOT)
@@ -138,10 +138,10 @@ impl Machine {
             .spawn()
             .unwrap();
         let mut pid = String::new();
-        let said = holder.stdout.take().unwrap();
-        BufReader::new(said).read_line(&mut pid).unwrap();
+        let stdout = supervisor.stdout.take().unwrap();
+        BufReader::new(stdout).read_line(&mut pid).unwrap();
         let pid = pid.trim().to_owned();
-        let machine = Machine { holder, pid };
+        let machine = Machine { supervisor, pid };
         (!machine.pid.is_empty()).then_some(machine)
     }
 
@@ -157,39 +157,41 @@ impl Machine {
     }
 
     /// Waits until a script succeeds.
-    async fn until(&self, what: &str, script: &str) {
+    async fn until(&self, condition: &str, script: &str) {
         let succeeds = async || {
-            let output = outcome(&mut self.command(script));
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            wait::ensure(output.status.success(), said)
+            let output = output_of(&mut self.command(script));
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            wait::ensure(output.status.success(), stderr)
         };
-        wait::patiently(what, LIMIT, succeeds).await.unwrap();
+        wait::until_slow(condition, TIMEOUT, succeeds)
+            .await
+            .unwrap();
     }
 
     /// Calls the sidecar again and again until the sender is dropped or a call fails; answers how long the longest took.
-    fn calls(&self) -> (Sender<()>, JoinHandle<io::Result<Duration>>) {
+    fn spawn_connect_loop(&self) -> (Sender<()>, JoinHandle<io::Result<Duration>>) {
         let network = File::open(format!("/proc/{}/ns/net", self.pid)).unwrap();
-        let (calling, done) = channel::<()>();
-        let calls = thread::spawn(move || -> io::Result<Duration> {
+        let (stop, stopped) = channel::<()>();
+        let task = thread::spawn(move || -> io::Result<Duration> {
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
             let mut longest = Duration::ZERO;
-            while done.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
-                let begun = Instant::now();
-                match call() {
+            while stopped.recv_timeout(CONNECT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let start = Instant::now();
+                match connect_once() {
                     Err(error) if error.kind() != ErrorKind::ConnectionReset => return Err(error),
-                    _ => longest = longest.max(begun.elapsed()),
+                    _ => longest = longest.max(start.elapsed()),
                 }
             }
             Ok(longest)
         });
-        (calling, calls)
+        (stop, task)
     }
 }
 
 /// Nobody has redirected it, so that the sidecar resets it as soon as it takes it. That may be before the system says that it is connected.
-fn call() -> io::Result<usize> {
+fn connect_once() -> io::Result<usize> {
     let mut stream = TcpStream::connect(OUTBOUND)?;
-    stream.set_read_timeout(Some(LIMIT))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.read(&mut [0])
 }
 
@@ -201,15 +203,15 @@ impl Drop for Machine {
             eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
         }
         // This closes its standard input first.
-        if let Err(error) = self.holder.wait() {
+        if let Err(error) = self.supervisor.wait() {
             eprintln!("the machine's holder is not to be waited for: {error}");
         }
     }
 }
 
 /// One that has booted, with the packages in `directory`. The error says why there can be none here.
-async fn booted(directory: &Path) -> Result<Machine, &'static str> {
-    if !there("dpkg") || !Path::new("/lib/systemd/systemd").exists() {
+async fn boot_with_packages(directory: &Path) -> Result<Machine, &'static str> {
+    if !is_installed("dpkg") || !Path::new("/lib/systemd/systemd").exists() {
         return Err("there is no dpkg or no systemd");
     }
     if !rustix::process::geteuid().is_root() {
@@ -224,18 +226,18 @@ async fn booted(directory: &Path) -> Result<Machine, &'static str> {
 }
 
 #[tokio::test]
-async fn the_redirection_comes_back_after_a_firewall_has_taken_it_away() {
-    if !there("iptables") {
+async fn the_redirection_is_restored_after_a_firewall_flush() {
+    if !is_installed("iptables") {
         return skip("there is no iptables");
     }
     let directory = tempfile::tempdir().unwrap();
-    let machine = match booted(directory.path()).await {
+    let machine = match boot_with_packages(directory.path()).await {
         Ok(machine) => machine,
         Err(reason) => return skip(reason),
     };
     machine.run(FIREWALL);
-    let is_set = "maille-init --check --mode host --proxy-uid 2740 --dns servers";
-    machine.until("there are name servers", is_set).await;
+    let check_rules = "maille-init --check --mode host --proxy-uid 2740 --dns servers";
+    machine.until("there are name servers", check_rules).await;
     for event in [
         "systemctl reload nftables",
         "systemctl restart nftables",
@@ -243,14 +245,14 @@ async fn the_redirection_comes_back_after_a_firewall_has_taken_it_away() {
         "iptables -t nat -F MAILLE_OUTBOUND; dpkg --install /mnt/maille-proxy_*.deb",
     ] {
         machine.run(event);
-        machine.until(event, is_set).await;
+        machine.until(event, check_rules).await;
     }
 }
 
 #[tokio::test]
-async fn calls_wait_while_systemd_restarts_the_sidecar() {
+async fn connections_wait_while_systemd_restarts_the_sidecar() {
     let directory = tempfile::tempdir().unwrap();
-    let machine = match booted(directory.path()).await {
+    let machine = match boot_with_packages(directory.path()).await {
         Ok(machine) => machine,
         Err(reason) => return skip(reason),
     };
@@ -267,22 +269,22 @@ async fn calls_wait_while_systemd_restarts_the_sidecar() {
         "systemctl kill --signal=KILL maille-proxy",
     ] {
         let before = machine.run(pid).trim().to_owned();
-        let (calling, calls) = machine.calls();
+        let (stop, task) = machine.spawn_connect_loop();
         machine.run(restart);
         // It may be ready a moment before systemd hears that it has started.
-        let back = format!(
+        let is_back = format!(
             "pid=$({pid}); test $pid != 0; test $pid != {before}; maille-proxy await; systemctl is-active maille-proxy"
         );
-        machine.until(restart, &back).await;
-        drop(calling);
-        let called = calls.join().unwrap();
-        longest = called.unwrap_or_else(|error| panic!("{restart}: {error}"));
+        machine.until(restart, &is_back).await;
+        drop(stop);
+        let result = task.join().unwrap();
+        longest = result.unwrap_or_else(|error| panic!("{restart}: {error}"));
     }
     // systemd lets a second pass after a kill, in which there is no sidecar.
     assert!(longest > Duration::from_millis(500), "{longest:?}");
 
     machine.run("systemctl stop maille-proxy");
-    let (_calling, calls) = machine.calls();
-    let refused = calls.join().unwrap().unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+    let (_stop, task) = machine.spawn_connect_loop();
+    let error = task.join().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 }

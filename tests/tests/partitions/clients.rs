@@ -25,7 +25,7 @@ const KEYS: u32 = 3;
 const ROLES: [Role; 3] = [Role::Writer, Role::Reader, Role::Reader];
 /// Longer than most faults, so that requests also span their end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-const WRITES_LIMIT: Duration = Duration::from_secs(60);
+const WRITES_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest pause between two operations of a client. It bounds the size of the history.
 const MAX_PAUSE_MILLIS: u64 = 60;
 
@@ -76,7 +76,7 @@ impl Clients {
 
     /// Waits until so many writes have been acknowledged.
     pub(crate) async fn wait_for_writes(&self, count: u64) -> anyhow::Result<()> {
-        wait::until("writes are acknowledged", WRITES_LIMIT, async || {
+        wait::until("writes are acknowledged", WRITES_TIMEOUT, async || {
             let acknowledged = self.shared.acknowledged.load(Ordering::Relaxed);
             wait::ensure(acknowledged >= count, acknowledged)
         })

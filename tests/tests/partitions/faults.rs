@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use maille_tests::binaries::Binaries;
-use maille_tests::cluster::{self, FOUNDING_LIMIT, TRUST_DOMAIN};
+use maille_tests::cluster::{self, BOOTSTRAP_TIMEOUT, TRUST_DOMAIN};
 use maille_tests::process::Process;
 use maille_tests::{tier, wait};
 use rand::RngExt;
@@ -104,14 +104,14 @@ impl Testbed {
     fn start_controller(&self, index: usize) -> anyhow::Result<Process> {
         let (name, directory) = (format!("c{index}"), self.directory.path());
         let peer = |host| format!("{}:{PEER_PORT}", address(host));
-        let at = |port| format!("{}:{port}", address(index));
+        let endpoint = |port| format!("{}:{port}", address(index));
         let config = json!({
             "name": name,
             "dataDir": directory.join(&name),
             "adminSocket": self.sockets()[index],
             "secrets": directory.join("secrets"),
             "trustDomain": TRUST_DOMAIN,
-            "listen": {"xds": at(4700), "peers": peer(index), "admin": at(4702)},
+            "listen": {"xds": endpoint(4700), "peers": peer(index), "admin": endpoint(4702)},
             "peers": (0..SIZE).map(peer).collect::<Vec<_>>(),
             "bootstrapExpect": SIZE,
             // Small, so that a controller that returns often needs a snapshot.
@@ -142,15 +142,21 @@ impl Testbed {
             let mut client = connect(&socket).await?;
             Ok(client.status(StatusRequest {}).await?.into_inner())
         };
-        wait::until("the cluster converges", FOUNDING_LIMIT, async || {
-            self.controllers.iter_mut().try_for_each(Process::alive)?;
-            let all = try_join_all(self.sockets().into_iter().map(status)).await?;
-            let agrees = |one: &StatusResponse| {
-                (&one.leader, &one.mesh_hash) == (&all[0].leader, &all[0].mesh_hash) && !one.sealed
+        wait::until("the cluster converges", BOOTSTRAP_TIMEOUT, async || {
+            self.controllers
+                .iter_mut()
+                .try_for_each(Process::ensure_alive)?;
+            let statuses = try_join_all(self.sockets().into_iter().map(status)).await?;
+            let agrees = |other: &StatusResponse| {
+                (&other.leader, &other.mesh_hash) == (&statuses[0].leader, &statuses[0].mesh_hash)
+                    && !other.sealed
             };
-            ensure!(all.iter().all(agrees), "{all:?}");
-            let leads = |controller: &Process| controller.name() == all[0].leader;
-            self.controllers.iter().position(leads).context("no leader")
+            ensure!(statuses.iter().all(agrees), "{statuses:?}");
+            let is_leader = |controller: &Process| controller.name() == statuses[0].leader;
+            self.controllers
+                .iter()
+                .position(is_leader)
+                .context("no leader")
         })
         .await
     }

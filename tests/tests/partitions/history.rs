@@ -10,7 +10,7 @@ use maille_tests::process;
 use serde::Serialize;
 
 /// Longer than the checker's own timeouts.
-const CHECK_LIMIT: Duration = Duration::from_secs(600);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A read or a write, with the nanoseconds at which it was called and returned.
 #[derive(Debug, Clone, Serialize)]
@@ -41,7 +41,7 @@ impl History {
     pub(crate) fn new(mut operations: Vec<Operation>) -> History {
         let reads = operations.iter().filter(|operation| !operation.is_write);
         let read: BTreeSet<u64> = reads.map(|operation| operation.value).collect();
-        operations.retain(|one| one.returned != Operation::NEVER || read.contains(&one.value));
+        operations.retain(|op| op.returned != Operation::NEVER || read.contains(&op.value));
         History(operations)
     }
 
@@ -55,15 +55,15 @@ impl History {
     pub(crate) async fn check(&self, name: &str) -> anyhow::Result<Verdict> {
         let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.json"));
         std::fs::write(&file, serde_json::to_vec(&self.0)?)?;
-        let done = process::run(&peer("porcupine", "porcupine"), &[&file], CHECK_LIMIT).await?;
-        match done.code {
+        let output = process::run(&peer("porcupine", "porcupine"), &[&file], CHECK_TIMEOUT).await?;
+        match output.code {
             Some(0) => Ok(Verdict::Linearizable),
             Some(1) => Ok(Verdict::Violation(format!(
                 "{}: {}",
                 file.display(),
-                done.out
+                output.stdout
             ))),
-            _ => bail!("the checker failed: {}", done.err),
+            _ => bail!("the checker failed: {}", output.stderr),
         }
     }
 }

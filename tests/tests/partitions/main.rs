@@ -46,8 +46,11 @@ async fn consistent_reads_and_writes_are_linearizable_under_faults() -> anyhow::
 
     let (reads, writes) = history.completed();
     eprintln!("{faults} faults, {reads} reads, {writes} writes");
-    let least = MIN_RATE * duration.as_secs();
-    ensure!(reads >= least && writes >= least, "too few operations");
+    let min_operations = MIN_RATE * duration.as_secs();
+    ensure!(
+        reads >= min_operations && writes >= min_operations,
+        "too few operations"
+    );
     match history.check("partitions").await? {
         Verdict::Linearizable => Ok(()),
         Verdict::Violation(details) => anyhow::bail!(details),

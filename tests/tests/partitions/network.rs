@@ -12,7 +12,7 @@ use maille_tests::wait;
 /// The Raft port of every controller.
 pub(crate) const PEER_PORT: u16 = 4701;
 /// For a call of `ip` or `iptables`.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Longer than any run. It bounds the life of a namespace whose test was killed.
 const LIFETIME_SECONDS: &str = "3600";
 
@@ -33,9 +33,9 @@ impl Namespace {
         let holder = Process::start("namespace", directory, Path::new("unshare"), &arguments)?;
         let pid = holder.pid().context("it has just started")?;
         // Until then, commands that enter the holder's namespace would change the machine's.
-        wait::until("the namespace exists", LIMIT, async || {
-            let own = std::fs::read_link("/proc/self/ns/net")?;
-            ensure!(std::fs::read_link(format!("/proc/{pid}/ns/net"))? != own);
+        wait::until("the namespace exists", TIMEOUT, async || {
+            let current = std::fs::read_link("/proc/self/ns/net")?;
+            ensure!(std::fs::read_link(format!("/proc/{pid}/ns/net"))? != current);
             Ok(())
         })
         .await?;
@@ -52,8 +52,8 @@ impl Namespace {
 
     async fn run(&self, script: &str) -> anyhow::Result<()> {
         let arguments = [&self.nsenter_option(), "sh", "-ec", script];
-        let done = process::run(Path::new("nsenter"), &arguments, LIMIT).await?;
-        ensure!(done.code == Some(0), "{script}: {}", done.err);
+        let output = process::run(Path::new("nsenter"), &arguments, TIMEOUT).await?;
+        ensure!(output.code == Some(0), "{script}: {}", output.stderr);
         Ok(())
     }
 }
@@ -72,10 +72,10 @@ impl Network {
         for index in 0..size {
             let host = Namespace::new(directory).await?;
             let (pid, address) = (host.pid, address(index));
-            let cable = format!(
+            let add_veth = format!(
                 "ip link add name host{index} up master hub type veth peer name eth0 netns {pid}"
             );
-            switch.run(&cable).await?;
+            switch.run(&add_veth).await?;
             let setup = format!(
                 "ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up"
             );

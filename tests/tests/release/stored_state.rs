@@ -18,7 +18,7 @@ use crate::fixture;
 
 const CONTROLLERS: [&str; 3] = ["c1", "c2", "c3"];
 /// For a start, an election, or a command.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An unpacked copy of the recorded cluster. Its configuration files have relative paths.
 struct Recording(TempDir);
@@ -35,15 +35,15 @@ impl Recording {
     /// The arguments with which `env` runs a program in the recording's directory.
     fn in_directory(&self, program: &Path, arguments: &[&str]) -> Vec<String> {
         let (directory, program) = (self.0.path().to_string_lossy(), program.to_string_lossy());
-        let all = [&["-C", &directory, &program], arguments].concat();
-        all.into_iter().map(str::to_owned).collect()
+        let words = [&["-C", &directory, &program], arguments].concat();
+        words.into_iter().map(str::to_owned).collect()
     }
 
     async fn run(&self, program: &Path, arguments: &[&str]) -> anyhow::Result<String> {
         let arguments = self.in_directory(program, arguments);
-        let done = process::run(Path::new("env"), &arguments, LIMIT).await?;
-        ensure!(done.code == Some(0), "{arguments:?}: {done:?}");
-        Ok(done.out)
+        let output = process::run(Path::new("env"), &arguments, TIMEOUT).await?;
+        ensure!(output.code == Some(0), "{arguments:?}: {output:?}");
+        Ok(output.stdout)
     }
 
     /// Runs a command line of `maille-controller`.
@@ -82,7 +82,7 @@ impl Recording {
 
     /// Checks that a controller has everything that was recorded, can issue, and accepts writes.
     async fn verify(&self, controller: &str) -> anyhow::Result<()> {
-        wait::patiently("the root key is unsealed", LIMIT, async || {
+        wait::until_slow("the root key is unsealed", TIMEOUT, async || {
             let status = self.json(controller, "status").await?;
             ensure!(status[0]["sealed"] == false, "{status}");
             Ok(())
@@ -135,7 +135,7 @@ fn covers(found: &Value, expected: &Value) -> bool {
 
 /// One test, because its three parts share the addresses that the Raft membership records.
 #[tokio::test]
-async fn the_released_data_directories_and_backup_open_whole() -> anyhow::Result<()> {
+async fn the_released_data_directories_and_backup_open_without_loss() -> anyhow::Result<()> {
     each_controller_alone_has_the_recorded_mesh().await?;
     the_cluster_resumes().await?;
     the_backup_is_restored().await
@@ -150,7 +150,7 @@ async fn each_controller_alone_has_the_recorded_mesh() -> anyhow::Result<()> {
     let hashes = |status: &Value| json!([status["meshHash"], status["resourceHashes"]]);
     for name in CONTROLLERS {
         let process = recording.start(name)?;
-        wait::patiently("the log is replayed", LIMIT, async || {
+        wait::until_slow("the log is replayed", TIMEOUT, async || {
             let status = &recording.json(name, "status").await?[0];
             ensure!(hashes(status) == hashes(recorded), "{status}");
             Ok(())

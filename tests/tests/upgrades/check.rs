@@ -9,7 +9,7 @@ use crate::{released_cluster, replace};
 #[tokio::test(flavor = "multi_thread")]
 async fn released_controllers_are_checked_and_named_as_older() -> anyhow::Result<()> {
     let mut cluster = released_cluster().await?;
-    let check = Checker::of(&cluster);
+    let check = Checker::for_hosts(&cluster);
     check.passes("one-version").await?;
     let report = check.warns("same-version-here", &["matching CLI"]).await?;
     ensure!(report.passed, "{report:#?}");

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::{Binaries, Grpc};
+use maille_tests::binaries::{Binaries, GrpcLibrary};
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
-use maille_tests::grpc_apps::{Watcher, target};
+use maille_tests::grpc_apps::{XdsWatcher, target};
 use maille_tests::mesh::{NAMESPACE, route, service};
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::node::LEVEL;
@@ -19,12 +19,12 @@ use xds_api::type_url::TypeUrl;
 use crate::{RELEASED_LEVEL, released_cluster, replace, replace_all, wait_for_level};
 
 /// For a push and its acknowledgement.
-const PUSH_LIMIT: Duration = Duration::from_secs(30);
+const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a controller to find that it cannot read its log.
-const EXIT_LIMIT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER: &str = "out/app.shop:80";
 /// Precedes the version number in the route.
-const MARK: &str = "version-";
+const VERSION_PREFIX: &str = "version-";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     let app = service("app", "app", "http").to_string();
     cluster.apply(&[app, versioned(1)].join("\n---\n")).await?;
     let controllers = (0..3).cycle().take(47);
-    let fleet = Fleet::reading(
+    let fleet = Fleet::start_with_level(
         RELEASED_LEVEL,
         &cluster,
         NAMESPACE,
@@ -43,25 +43,30 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     .await?;
     let mut sidecars = Vec::new();
     for (name, kind) in [
-        ("native-1", Kind::Native),
-        ("native-2", Kind::Native),
-        ("envoy-1", Kind::Envoy),
-        ("envoy-2", Kind::Envoy),
+        ("native-1", SidecarKind::Native),
+        ("native-2", SidecarKind::Native),
+        ("envoy-1", SidecarKind::Envoy),
+        ("envoy-2", SidecarKind::Envoy),
     ] {
-        let plan = Plan::caller(NAMESPACE, name).of(kind);
+        let plan = SidecarSpec::client(NAMESPACE, name).with_kind(kind);
         sidecars.push(Sidecar::start(&cluster, plan).await?);
     }
     // gRPC clients get the state of the world on every new stream, so they can only show that
     // they keep working.
-    let mut programs = Vec::new();
-    for (name, library) in [("grpc-c-core", Grpc::C), ("grpc-go", Grpc::Go)] {
-        programs.push(Watcher::start(&cluster, name, library, (&target("app"), MARK)).await?);
+    let mut apps = Vec::new();
+    for (name, library) in [
+        ("grpc-c-core", GrpcLibrary::C),
+        ("grpc-go", GrpcLibrary::Go),
+    ] {
+        apps.push(
+            XdsWatcher::start(&cluster, name, library, (&target("app"), VERSION_PREFIX)).await?,
+        );
     }
     let index = cluster.status(0).await?.state.context("a state")?.index;
     for sidecar in &sidecars {
-        sidecar.clean(&cluster, index).await?;
+        sidecar.wait_for_ack(&cluster, index).await?;
     }
-    (0..fleet.count()).for_each(|client| drop(fleet.taken(client)));
+    (0..fleet.count()).for_each(|client| drop(fleet.take_updates(client)));
 
     // The leader crashes and returns upgraded. It is rolled back, then upgraded with the others.
     let leader = cluster.ready().await?;
@@ -70,23 +75,26 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     cluster.ready().await?;
     replace(&mut cluster, leader, &Binaries::released()).await?;
     replace_all(&mut cluster, Binaries::get()).await?;
-    let clients = fleet.count() + sidecars.len() + programs.len();
+    let clients = fleet.count() + sidecars.len() + apps.len();
     let proxies = wait_for_clients(&cluster, clients).await?;
     for sidecar in &sidecars {
-        for stream in proxies.iter().filter(|one| one["node"] == sidecar.node()) {
+        for stream in proxies
+            .iter()
+            .filter(|proxy| proxy["node"] == sidecar.node())
+        {
             ensure!(stream["resourceBytes"] == 0, "the upgrade sent {stream}");
         }
     }
 
-    for program in &mut programs {
-        let versions = program.marks()?;
+    for app in &mut apps {
+        let versions = app.take_marks()?;
         ensure!(versions.iter().all(|version| *version == 1), "{versions:?}");
     }
 
     // Clients of the released level get nothing when the level rises, and later changes once.
     wait_for_level(&mut cluster, LEVEL).await?;
     for client in 0..fleet.count() {
-        let received = fleet.taken(client);
+        let received = fleet.take_updates(client);
         ensure!(received.is_empty(), "the upgrade sent {received:?}");
     }
     cluster.apply(&versioned(2)).await?;
@@ -99,12 +107,12 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
             ensure!(level == outdated, "{stream}");
         }
     }
-    for program in &mut programs {
+    for app in &mut apps {
         wait::until(
             "the gRPC client has the new route",
-            PUSH_LIMIT,
+            PUSH_TIMEOUT,
             async || {
-                let versions = program.marks()?;
+                let versions = app.take_marks()?;
                 ensure!(versions == [2], "{versions:?}");
                 Ok(())
             },
@@ -116,20 +124,20 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
 
 /// A route that carries a version number.
 fn versioned(version: u32) -> String {
-    let header = json!({"name": "x-version", "value": format!("{MARK}{version}")});
+    let header = json!({"name": "x-version", "value": format!("{VERSION_PREFIX}{version}")});
     let backends = json!([{"name": "app", "port": 80}]);
-    let marked = json!({"matches": [{"headers": [header]}], "backendRefs": backends});
-    route("app", &json!([marked, {"backendRefs": backends}]))
+    let rule = json!({"matches": [{"headers": [header]}], "backendRefs": backends});
+    route("app", &json!([rule, {"backendRefs": backends}]))
 }
 
 /// Waits until so many clients are connected and up to date, and returns their streams.
 async fn wait_for_clients(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Value>> {
-    wait::patiently("all clients have reconnected", PUSH_LIMIT, async || {
+    wait::until_slow("all clients have reconnected", PUSH_TIMEOUT, async || {
         let output = cluster.cli(&["proxies", "--output", "json"]).await?;
-        let proxies: Vec<Value> = serde_json::from_str(&output.out)?;
-        let is_current = |one: &&Value| one["controller"] != "" && one["behindSeconds"] == 0;
+        let proxies: Vec<Value> = serde_json::from_str(&output.stdout)?;
+        let is_current = |proxy: &&Value| proxy["controller"] != "" && proxy["behindSeconds"] == 0;
         let current = proxies.iter().filter(is_current);
-        let nodes: BTreeSet<String> = current.map(|one| one["node"].to_string()).collect();
+        let nodes: BTreeSet<String> = current.map(|proxy| proxy["node"].to_string()).collect();
         ensure!(nodes.len() >= count, "{} of {count}", nodes.len());
         Ok(proxies)
     })
@@ -138,12 +146,12 @@ async fn wait_for_clients(cluster: &Cluster, count: usize) -> anyhow::Result<Vec
 
 async fn each_receives_only_the_new_route(fleet: &Fleet) -> anyhow::Result<()> {
     for client in 0..fleet.count() {
-        let received = wait::until("the client has the new route", PUSH_LIMIT, async || {
-            let received = fleet.taken(client);
+        let received = wait::until("the client has the new route", PUSH_TIMEOUT, async || {
+            let received = fleet.take_updates(client);
             wait::ensure(!received.is_empty(), fleet.node(client)).map(|()| received)
         })
         .await?;
-        let is_route = received[0].kind == TypeUrl::Route && received[0].holds("version-2");
+        let is_route = received[0].kind == TypeUrl::Route && received[0].contains("version-2");
         ensure!(received.len() == 1 && is_route, "{received:?}");
     }
     Ok(())
@@ -155,9 +163,9 @@ async fn rollback_depends_on_the_level(cluster: &mut Cluster) -> anyhow::Result<
         return replace(cluster, 1, &Binaries::released()).await;
     }
     cluster.stop(1).await?;
-    cluster.start_as(1, &Binaries::released().controller())?;
+    cluster.start_binary(1, &Binaries::released().controller())?;
     let process = cluster.controllers[1].process.as_mut().context("started")?;
-    let status = process.ended(EXIT_LIMIT).await?;
+    let status = process.wait_exit(EXIT_TIMEOUT).await?;
     let log = process.log();
     let reason = format!("feature level {LEVEL} is unknown to this version");
     ensure!(

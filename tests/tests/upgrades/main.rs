@@ -16,13 +16,13 @@ use maille_tests::wait;
 /// The feature level of the last release.
 const RELEASED_LEVEL: u32 = 1;
 /// All members must support a level for a minute before it rises.
-const RAISE_LIMIT: Duration = Duration::from_secs(120);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts three controllers of the last release.
 async fn released_cluster() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::prepare(3, |_| ()).await?;
     for index in 0..3 {
-        cluster.start_as(index, &Binaries::released().controller())?;
+        cluster.start_binary(index, &Binaries::released().controller())?;
     }
     cluster.ready().await?;
     Ok(cluster)
@@ -31,7 +31,7 @@ async fn released_cluster() -> anyhow::Result<Cluster> {
 /// Restarts one controller with other binaries, and waits until it has caught up.
 async fn replace(cluster: &mut Cluster, index: usize, to: &Binaries) -> anyhow::Result<()> {
     cluster.stop(index).await?;
-    cluster.start_as(index, &to.controller())?;
+    cluster.start_binary(index, &to.controller())?;
     cluster.ready().await.map(drop)
 }
 
@@ -44,7 +44,7 @@ async fn replace_all(cluster: &mut Cluster, to: &Binaries) -> anyhow::Result<()>
 }
 
 async fn wait_for_level(cluster: &mut Cluster, level: u32) -> anyhow::Result<()> {
-    wait::until("the feature level is reached", RAISE_LIMIT, async || {
+    wait::until("the feature level is reached", RAISE_TIMEOUT, async || {
         let statuses = cluster.statuses().await?;
         let levels: Vec<u32> = statuses.iter().map(|status| status.feature_level).collect();
         ensure!(levels == [level; 3], "{levels:?}");

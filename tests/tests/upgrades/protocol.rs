@@ -7,13 +7,13 @@ use anyhow::ensure;
 use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{opaque, ports};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Responds with the head of the request, in a chunk that trailers follow.
 async fn reflect(mut stream: TcpStream) {
@@ -40,11 +40,15 @@ async fn send(listener: SocketAddr, method: &str, fields: &str) -> anyhow::Resul
     let head = format!("{method} / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{fields}\r\n");
     stream.write_all(head.as_bytes()).await?;
     let mut response = String::new();
-    tokio::time::timeout(LIMIT, stream.read_to_string(&mut response)).await??;
+    tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut response)).await??;
     Ok(response.to_lowercase())
 }
 
-async fn start(cluster: &Cluster, plan: Plan, binaries: &Binaries) -> anyhow::Result<Sidecar> {
+async fn start(
+    cluster: &Cluster,
+    plan: SidecarSpec,
+    binaries: &Binaries,
+) -> anyhow::Result<Sidecar> {
     let mut sidecar = Sidecar::prepare(cluster, plan, |_| ()).await?;
     sidecar.restart_as(&binaries.proxy()).await?;
     sidecar.ready().await?;
@@ -54,7 +58,7 @@ async fn start(cluster: &Cluster, plan: Plan, binaries: &Binaries) -> anyhow::Re
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_sidecar_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
     let (old, new) = (&Binaries::released(), Binaries::get());
-    let cluster = Cluster::found(1).await?;
+    let cluster = Cluster::bootstrap(1).await?;
     for (name, client, server) in [("to-old", new, old), ("to-new", old, new)] {
         let (listener, caller) = (ports::free(), format!("caller-{name}"));
         let upstream = json!({"listen": listener, "service": {"name": name, "port": 80}});
@@ -63,10 +67,10 @@ async fn a_released_sidecar_is_sent_nothing_that_it_does_not_understand() -> any
             .apply(&service(name, name, "http").to_string())
             .await?;
         cluster.apply(&object("Workload", &caller, &spec)).await?;
-        let plan = Plan::server(NAMESPACE, name, "http", opaque::serve(reflect).await?);
+        let plan = SidecarSpec::server(NAMESPACE, name, "http", opaque::serve(reflect).await?);
         let _server = start(&cluster, plan.label("app", name), server).await?;
-        let _client = start(&cluster, Plan::caller(NAMESPACE, &caller), client).await?;
-        mesh::answers(listener).await?;
+        let _client = start(&cluster, SidecarSpec::client(NAMESPACE, &caller), client).await?;
+        mesh::await_ok(listener).await?;
 
         let response = send(listener, "GET", "TE: trailers\r\nSOAPAction: a\r\n").await?;
         ensure!(

@@ -8,7 +8,7 @@ use maille_tests::application::Application;
 use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
-use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{ports, wait};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -21,7 +21,7 @@ use crate::{RELEASED_LEVEL, released_cluster, replace, wait_for_level};
 const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 /// Requests that each step of the upgrade must see.
 const REQUESTS_PER_STEP: u64 = 200;
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The sidecars of `old` stay released, those of `new` are current, and those of `rolling` are
 /// replaced. A released and a current caller each call all three.
 const SERVICES: [&str; 3] = ["old", "new", "rolling"];
@@ -35,7 +35,7 @@ struct RunningMesh {
     cluster: Cluster,
     /// `old`, `new`, and two of `rolling`.
     servers: Vec<Server>,
-    callers: Vec<Sidecar>,
+    clients: Vec<Sidecar>,
     listeners: Vec<SocketAddr>,
     /// The number of Services that were written between the steps.
     written: usize,
@@ -63,16 +63,19 @@ async fn an_upgrade_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Re
     let outcomes = load.await?;
     let failures: Vec<_> = outcomes
         .iter()
-        .filter_map(|one| one.as_ref().err())
+        .filter_map(|item| item.as_ref().err())
         .collect();
     eprintln!("{} requests, {} failed", outcomes.len(), failures.len());
     ensure!(failures.is_empty(), "{failures:#?}");
     let handled = mesh.handled() - handled;
     ensure!(handled == outcomes.len() as u64, "{handled} were handled");
 
-    mesh.cluster.agreed().await?;
+    mesh.cluster.converged().await?;
     let after = mesh.objects().await?;
-    ensure!(objects.iter().all(|one| after.contains(one)), "{after:#?}");
+    ensure!(
+        objects.iter().all(|item| after.contains(item)),
+        "{after:#?}"
+    );
     ensure!(after.len() == objects.len() + mesh.written, "{after:#?}");
     Ok(())
 }
@@ -82,7 +85,7 @@ impl RunningMesh {
         let mut mesh = RunningMesh {
             cluster: released_cluster().await?,
             servers: Vec::new(),
-            callers: Vec::new(),
+            clients: Vec::new(),
             listeners: Vec::new(),
             written: 0,
         };
@@ -98,7 +101,7 @@ impl RunningMesh {
         ] {
             let name = format!("{app}-{}", mesh.servers.len());
             let application = Application::start(&name).await?;
-            let plan = Plan::server(NAMESPACE, &name, "http", application.address());
+            let plan = SidecarSpec::server(NAMESPACE, &name, "http", application.address());
             let sidecar = mesh.start_sidecar(plan.label("app", app), binaries).await?;
             mesh.servers.push(Server {
                 application,
@@ -114,16 +117,20 @@ impl RunningMesh {
             }
             let spec = json!({"serviceAccount": name, "upstreams": upstreams});
             mesh.cluster.apply(&object("Workload", name, &spec)).await?;
-            let plan = Plan::caller(NAMESPACE, name);
-            mesh.callers.push(mesh.start_sidecar(plan, binaries).await?);
+            let plan = SidecarSpec::client(NAMESPACE, name);
+            mesh.clients.push(mesh.start_sidecar(plan, binaries).await?);
         }
         for listener in &mesh.listeners {
-            mesh::answers(*listener).await?;
+            mesh::await_ok(*listener).await?;
         }
         Ok(mesh)
     }
 
-    async fn start_sidecar(&self, plan: Plan, binaries: &Binaries) -> anyhow::Result<Sidecar> {
+    async fn start_sidecar(
+        &self,
+        plan: SidecarSpec,
+        binaries: &Binaries,
+    ) -> anyhow::Result<Sidecar> {
         let default_delay = |config: &mut Value| config["drainDelay"] = json!("1s");
         let mut sidecar = Sidecar::prepare(&self.cluster, plan, default_delay).await?;
         sidecar.restart_as(&binaries.proxy()).await?;
@@ -144,11 +151,11 @@ impl RunningMesh {
     async fn replace_sidecars(&mut self, to: &Binaries) -> anyhow::Result<()> {
         for server in &mut self.servers[2..] {
             let process = server.sidecar.process.take().context("it runs")?;
-            ensure!(process.stop(LIMIT).await?.success());
+            ensure!(process.stop(TIMEOUT).await?.success());
             let before = server.application.requests();
             server.sidecar.restart_as(&to.proxy()).await?;
             server.sidecar.ready().await?;
-            wait::until("the restarted sidecar gets traffic", LIMIT, async || {
+            wait::until("the restarted sidecar gets traffic", TIMEOUT, async || {
                 wait::ensure(server.application.requests() > before, "no request")
             })
             .await?;
@@ -163,7 +170,7 @@ impl RunningMesh {
         self.cluster.apply(&service).await?;
         self.written += 1;
         let target = self.handled() + REQUESTS_PER_STEP;
-        wait::until("requests are handled", LIMIT, async || {
+        wait::until("requests are handled", TIMEOUT, async || {
             wait::ensure(self.handled() >= target, self.handled())
         })
         .await
@@ -177,7 +184,7 @@ impl RunningMesh {
 
     async fn objects(&self) -> anyhow::Result<Vec<Value>> {
         let output = self.cluster.cli(&["get", "all", "-A", "-ojson"]).await?;
-        let list: Value = serde_json::from_str(&output.out)?;
+        let list: Value = serde_json::from_str(&output.stdout)?;
         let items = list["items"].as_array().context("a list has items")?;
         let stored = |item: &Value| json!([item["kind"], item["metadata"], item["spec"]]);
         Ok(items.iter().map(stored).collect())
@@ -196,7 +203,7 @@ async fn send_requests(
         tokio::select! {
             _ = &mut stopped => break,
             _ = interval.tick() => requests.spawn(async move {
-                let response = mesh::ask(listener, "POST /").await?;
+                let response = mesh::send_line(listener, "POST /").await?;
                 ensure!(response.status == 200, "{listener}: {response:?}");
                 Ok(())
             }),

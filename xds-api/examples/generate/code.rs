@@ -19,14 +19,15 @@ const DESCRIPTORS: &str = "descriptors.bin";
 /// Google's own types come from `protos` too, so that `Any.value` is `Bytes` like everything else.
 pub(crate) fn generate(protos: &Path, target: &Path) -> Result<(), Box<dyn Error>> {
     let mut files = Vec::new();
-    collect(protos, &mut files)?;
+    collect_protos(protos, &mut files)?;
     files.sort();
     let descriptors = protox::compile(&files, [protos])?;
-    let mut bare = descriptors.clone();
-    bare.file
+    let mut stripped = descriptors.clone();
+    stripped
+        .file
         .iter_mut()
         .for_each(|file| file.source_code_info = None);
-    std::fs::write(target.join(DESCRIPTORS), bare.encode_to_vec())?;
+    std::fs::write(target.join(DESCRIPTORS), stripped.encode_to_vec())?;
     let mut config = tonic_prost_build::Config::new();
     config
         .enable_type_names()
@@ -42,11 +43,11 @@ pub(crate) fn generate(protos: &Path, target: &Path) -> Result<(), Box<dyn Error
 }
 
 /// Every `.proto` file below `folder`.
-fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+fn collect_protos(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            collect(&path, files)?;
+            collect_protos(&path, files)?;
         } else if path.extension() == Some(OsStr::new("proto")) {
             files.push(path);
         }

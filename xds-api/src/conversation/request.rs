@@ -16,10 +16,10 @@ pub(super) const MAX_NAMES: usize = 100_000;
 /// The most names of a type that wait for an answer to go out. More than a client can have subscribed to and left again
 /// once, so only one that does so over and over while it answers nothing gets there. What a new stream says that it holds
 /// waits too, to be compared.
-pub(super) const MAX_WAITING: usize = 2 * MAX_NAMES;
+pub(super) const MAX_PENDING: usize = 2 * MAX_NAMES;
 
 /// The longest name that is remembered; ours have two DNS names and a port.
-const MAX_NAME: usize = 1024;
+const MAX_NAME_BYTES: usize = 1024;
 
 /// What a client said about a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,16 +69,18 @@ pub enum Refusal {
     TooManyNames,
     /// More resources that the client says it holds than a server can keep.
     #[error(
-        "the request has more than {MAX_WAITING} initial_resource_versions: omit them to receive all resources again"
+        "the request has more than {MAX_PENDING} initial_resource_versions: omit them to receive all resources again"
     )]
     TooManyHeld,
     /// Names come and go faster than the client lets them be answered.
     #[error(
-        "more than {MAX_WAITING} resource names are waiting for a response: acknowledge the earlier responses first"
+        "more than {MAX_PENDING} resource names are waiting for a response: acknowledge the earlier responses first"
     )]
     TooManyWaiting,
     /// A name that is nobody's.
-    #[error("a resource name may have at most {MAX_NAME} bytes, but one in the request has {0}")]
+    #[error(
+        "a resource name may have at most {MAX_NAME_BYTES} bytes, but one in the request has {0}"
+    )]
     LongName(usize),
 }
 
@@ -88,18 +90,22 @@ pub(crate) fn is_plain(locator: &ResourceLocator) -> bool {
 }
 
 /// Names and locators of a request, each once.
-pub(super) fn names(
+pub(super) fn collect_names(
     names: Vec<String>,
     locators: Vec<ResourceLocator>,
 ) -> Result<BTreeSet<Arc<str>>, Refusal> {
-    let plain = locators.into_iter().filter(is_plain).map(|one| one.name);
-    let all = names.into_iter().chain(plain);
-    all.map(|name| {
-        if name.len() > MAX_NAME {
-            Err(Refusal::LongName(name.len()))
-        } else {
-            Ok(name.into())
-        }
-    })
-    .collect()
+    let plain = locators
+        .into_iter()
+        .filter(is_plain)
+        .map(|locator| locator.name);
+    let merged = names.into_iter().chain(plain);
+    merged
+        .map(|name| {
+            if name.len() > MAX_NAME_BYTES {
+                Err(Refusal::LongName(name.len()))
+            } else {
+                Ok(name.into())
+            }
+        })
+        .collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::subscription::{Due, Interest};
+use super::subscription::{DirtyReason, Subscription};
 use super::variant::Form;
 use super::view::View;
 use crate::resource::Resource;
@@ -11,11 +11,11 @@ use crate::type_url::TypeUrl;
 
 /// Resources are added to a response until it has this many bytes; the rest follows under the next nonce. A bigger
 /// response would keep the other types waiting on a slow connection. One that must be whole cannot be split.
-const RESPONSE_BYTES: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// What a walk has found.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
+pub(super) struct ResponseBody {
     /// What is new to the client.
     pub(super) resources: Vec<Arc<Resource>>,
     /// What it has no more, or asked for in vain.
@@ -25,15 +25,15 @@ pub(super) struct Answer {
     bytes: usize,
 }
 
-impl Answer {
+impl ResponseBody {
     pub(super) fn is_empty(&self) -> bool {
         self.resources.is_empty() && self.removed.is_empty()
     }
 }
 
 /// One type of one stream, and the mesh to answer it from.
-pub(super) struct Walk<'a, V> {
-    pub(super) interest: &'a mut Interest,
+pub(super) struct ResponseBuilder<'a, V> {
+    pub(super) subscription: &'a mut Subscription,
     pub(super) kind: TypeUrl,
     pub(super) form: Form,
     pub(super) view: &'a V,
@@ -41,76 +41,93 @@ pub(super) struct Walk<'a, V> {
     pub(super) may_remove: bool,
 }
 
-impl<V: View> Walk<'_, V> {
+impl<V: View> ResponseBuilder<'_, V> {
     /// Takes what is due until the response is full.
-    pub(super) fn take(&mut self) -> Answer {
-        self.expand();
-        let whole = self.form.is_whole(self.kind);
-        let (mut answer, mut later) = (Answer::default(), BTreeMap::new());
-        while whole || answer.bytes < RESPONSE_BYTES {
-            let Some((name, due)) = self.interest.due.pop_first() else {
+    pub(super) fn build(&mut self) -> ResponseBody {
+        self.expand_wildcard();
+        let full_state = self.form.requires_full_state(self.kind);
+        let (mut body, mut deferred) = (ResponseBody::default(), BTreeMap::new());
+        while full_state || body.bytes < MAX_RESPONSE_BYTES {
+            let Some((name, reason)) = self.subscription.dirty.pop_first() else {
                 break;
             };
-            if let Some(name) = self.settle(name, due, &mut answer) {
-                later.insert(name, due);
+            if let Some(name) = self.process(name, reason, &mut body) {
+                deferred.insert(name, reason);
             }
         }
-        self.interest.due.append(&mut later);
-        answer
+        self.subscription.dirty.append(&mut deferred);
+        body
     }
 
     /// Turns "all that `*` stands for" into names.
-    fn expand(&mut self) {
-        if let Some(due) = self.interest.due_wildcard.take() {
+    fn expand_wildcard(&mut self) {
+        if let Some(reason) = self.subscription.dirty_wildcard.take() {
             for name in self.view.wildcard(self.kind) {
-                self.interest.mark(name, due);
+                self.subscription.mark_dirty(name, reason);
             }
         }
     }
 
     /// Decides about one name; gives it back where it must wait.
-    fn settle(&mut self, name: Arc<str>, due: Due, answer: &mut Answer) -> Option<Arc<str>> {
-        let named = self.interest.named.contains(&name);
-        let wanted = named || self.view.covers(self.kind, &name, self.interest.wildcard);
+    fn process(
+        &mut self,
+        name: Arc<str>,
+        reason: DirtyReason,
+        body: &mut ResponseBody,
+    ) -> Option<Arc<str>> {
+        let named = self.subscription.named.contains(&name);
+        let wanted = named
+            || self
+                .view
+                .covers(self.kind, &name, self.subscription.wildcard);
         if wanted && let Some(resource) = self.view.get(self.kind, &name) {
-            self.add(name, resource, due, answer);
+            self.add(name, resource, reason, body);
             return None;
         }
-        let held = self.interest.held.contains_key(&name);
+        let held = self.subscription.held.contains_key(&name);
         if held && !self.may_remove {
             return Some(name);
         }
         if named && let Some(placeholder) = self.view.placeholder(self.kind, &name) {
-            self.add(name, placeholder, due, answer);
-        } else if held || (named && due > Due::Check) {
-            self.remove(name, named, answer);
+            self.add(name, placeholder, reason, body);
+        } else if held || (named && reason > DirtyReason::Changed) {
+            self.remove(name, named, body);
         }
         None
     }
 
-    fn add(&mut self, name: Arc<str>, resource: Arc<Resource>, due: Due, answer: &mut Answer) {
-        let current = self.interest.held.get(&name) == Some(&Some(resource.version()));
-        if due == Due::Send || !current {
-            answer.bytes += resource.segment().len();
-            self.interest
-                .hold(name, &resource, self.form.is_whole(self.kind));
-            answer.resources.push(resource);
+    fn add(
+        &mut self,
+        name: Arc<str>,
+        resource: Arc<Resource>,
+        reason: DirtyReason,
+        body: &mut ResponseBody,
+    ) {
+        let is_current = self.subscription.held.get(&name) == Some(&Some(resource.version()));
+        if reason == DirtyReason::Forced || !is_current {
+            body.bytes += resource.segment().len();
+            self.subscription.record_sent(
+                name,
+                &resource,
+                self.form.requires_full_state(self.kind),
+            );
+            body.resources.push(resource);
         }
     }
 
-    fn remove(&mut self, name: Arc<str>, named: bool, answer: &mut Answer) {
-        self.interest.forget(&name);
+    fn remove(&mut self, name: Arc<str>, named: bool, body: &mut ResponseBody) {
+        self.subscription.remove(&name);
         if self.form == Form::StateOfTheWorld {
             // The list of one empty name is how a client says "nothing" without saying "everything".
-            let nothing = name.is_empty();
+            let is_empty_name = name.is_empty();
             // To omit it says nothing where a response need not be whole.
-            let unsaid = !named && !self.form.is_whole(self.kind);
-            if nothing || unsaid {
+            let needs_no_response = !named && !self.form.requires_full_state(self.kind);
+            if is_empty_name || needs_no_response {
                 return;
             }
         }
-        answer.bytes += name.len();
-        answer.missing.extend(named.then(|| name.clone()));
-        answer.removed.push(name);
+        body.bytes += name.len();
+        body.missing.extend(named.then(|| name.clone()));
+        body.removed.push(name);
     }
 }

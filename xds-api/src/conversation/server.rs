@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::request::{MAX_NAMES, MAX_WAITING, Refusal, Request, Verdict, names};
-use super::response::{Answer, Walk};
-use super::subscription::{Due, InFlight, Interest, WILDCARD};
-use super::type_states::{Progress, Types};
+use super::request::{MAX_NAMES, MAX_PENDING, Refusal, Request, Verdict, collect_names};
+use super::response::{ResponseBody, ResponseBuilder};
+use super::subscription::{DirtyReason, InFlight, Subscription, WILDCARD};
+use super::type_states::{Progress, TypeStates};
 use super::variant::Form;
 use super::view::View;
 use crate::envoy::config::core::v3::Node;
@@ -43,9 +43,9 @@ pub struct Server {
     /// A first request without names asks for nothing, instead of for everything.
     names_only: bool,
     node: Option<Node>,
-    types: Types,
+    states: TypeStates,
     last_nonce: u64,
-    names: usize,
+    name_count: usize,
 }
 
 impl Server {
@@ -76,44 +76,48 @@ impl Server {
 
     /// Whether the client has sent a request of this type.
     pub fn is_open(&self, kind: TypeUrl) -> bool {
-        self.types.summary(kind).opened
+        self.states.summary(kind).opened
     }
 
     /// The names subscribed to, without `*`.
     pub fn names(&self, kind: TypeUrl) -> &BTreeSet<Arc<str>> {
-        &self.interest(kind).named
+        &self.subscription(kind).named
     }
 
     /// Whether everything of this type is wanted.
     pub fn is_wildcard(&self, kind: TypeUrl) -> bool {
-        self.interest(kind).wildcard
+        self.subscription(kind).wildcard
     }
 
     /// Whether everything of this type is wanted only because no request has named anything.
     pub fn is_unnamed(&self, kind: TypeUrl) -> bool {
-        self.interest(kind).legacy
+        self.subscription(kind).legacy_wildcard
     }
 
     /// How many resources the client holds, what is under way included.
     pub fn held(&self) -> usize {
-        self.types.summaries().iter().map(|one| one.held).sum()
+        self.states
+            .summaries()
+            .iter()
+            .map(|summary| summary.held)
+            .sum()
     }
 
     /// About how many bytes are taken by the names that are kept for the client: it looks at each of them.
     pub fn size(&self) -> usize {
         let kinds = TypeUrl::ALL.into_iter();
-        kinds.map(|kind| self.interest(kind).size()).sum()
+        kinds.map(|kind| self.subscription(kind).size()).sum()
     }
 
     /// Whether nothing is due and every response was answered.
     pub fn is_idle(&self) -> bool {
-        let mut summaries = self.types.summaries().iter();
-        summaries.all(|one| one.progress == Progress::Settled)
+        let mut summaries = self.states.summaries().iter();
+        summaries.all(|summary| summary.progress == Progress::Settled)
     }
 
     /// How far the client is with a type.
     pub fn progress(&self, kind: TypeUrl) -> Progress {
-        self.types.summary(kind).progress
+        self.states.summary(kind).progress
     }
 
     /// Takes a request. Call [`Self::next`] afterwards until it has nothing to say.
@@ -127,48 +131,50 @@ impl Server {
         let Some(kind) = TypeUrl::parse(&request.type_url) else {
             return Ok(Request::unknown());
         };
-        let subscribe = names(
+        let subscribe = collect_names(
             request.resource_names_subscribe,
             request.resource_locators_subscribe,
         )?;
-        let unsubscribe = names(
+        let unsubscribe = collect_names(
             request.resource_names_unsubscribe,
             request.resource_locators_unsubscribe,
         )?;
-        let interest = self.interest(kind);
-        let new = |name: &&Arc<str>| &***name != WILDCARD && !interest.named.contains(*name);
-        let subscribed: Vec<_> = subscribe.iter().filter(new).cloned().collect();
-        let old = |name: &&Arc<str>| interest.named.contains(*name) && !subscribe.contains(*name);
-        let unsubscribed: Vec<_> = unsubscribe.iter().filter(old).cloned().collect();
-        let named = self.names + subscribed.len() - unsubscribed.len();
+        let subscription = self.subscription(kind);
+        let is_added =
+            |name: &&Arc<str>| &***name != WILDCARD && !subscription.named.contains(*name);
+        let subscribed: Vec<_> = subscribe.iter().filter(is_added).cloned().collect();
+        let is_removed =
+            |name: &&Arc<str>| subscription.named.contains(*name) && !subscribe.contains(*name);
+        let unsubscribed: Vec<_> = unsubscribe.iter().filter(is_removed).cloned().collect();
+        let named = self.name_count + subscribed.len() - unsubscribed.len();
         if named > MAX_NAMES {
             return Err(Refusal::TooManyNames);
         }
-        if request.initial_resource_versions.len() > MAX_WAITING {
+        if request.initial_resource_versions.len() > MAX_PENDING {
             return Err(Refusal::TooManyHeld);
         }
-        if interest.waiting() > MAX_WAITING {
+        if subscription.pending_names() > MAX_PENDING {
             return Err(Refusal::TooManyWaiting);
         }
-        self.names = named;
+        self.name_count = named;
         let (form, legacy) = (self.form, !self.names_only);
-        self.types.change(kind, |interest| {
-            if interest.opened {
-                let gone = unsubscribe.iter();
-                gone.for_each(|name| interest.unsubscribe(name, form));
+        self.states.update(kind, |subscription| {
+            if subscription.opened {
+                let removed = unsubscribe.iter();
+                removed.for_each(|name| subscription.unsubscribe(name, form));
                 subscribe
                     .iter()
-                    .for_each(|name| interest.subscribe(name, form));
+                    .for_each(|name| subscription.subscribe(name, form));
             } else {
-                interest.open(&subscribe, &request.initial_resource_versions, legacy);
+                subscription.open(&subscribe, &request.initial_resource_versions, legacy);
             }
         });
         let error = request.error_detail.map(|status| status.message);
-        let same = subscribe.is_empty() && unsubscribe.is_empty() && error.is_none();
-        if same && is_repeated(self.interest(kind), &request.response_nonce) {
-            self.warm(kind);
+        let is_unchanged = subscribe.is_empty() && unsubscribe.is_empty() && error.is_none();
+        if is_unchanged && is_repeated(self.subscription(kind), &request.response_nonce) {
+            self.resend_warming_endpoints(kind);
         }
-        let verdict = self.verdict(kind, &request.response_nonce, error);
+        let verdict = self.handle_ack(kind, &request.response_nonce, error);
         Ok(Request {
             kind: Some(kind),
             subscribed,
@@ -179,16 +185,16 @@ impl Server {
 
     /// Answers a request that only repeats what is known. Envoy asks in this way for the endpoints of a cluster that has
     /// changed, and takes in no other cluster before they have come.
-    fn warm(&mut self, kind: TypeUrl) {
+    fn resend_warming_endpoints(&mut self, kind: TypeUrl) {
         if kind != TypeUrl::Endpoints || self.form != Form::StateOfTheWorld {
             return;
         }
-        let warming = self.interest(TypeUrl::Cluster).in_flight.as_ref();
-        let warming = warming.map(|one| one.endpoints.clone());
-        self.types.change(kind, |endpoints| {
+        let warming = self.subscription(TypeUrl::Cluster).in_flight.as_ref();
+        let warming = warming.map(|response| response.endpoints.clone());
+        self.states.update(kind, |endpoints| {
             for name in warming.into_iter().flatten() {
                 if endpoints.named.contains(&name) {
-                    endpoints.mark(name, Due::Send);
+                    endpoints.mark_dirty(name, DirtyReason::Forced);
                 }
             }
         });
@@ -197,8 +203,10 @@ impl Server {
     /// Notes that a resource that the client may care for has changed, appeared or gone, or may have.
     pub fn changed(&mut self, kind: TypeUrl, name: &Arc<str>) {
         if self.is_open(kind) {
-            let mark = |interest: &mut Interest| interest.mark(name.clone(), Due::Check);
-            self.types.change(kind, mark);
+            let mark = |subscription: &mut Subscription| {
+                subscription.mark_dirty(name.clone(), DirtyReason::Changed)
+            };
+            self.states.update(kind, mark);
         }
     }
 
@@ -206,7 +214,7 @@ impl Server {
     pub fn changed_all(&mut self) {
         for kind in TypeUrl::ALL {
             if self.is_open(kind) {
-                self.types.change(kind, Interest::mark_all);
+                self.states.update(kind, Subscription::mark_all_dirty);
             }
         }
     }
@@ -214,9 +222,9 @@ impl Server {
     /// Goes on as if everything that was sent had been accepted.
     pub fn assume_accepted(&mut self) {
         for kind in TypeUrl::ALL {
-            self.types.change(kind, |interest| {
-                interest.in_flight = None;
-                interest.left.clear();
+            self.states.update(kind, |subscription| {
+                subscription.in_flight = None;
+                subscription.unsubscribed.clear();
             });
         }
     }
@@ -228,75 +236,80 @@ impl Server {
     pub fn next(&mut self, view: &impl View) -> Option<Response> {
         TypeUrl::ALL
             .into_iter()
-            .find_map(|kind| self.next_of(kind, view))
+            .find_map(|kind| self.next_for_type(kind, view))
     }
 
     /// An empty response, to show that the stream lives; `None` where the type is closed or has one in flight, and where
     /// it would mean that there is nothing any more.
     pub fn beat(&mut self, kind: TypeUrl) -> Option<Response> {
-        let interest = self.interest(kind);
-        let free = interest.opened && interest.in_flight.is_none() && self.form == Form::Delta;
-        free.then(|| self.send(kind, Answer::default(), false))
+        let subscription = self.subscription(kind);
+        let can_send =
+            subscription.opened && subscription.in_flight.is_none() && self.form == Form::Delta;
+        can_send.then(|| self.send(kind, ResponseBody::default(), false))
     }
 
-    fn next_of(&mut self, kind: TypeUrl, view: &impl View) -> Option<Response> {
-        if !self.types.summary(kind).may_speak || !view.ready(kind) {
+    fn next_for_type(&mut self, kind: TypeUrl, view: &impl View) -> Option<Response> {
+        if !self.states.summary(kind).can_send || !view.ready(kind) {
             return None;
         }
         let may_remove = self.may_remove(kind) && view.may_remove(kind);
         let form = self.form;
-        let (answer, greet, again) = self.types.change(kind, |interest| {
-            let again = interest.try_again();
-            let mut walk = Walk {
+        let (body, force, again) = self.states.update(kind, |subscription| {
+            let again = subscription.bisect();
+            let mut builder = ResponseBuilder {
                 may_remove,
-                interest,
+                subscription,
                 kind,
                 form,
                 view,
             };
-            let answer = walk.take();
-            (answer, std::mem::take(&mut interest.greet), again)
+            let body = builder.build();
+            (
+                body,
+                std::mem::take(&mut subscription.force_response),
+                again,
+            )
         });
-        (greet || !answer.is_empty()).then(|| self.send(kind, answer, again))
+        (force || !body.is_empty()).then(|| self.send(kind, body, again))
     }
 
-    fn send(&mut self, kind: TypeUrl, answer: Answer, again: bool) -> Response {
+    fn send(&mut self, kind: TypeUrl, body: ResponseBody, again: bool) -> Response {
         self.last_nonce += 1;
         let nonce = self.last_nonce;
-        let endpoints: Vec<Arc<str>> = answer
+        let endpoints: Vec<Arc<str>> = body
             .resources
             .iter()
-            .filter_map(|one| one.endpoints().cloned())
+            .filter_map(|resource| resource.endpoints().cloned())
             .collect();
         if !endpoints.is_empty() {
             // Envoy holds back the whole cluster type until the endpoints of each changed cluster come (again).
-            self.types.change(TypeUrl::Endpoints, |interest| {
+            self.states.update(TypeUrl::Endpoints, |subscription| {
                 let changed = endpoints.iter().cloned();
-                changed.for_each(|name| interest.mark(name, Due::Send));
+                changed.for_each(|name| subscription.mark_dirty(name, DirtyReason::Forced));
             });
         }
         let form = self.form;
         let mut response = Response {
             kind,
             nonce,
-            resources: answer.resources,
-            removed: answer.removed,
-            missing: answer.missing,
+            resources: body.resources,
+            removed: body.removed,
+            missing: body.missing,
             version: None,
             again,
         };
-        self.types.change(kind, |interest| {
-            interest.last_nonce = nonce;
+        self.states.update(kind, |subscription| {
+            subscription.last_nonce = nonce;
             if form == Form::StateOfTheWorld {
-                response.version = Some(interest.version());
-                if form.is_whole(kind) {
-                    response.resources = interest.whole.values().cloned().collect();
+                response.version = Some(subscription.version());
+                if form.requires_full_state(kind) {
+                    response.resources = subscription.bodies.values().cloned().collect();
                 }
             }
             let names = response.resources.iter();
-            interest.in_flight = Some(InFlight {
+            subscription.in_flight = Some(InFlight {
                 nonce,
-                names: names.map(|one| one.name().clone()).collect(),
+                names: names.map(|resource| resource.name().clone()).collect(),
                 endpoints: match form {
                     Form::Delta => Vec::new(),
                     Form::StateOfTheWorld => endpoints,
@@ -320,18 +333,18 @@ impl Server {
                 TypeUrl::Cluster,
             ],
         };
-        let settled = |one: &TypeUrl| self.progress(*one) == Progress::Settled;
+        let settled = |referrer: &TypeUrl| self.progress(*referrer) == Progress::Settled;
         referring.iter().all(settled)
     }
 
     /// The verdict of a request, where it speaks of the response in flight. Names count whatever the nonce says.
-    fn verdict(&mut self, kind: TypeUrl, nonce: &str, error: Option<String>) -> Option<Verdict> {
-        let whole = self.form.is_whole(kind);
-        self.types.change(kind, |interest| {
-            let about = |one: &mut InFlight| nonce == one.nonce.to_string();
-            let answered = interest.in_flight.take_if(about)?;
-            interest.left.clear();
-            interest.judged(answered.names, error.as_deref(), whole);
+    fn handle_ack(&mut self, kind: TypeUrl, nonce: &str, error: Option<String>) -> Option<Verdict> {
+        let full_state = self.form.requires_full_state(kind);
+        self.states.update(kind, |subscription| {
+            let matches_nonce = |response: &mut InFlight| nonce == response.nonce.to_string();
+            let acked = subscription.in_flight.take_if(matches_nonce)?;
+            subscription.unsubscribed.clear();
+            subscription.record_ack(acked.names, error.as_deref(), full_state);
             Some(match error {
                 None => Verdict::Accepted,
                 Some(message) => Verdict::Rejected(message),
@@ -340,18 +353,18 @@ impl Server {
     }
 
     /// What is kept of a type.
-    pub(super) fn interest(&self, kind: TypeUrl) -> &Interest {
-        self.types.get(kind)
+    pub(super) fn subscription(&self, kind: TypeUrl) -> &Subscription {
+        self.states.get(kind)
     }
 
     /// Whether the client refuses something of a type.
-    pub(super) fn refuses(&self, kind: TypeUrl) -> bool {
-        self.types.summary(kind).refuses
+    pub(super) fn has_rejected(&self, kind: TypeUrl) -> bool {
+        self.states.summary(kind).has_rejected
     }
 }
 
 /// Whether a request without differences answers a response that was answered before.
-fn is_repeated(interest: &Interest, nonce: &str) -> bool {
-    let answered = interest.in_flight.is_none() && interest.last_nonce > 0;
-    answered && nonce == interest.last_nonce.to_string()
+fn is_repeated(subscription: &Subscription, nonce: &str) -> bool {
+    let is_acked = subscription.in_flight.is_none() && subscription.last_nonce > 0;
+    is_acked && nonce == subscription.last_nonce.to_string()
 }

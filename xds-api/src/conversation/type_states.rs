@@ -1,6 +1,6 @@
 //! All types of one stream.
 
-use super::subscription::Interest;
+use super::subscription::Subscription;
 use crate::type_url::TypeUrl;
 
 /// How far a client is with what there is for it of one type.
@@ -17,71 +17,75 @@ pub enum Progress {
 /// What is asked of every type at each step. It stands beside that of the others: of ten thousand streams the whole of each is in no cache, and of most
 /// types this is all that a change needs to know.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Summary {
+pub(super) struct TypeSummary {
     /// The client has sent a request of this type.
     pub(super) opened: bool,
     pub(super) progress: Progress,
     /// A response may go out.
-    pub(super) may_speak: bool,
+    pub(super) can_send: bool,
     /// The client refuses something that it holds.
-    pub(super) refuses: bool,
+    pub(super) has_rejected: bool,
     /// How many resources it holds.
     pub(super) held: usize,
 }
 
-impl Summary {
-    fn of(interest: &Interest) -> Self {
-        let progress = match interest.in_flight {
-            _ if interest.is_idle() => Progress::Settled,
-            Some(_) if interest.is_drained() => Progress::Sent,
+impl TypeSummary {
+    fn new(subscription: &Subscription) -> Self {
+        let progress = match subscription.in_flight {
+            _ if subscription.is_idle() => Progress::Settled,
+            Some(_) if subscription.is_drained() => Progress::Sent,
             _ => Progress::Due,
         };
         Self {
-            opened: interest.opened,
+            opened: subscription.opened,
             progress,
-            may_speak: interest.may_speak(),
-            refuses: !interest.refused.is_empty(),
-            held: interest.held.len(),
+            can_send: subscription.can_send(),
+            has_rejected: !subscription.rejected.is_empty(),
+            held: subscription.held.len(),
         }
     }
 }
 
 /// One state a type.
 #[derive(Debug, Clone)]
-pub(super) struct Types {
-    interests: [Interest; TypeUrl::ALL.len()],
-    summaries: [Summary; TypeUrl::ALL.len()],
+pub(super) struct TypeStates {
+    subscriptions: [Subscription; TypeUrl::ALL.len()],
+    summaries: [TypeSummary; TypeUrl::ALL.len()],
 }
 
-impl Default for Types {
+impl Default for TypeStates {
     fn default() -> Self {
-        let interests: [Interest; TypeUrl::ALL.len()] = Default::default();
+        let subscriptions: [Subscription; TypeUrl::ALL.len()] = Default::default();
         Self {
-            summaries: interests.each_ref().map(Summary::of),
-            interests,
+            summaries: subscriptions.each_ref().map(TypeSummary::new),
+            subscriptions,
         }
     }
 }
 
-impl Types {
-    pub(super) fn get(&self, kind: TypeUrl) -> &Interest {
-        &self.interests[kind.index()]
+impl TypeStates {
+    pub(super) fn get(&self, kind: TypeUrl) -> &Subscription {
+        &self.subscriptions[kind.index()]
     }
 
-    pub(super) fn summary(&self, kind: TypeUrl) -> &Summary {
+    pub(super) fn summary(&self, kind: TypeUrl) -> &TypeSummary {
         &self.summaries[kind.index()]
     }
 
     /// In the order of [`TypeUrl::ALL`].
-    pub(super) fn summaries(&self) -> &[Summary] {
+    pub(super) fn summaries(&self) -> &[TypeSummary] {
         &self.summaries
     }
 
     /// The only way to change a type: its summary changes with it.
-    pub(super) fn change<T>(&mut self, kind: TypeUrl, act: impl FnOnce(&mut Interest) -> T) -> T {
-        let interest = &mut self.interests[kind.index()];
-        let outcome = act(interest);
-        self.summaries[kind.index()] = Summary::of(interest);
+    pub(super) fn update<T>(
+        &mut self,
+        kind: TypeUrl,
+        apply: impl FnOnce(&mut Subscription) -> T,
+    ) -> T {
+        let subscription = &mut self.subscriptions[kind.index()];
+        let outcome = apply(subscription);
+        self.summaries[kind.index()] = TypeSummary::new(subscription);
         outcome
     }
 }

@@ -15,7 +15,7 @@ pub enum Form {
 impl Form {
     /// Whether a response must hold all that the client is to have: what it omits the client deletes. Of the other types
     /// it holds what is new, and omits whatever it likes.
-    pub(super) fn is_whole(self, kind: TypeUrl) -> bool {
+    pub(super) fn requires_full_state(self, kind: TypeUrl) -> bool {
         self == Self::StateOfTheWorld && matches!(kind, TypeUrl::Cluster | TypeUrl::Listener)
     }
 }

@@ -15,7 +15,7 @@ use crate::type_url::TypeUrl;
 const INVALID_ARGUMENT: i32 = 3;
 
 /// The order of first requests on a stream: what is asked for by name comes first, since it decides what `*` means.
-const OPENING: [TypeUrl; TypeUrl::ALL.len()] = [
+const SUBSCRIBE_ORDER: [TypeUrl; TypeUrl::ALL.len()] = [
     TypeUrl::Listener,
     TypeUrl::Secret,
     TypeUrl::Cluster,
@@ -60,7 +60,7 @@ pub struct Rejected {
 
 /// One type's state.
 #[derive(Debug, Default)]
-struct Kept {
+struct TypeState {
     wildcard: bool,
     named: BTreeSet<Arc<str>>,
     held: BTreeMap<Arc<str>, String>,
@@ -71,7 +71,7 @@ struct Kept {
 /// A client's subscriptions and the versions that it holds. Lives longer than a stream.
 #[derive(Debug, Default)]
 pub struct Client {
-    types: [Kept; TypeUrl::ALL.len()],
+    types: [TypeState; TypeUrl::ALL.len()],
     /// The node, until the stream's first request has carried it.
     node: Option<Node>,
     connected: bool,
@@ -102,8 +102,8 @@ impl Client {
     pub fn connect(&mut self, node: Node) -> Vec<DeltaDiscoveryRequest> {
         self.node = Some(node);
         self.connected = true;
-        self.types.iter_mut().for_each(|kept| kept.opened = false);
-        OPENING
+        self.types.iter_mut().for_each(|state| state.opened = false);
+        SUBSCRIBE_ORDER
             .into_iter()
             .filter_map(|kind| self.open(kind))
             .collect()
@@ -120,9 +120,9 @@ impl Client {
         kind: TypeUrl,
         names: &[Arc<str>],
     ) -> Option<DeltaDiscoveryRequest> {
-        let kept = &mut self.types[kind.index()];
-        kept.named.extend(names.iter().cloned());
-        if !kept.opened {
+        let state = &mut self.types[kind.index()];
+        state.named.extend(names.iter().cloned());
+        if !state.opened {
             return self.open(kind);
         }
         let subscribe = names.iter().map(|name| name.to_string()).collect();
@@ -131,9 +131,9 @@ impl Client {
 
     /// Asks for all there is of a type. The request to send now, if any.
     pub fn subscribe_all(&mut self, kind: TypeUrl) -> Option<DeltaDiscoveryRequest> {
-        let kept = &mut self.types[kind.index()];
-        kept.wildcard = true;
-        if !kept.opened {
+        let state = &mut self.types[kind.index()];
+        state.wildcard = true;
+        if !state.opened {
             return self.open(kind);
         }
         self.request(kind, |request| {
@@ -147,15 +147,15 @@ impl Client {
         kind: TypeUrl,
         names: &[Arc<str>],
     ) -> Option<DeltaDiscoveryRequest> {
-        let kept = &mut self.types[kind.index()];
+        let state = &mut self.types[kind.index()];
         for name in names {
-            kept.named.remove(name);
-            if !kept.wildcard {
-                kept.held.remove(name);
+            state.named.remove(name);
+            if !state.wildcard {
+                state.held.remove(name);
             }
         }
         let unsubscribe = names.iter().map(|name| name.to_string()).collect();
-        let opened = kept.opened;
+        let opened = state.opened;
         self.request(kind, |request| {
             request.resource_names_unsubscribe = unsubscribe
         })
@@ -166,11 +166,11 @@ impl Client {
     pub fn receive(&self, response: DeltaDiscoveryResponse) -> Result<Received, Rejected> {
         let nonce = response.nonce.clone();
         let type_url = response.type_url.clone();
-        self.read(response).map_err(|reason| Rejected {
+        self.validate(response).map_err(|reason| Rejected {
             request: Box::new(DeltaDiscoveryRequest {
                 type_url,
                 response_nonce: nonce,
-                error_detail: Some(status(reason.clone())),
+                error_detail: Some(nack_status(reason.clone())),
                 ..Default::default()
             }),
             reason,
@@ -182,9 +182,9 @@ impl Client {
         let names: Vec<_> = received
             .resources
             .iter()
-            .map(|one| one.name.clone())
+            .map(|resource| resource.name.clone())
             .collect();
-        self.take(&received, &names);
+        self.record(&received, &names);
         DeltaDiscoveryRequest {
             type_url: received.kind.to_string(),
             response_nonce: received.nonce,
@@ -196,14 +196,14 @@ impl Client {
     pub fn reject(
         &mut self,
         received: Received,
-        taken: &[Arc<str>],
+        accepted: &[Arc<str>],
         reason: String,
     ) -> DeltaDiscoveryRequest {
-        self.take(&received, taken);
+        self.record(&received, accepted);
         DeltaDiscoveryRequest {
             type_url: received.kind.to_string(),
             response_nonce: received.nonce,
-            error_detail: Some(status(reason)),
+            error_detail: Some(nack_status(reason)),
             ..Default::default()
         }
     }
@@ -219,35 +219,35 @@ impl Client {
     ) -> DeltaDiscoveryRequest {
         self.types[kind.index()].held.remove(name);
         DeltaDiscoveryRequest {
-            error_detail: Some(status(reason)),
+            error_detail: Some(nack_status(reason)),
             ..acknowledgement
         }
     }
 
-    fn take(&mut self, received: &Received, names: &[Arc<str>]) {
+    fn record(&mut self, received: &Received, names: &[Arc<str>]) {
         let held = &mut self.types[received.kind.index()].held;
         let names: BTreeSet<_> = names.iter().collect();
-        for one in received
+        for resource in received
             .resources
             .iter()
-            .filter(|one| names.contains(&&one.name))
+            .filter(|resource| names.contains(&&resource.name))
         {
-            held.insert(one.name.clone(), one.version.clone());
+            held.insert(resource.name.clone(), resource.version.clone());
         }
         for name in &received.removed {
             held.remove(name);
         }
     }
 
-    fn read(&self, response: DeltaDiscoveryResponse) -> Result<Received, String> {
+    fn validate(&self, response: DeltaDiscoveryResponse) -> Result<Received, String> {
         let kind = TypeUrl::parse(&response.type_url).ok_or_else(|| {
             format!(
                 "the response has type {:?}, which was not requested",
                 response.type_url
             )
         })?;
-        let kept = &self.types[kind.index()];
-        let wanted = |name: &str| kept.wildcard || kept.named.contains(name);
+        let state = &self.types[kind.index()];
+        let wanted = |name: &str| state.wildcard || state.named.contains(name);
         let mut seen = BTreeSet::new();
         let mut resources = Vec::new();
         for resource in response.resources {
@@ -293,16 +293,16 @@ impl Client {
 
     /// A type's first request on this stream; `None` where nothing of it is wanted or there is no stream.
     fn open(&mut self, kind: TypeUrl) -> Option<DeltaDiscoveryRequest> {
-        let kept = &mut self.types[kind.index()];
-        if !self.connected || (!kept.wildcard && kept.named.is_empty()) {
+        let state = &mut self.types[kind.index()];
+        if !self.connected || (!state.wildcard && state.named.is_empty()) {
             return None;
         }
-        kept.opened = true;
-        let mut subscribe: Vec<String> = kept.named.iter().map(|name| name.to_string()).collect();
-        if kept.wildcard && !subscribe.is_empty() {
+        state.opened = true;
+        let mut subscribe: Vec<String> = state.named.iter().map(|name| name.to_string()).collect();
+        if state.wildcard && !subscribe.is_empty() {
             subscribe.push(WILDCARD.to_owned());
         }
-        let held = kept
+        let held = state
             .held
             .iter()
             .map(|(name, version)| (name.to_string(), version.clone()));
@@ -329,7 +329,7 @@ impl Client {
     }
 }
 
-fn status(message: String) -> Status {
+fn nack_status(message: String) -> Status {
     Status {
         code: INVALID_ARGUMENT,
         message,

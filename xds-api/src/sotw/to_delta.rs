@@ -13,7 +13,7 @@ impl Server {
     /// whether that was refused. Names count whatever the nonce says, for the client may not repeat them.
     pub fn differences(&self, request: DiscoveryRequest) -> DeltaDiscoveryRequest {
         let (subscribe, unsubscribe) = match TypeUrl::parse(&request.type_url) {
-            Some(kind) => self.compare(kind, &request),
+            Some(kind) => self.diff_names(kind, &request),
             None => Default::default(),
         };
         DeltaDiscoveryRequest {
@@ -27,9 +27,11 @@ impl Server {
         }
     }
 
-    fn compare(&self, kind: TypeUrl, request: &DiscoveryRequest) -> (Vec<String>, Vec<String>) {
+    fn diff_names(&self, kind: TypeUrl, request: &DiscoveryRequest) -> (Vec<String>, Vec<String>) {
         let locators = request.resource_locators.iter();
-        let plain = locators.filter(|one| is_plain(one)).map(|one| &one.name);
+        let plain = locators
+            .filter(|locator| is_plain(locator))
+            .map(|locator| &locator.name);
         let listed: BTreeSet<&str> = request
             .resource_names
             .iter()
@@ -39,16 +41,16 @@ impl Server {
         if listed.is_empty() && self.is_unnamed(kind) {
             return Default::default();
         }
-        let known = |name: &str| match name {
+        let is_subscribed = |name: &str| match name {
             // By its name at last: from here on no names mean nothing.
             WILDCARD => self.is_wildcard(kind) && !self.is_unnamed(kind),
             name => self.names(kind).contains(name),
         };
-        let new = listed.iter().filter(|name| !known(name));
-        let subscribe = new.map(|name| (*name).to_owned()).collect();
+        let added = listed.iter().filter(|name| !is_subscribed(name));
+        let subscribe = added.map(|name| (*name).to_owned()).collect();
         let wildcard = self.is_wildcard(kind).then_some(WILDCARD);
         let before = self.names(kind).iter().map(|name| &**name).chain(wildcard);
-        let gone = before.filter(|name| !listed.contains(name));
-        (subscribe, gone.map(str::to_owned).collect())
+        let removed = before.filter(|name| !listed.contains(name));
+        (subscribe, removed.map(str::to_owned).collect())
     }
 }

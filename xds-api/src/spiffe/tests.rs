@@ -4,12 +4,12 @@
 use super::*;
 
 fn check(text: &str, expected: Result<[Option<&str>; 3], SpiffeError>) {
-    let read = text.parse::<SpiffeId>();
-    if let Ok(id) = &read {
+    let parsed = text.parse::<SpiffeId>();
+    if let Ok(id) = &parsed {
         assert_eq!(id.as_str(), text);
         assert_eq!(id.to_string(), text);
     }
-    let parts = read
+    let parts = parsed
         .as_ref()
         .map(|id| [id.namespace(), id.service_account(), id.admin_name()]);
     assert_eq!(parts, expected.as_ref().copied(), "{text}");
@@ -45,7 +45,7 @@ fn an_operator_has_a_name() {
 }
 
 #[test]
-fn what_is_not_an_id_is_refused_with_its_reason() {
+fn invalid_id_is_rejected_with_its_reason() {
     use SpiffeError::*;
     let path = |text: &str| check(text, Err(Path(text.into())));
     for text in [
@@ -121,7 +121,7 @@ fn what_is_not_an_id_is_refused_with_its_reason() {
 }
 
 #[test]
-fn a_part_cannot_smuggle_in_another() {
+fn component_cannot_inject_a_path_segment() {
     let domain: super::TrustDomain = "e".parse().unwrap();
     assert!(SpiffeId::workload(&domain, "a/sa/b", "c").is_err());
     assert!(SpiffeId::workload(&domain, "a", "b/c").is_err());

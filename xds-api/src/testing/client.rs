@@ -7,7 +7,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::{PATIENCE, QUEUE};
+use super::{QUEUE_CAPACITY, RECEIVE_TIMEOUT};
 use crate::delta::{Client, Received};
 use crate::envoy::config::core::v3::Node;
 use crate::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
@@ -19,12 +19,12 @@ use crate::type_url::TypeUrl;
 pub struct FakeClient {
     state: Client,
     node: Node,
-    stream: Option<Connected>,
+    stream: Option<OpenStream>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Connected {
+struct OpenStream {
     requests: mpsc::Sender<DeltaDiscoveryRequest>,
     responses: Streaming<DeltaDiscoveryResponse>,
 }
@@ -45,7 +45,7 @@ impl FakeClient {
     pub async fn reconnect(&mut self, channel: Channel) -> Result<(), Status> {
         self.state.disconnect();
         self.stream = None;
-        let (requests, receiver) = mpsc::channel(QUEUE);
+        let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         for request in self.state.connect(self.node.clone()) {
             requests.send(request).await.map_err(|_| closed())?;
         }
@@ -55,7 +55,7 @@ impl FakeClient {
             .delta_aggregated_resources(receiver)
             .await?
             .into_inner();
-        self.stream = Some(Connected {
+        self.stream = Some(OpenStream {
             requests,
             responses,
         });
@@ -108,15 +108,16 @@ impl FakeClient {
     /// The next response, not yet answered. An error where the stream ends or nothing comes in time.
     pub async fn receive(&mut self) -> Result<Received, Status> {
         let stream = self.stream.as_mut().ok_or_else(closed)?;
-        let message = tokio::time::timeout(PATIENCE, stream.responses.message());
-        let silence = |_| Status::deadline_exceeded(format!("nothing came within {PATIENCE:?}"));
-        let response = message.await.map_err(silence)??.ok_or_else(closed)?;
+        let message = tokio::time::timeout(RECEIVE_TIMEOUT, stream.responses.message());
+        let timed_out =
+            |_| Status::deadline_exceeded(format!("nothing came within {RECEIVE_TIMEOUT:?}"));
+        let response = message.await.map_err(timed_out)??.ok_or_else(closed)?;
         let received = self.state.receive(response);
         let received = received.map_err(|rejected| Status::internal(rejected.reason))?;
         self.bytes += received
             .resources
             .iter()
-            .map(|one| one.body.len())
+            .map(|resource| resource.body.len())
             .sum::<usize>();
         Ok(received)
     }
@@ -145,11 +146,11 @@ impl FakeClient {
         &mut self,
         mut done: impl FnMut(&Client) -> bool,
     ) -> Result<Vec<Received>, Status> {
-        let mut all = Vec::new();
+        let mut responses = Vec::new();
         while !done(&self.state) {
-            all.push(self.take().await?);
+            responses.push(self.take().await?);
         }
-        Ok(all)
+        Ok(responses)
     }
 }
 

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::{PATIENCE, QUEUE};
+use super::{QUEUE_CAPACITY, RECEIVE_TIMEOUT};
 
 /// `Q` goes out, `R` comes back.
 #[derive(Debug)]
@@ -25,11 +25,11 @@ where
 {
     /// Calls a method with its first request. An error where the server refuses the stream.
     pub async fn open(channel: Channel, path: &str, first: Q) -> Result<Self, Status> {
-        let (requests, receiver) = mpsc::channel(QUEUE);
+        let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         requests.send(first).await.map_err(|_| closed())?;
         let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-        let unready = |failure| Status::unavailable(format!("no connection: {failure}"));
-        client.ready().await.map_err(unready)?;
+        let unavailable = |error| Status::unavailable(format!("no connection: {error}"));
+        client.ready().await.map_err(unavailable)?;
         let path = tonic::codegen::http::uri::PathAndQuery::from_str(path)
             .map_err(|_| Status::internal(format!("{path:?} is no path")))?;
         let request = tonic::Request::new(ReceiverStream::new(receiver));
@@ -48,9 +48,10 @@ where
 
     /// The next response. An error where the stream ends or nothing comes in time.
     pub async fn receive(&mut self) -> Result<R, Status> {
-        let message = tokio::time::timeout(PATIENCE, self.responses.message());
-        let silence = |_| Status::deadline_exceeded(format!("nothing came within {PATIENCE:?}"));
-        message.await.map_err(silence)??.ok_or_else(closed)
+        let message = tokio::time::timeout(RECEIVE_TIMEOUT, self.responses.message());
+        let timed_out =
+            |_| Status::deadline_exceeded(format!("nothing came within {RECEIVE_TIMEOUT:?}"));
+        message.await.map_err(timed_out)??.ok_or_else(closed)
     }
 }
 

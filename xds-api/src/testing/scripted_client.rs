@@ -22,9 +22,9 @@ use crate::services::Service;
 use crate::type_url::{Served, TypeUrl};
 
 #[derive(Debug)]
-enum Stream {
+enum VariantStream {
     Delta(RawStream<DeltaDiscoveryRequest, DeltaDiscoveryResponse>),
-    State(RawStream<DiscoveryRequest, DiscoveryResponse>),
+    Sotw(RawStream<DiscoveryRequest, DiscoveryResponse>),
 }
 
 /// A response of either form.
@@ -54,8 +54,8 @@ impl Heard {
 /// A client with one stream. It lists all that it wants of a type, or says the differences.
 #[derive(Debug)]
 pub struct Talk {
-    stream: Stream,
-    wanted: BTreeMap<TypeUrl, BTreeSet<String>>,
+    stream: VariantStream,
+    subscribed: BTreeMap<TypeUrl, BTreeSet<String>>,
     nonces: BTreeMap<TypeUrl, String>,
     /// How many requests it has sent, acknowledgements included.
     pub requests: usize,
@@ -73,31 +73,31 @@ impl Talk {
         kind: TypeUrl,
         names: &[impl AsRef<str>],
     ) -> Result<Self, Status> {
-        let (path, wanted) = (service.path(form), set(names));
+        let (path, subscribed) = (service.path(form), to_set(names));
         let (node, type_url) = (Some(node), kind.to_string());
         let stream = match form {
             Form::Delta => {
                 let first = DeltaDiscoveryRequest {
                     node,
                     type_url,
-                    resource_names_subscribe: wanted.iter().cloned().collect(),
+                    resource_names_subscribe: subscribed.iter().cloned().collect(),
                     ..Default::default()
                 };
-                Stream::Delta(RawStream::open(channel, &path, first).await?)
+                VariantStream::Delta(RawStream::open(channel, &path, first).await?)
             }
             Form::StateOfTheWorld => {
                 let first = DiscoveryRequest {
                     node,
                     type_url,
-                    resource_names: wanted.iter().cloned().collect(),
+                    resource_names: subscribed.iter().cloned().collect(),
                     ..Default::default()
                 };
-                Stream::State(RawStream::open(channel, &path, first).await?)
+                VariantStream::Sotw(RawStream::open(channel, &path, first).await?)
             }
         };
         Ok(Self {
             stream,
-            wanted: BTreeMap::from([(kind, wanted)]),
+            subscribed: BTreeMap::from([(kind, subscribed)]),
             nonces: BTreeMap::new(),
             requests: 1,
             responses: 0,
@@ -106,33 +106,36 @@ impl Talk {
 
     /// Wants these names of a type, and no others any more.
     pub async fn want(&mut self, kind: TypeUrl, names: &[impl AsRef<str>]) -> Result<(), Status> {
-        let before = self.wanted.insert(kind, set(names)).unwrap_or_default();
+        let before = self
+            .subscribed
+            .insert(kind, to_set(names))
+            .unwrap_or_default();
         self.requests += 1;
-        let Stream::Delta(stream) = &self.stream else {
-            return self.list(kind).await;
+        let VariantStream::Delta(stream) = &self.stream else {
+            return self.send_list(kind).await;
         };
-        let now = &self.wanted[&kind];
+        let current = &self.subscribed[&kind];
         let request = DeltaDiscoveryRequest {
             type_url: kind.to_string(),
-            resource_names_subscribe: now.difference(&before).cloned().collect(),
-            resource_names_unsubscribe: before.difference(now).cloned().collect(),
+            resource_names_subscribe: current.difference(&before).cloned().collect(),
+            resource_names_unsubscribe: before.difference(current).cloned().collect(),
             ..Default::default()
         };
         stream.send(request).await
     }
 
     /// Lists all that is wanted of a type, with the nonce of its last response.
-    async fn list(&self, kind: TypeUrl) -> Result<(), Status> {
+    async fn send_list(&self, kind: TypeUrl) -> Result<(), Status> {
         let nonce = self.nonces.get(&kind).map(String::as_str);
         self.say(kind, nonce.unwrap_or_default()).await
     }
 
     /// Lists all that is wanted of a type, with any nonce. An error in deltas, which have no lists.
     pub async fn say(&self, kind: TypeUrl, nonce: &str) -> Result<(), Status> {
-        let Stream::State(stream) = &self.stream else {
+        let VariantStream::Sotw(stream) = &self.stream else {
             return Err(Status::failed_precondition("deltas have no lists"));
         };
-        let names = self.wanted.get(&kind).into_iter().flatten();
+        let names = self.subscribed.get(&kind).into_iter().flatten();
         let request = DiscoveryRequest {
             type_url: kind.to_string(),
             resource_names: names.cloned().collect(),
@@ -144,20 +147,20 @@ impl Talk {
 
     /// The next response, not yet acknowledged. An error, too, where no client could take it.
     pub async fn hear(&mut self) -> Result<Heard, Status> {
-        let heard = match &mut self.stream {
-            Stream::Delta(stream) => of_delta(stream.receive().await?)?,
-            Stream::State(stream) => of_state(stream.receive().await?)?,
+        let response = match &mut self.stream {
+            VariantStream::Delta(stream) => from_delta(stream.receive().await?)?,
+            VariantStream::Sotw(stream) => from_sotw(stream.receive().await?)?,
         };
         self.responses += 1;
-        self.nonces.insert(heard.kind, heard.nonce.clone());
-        Ok(heard)
+        self.nonces.insert(response.kind, response.nonce.clone());
+        Ok(response)
     }
 
     /// Acknowledges a type's last response.
     pub async fn ack(&mut self, kind: TypeUrl) -> Result<(), Status> {
         self.requests += 1;
-        let Stream::Delta(stream) = &self.stream else {
-            return self.list(kind).await;
+        let VariantStream::Delta(stream) = &self.stream else {
+            return self.send_list(kind).await;
         };
         let request = DeltaDiscoveryRequest {
             type_url: kind.to_string(),
@@ -169,103 +172,106 @@ impl Talk {
 
     /// Hears and acknowledges one response.
     pub async fn take(&mut self) -> Result<Heard, Status> {
-        let heard = self.hear().await?;
-        self.ack(heard.kind).await?;
-        Ok(heard)
+        let response = self.hear().await?;
+        self.ack(response.kind).await?;
+        Ok(response)
     }
 
     /// The next response of a type; what comes before it is acknowledged too.
     pub async fn take_of(&mut self, kind: TypeUrl) -> Result<Heard, Status> {
         loop {
-            let heard = self.take().await?;
-            if heard.kind == kind {
-                return Ok(heard);
+            let response = self.take().await?;
+            if response.kind == kind {
+                return Ok(response);
             }
         }
     }
 }
 
-fn set(names: &[impl AsRef<str>]) -> BTreeSet<String> {
+fn to_set(names: &[impl AsRef<str>]) -> BTreeSet<String> {
     names.iter().map(|name| name.as_ref().to_owned()).collect()
 }
 
-fn of_delta(response: DeltaDiscoveryResponse) -> Result<Heard, Status> {
-    let body = |one: Resource| match one.resource {
-        Some(any) => Ok((one.name, any)),
-        None => Err(wrong(&one.name, "has no body")),
+fn from_delta(response: DeltaDiscoveryResponse) -> Result<Heard, Status> {
+    let body = |resource: Resource| match resource.resource {
+        Some(any) => Ok((resource.name, any)),
+        None => Err(malformed(&resource.name, "has no body")),
     };
     Ok(Heard {
-        kind: kind(&response.type_url)?,
+        kind: parse_kind(&response.type_url)?,
         version: response.system_version_info,
         nonce: response.nonce,
         resources: by_name(response.resources.into_iter().map(body))?,
         removed: response.removed_resources,
-        missing: missing(response.resource_errors)?,
+        missing: missing_names(response.resource_errors)?,
     })
 }
 
-fn of_state(response: DiscoveryResponse) -> Result<Heard, Status> {
-    let kind = kind(&response.type_url)?;
-    let named = |any: Any| Ok((name(kind, &any)?, any));
+fn from_sotw(response: DiscoveryResponse) -> Result<Heard, Status> {
+    let kind = parse_kind(&response.type_url)?;
+    let named = |any: Any| Ok((resource_name(kind, &any)?, any));
     Ok(Heard {
         kind,
         version: response.version_info,
         nonce: response.nonce,
         resources: by_name(response.resources.into_iter().map(named))?,
         removed: Vec::new(),
-        missing: missing(response.resource_errors)?,
+        missing: missing_names(response.resource_errors)?,
     })
 }
 
 fn by_name(
     resources: impl Iterator<Item = Result<(String, Any), Status>>,
 ) -> Result<BTreeMap<String, Any>, Status> {
-    let mut all = BTreeMap::new();
+    let mut map = BTreeMap::new();
     for resource in resources {
         let (name, any) = resource?;
-        if all.contains_key(&name) {
-            return Err(wrong(&name, "is there twice"));
+        if map.contains_key(&name) {
+            return Err(malformed(&name, "is there twice"));
         }
-        all.insert(name, any);
+        map.insert(name, any);
     }
-    Ok(all)
+    Ok(map)
 }
 
-fn missing(errors: Vec<ResourceError>) -> Result<Vec<String>, Status> {
+fn missing_names(errors: Vec<ResourceError>) -> Result<Vec<String>, Status> {
     let name = |error: ResourceError| {
         let name = error.resource_name.unwrap_or_default().name;
         match error.error_detail {
             Some(status) if status.code == Code::NotFound as i32 => Ok(name),
-            other => Err(wrong(&name, &format!("is not just missing: {other:?}"))),
+            other => Err(malformed(&name, &format!("is not just missing: {other:?}"))),
         }
     };
     errors.into_iter().map(name).collect()
 }
 
-fn kind(type_url: &str) -> Result<TypeUrl, Status> {
-    TypeUrl::parse(type_url).ok_or_else(|| wrong(type_url, "is no type of ours"))
+fn parse_kind(type_url: &str) -> Result<TypeUrl, Status> {
+    TypeUrl::parse(type_url).ok_or_else(|| malformed(type_url, "is no type of ours"))
 }
 
 /// The name that stands in a resource.
-fn name(kind: TypeUrl, any: &Any) -> Result<String, Status> {
-    fn read<M: Served>(any: &Any) -> Result<M, Status> {
+fn resource_name(kind: TypeUrl, any: &Any) -> Result<String, Status> {
+    fn decode<M: Served>(any: &Any) -> Result<M, Status> {
         if any.type_url != M::TYPE.as_str() {
-            return Err(wrong(&any.type_url, "is another type than the response's"));
+            return Err(malformed(
+                &any.type_url,
+                "is another type than the response's",
+            ));
         }
-        M::decode(&*any.value).map_err(|failure| wrong(&any.type_url, &failure.to_string()))
+        M::decode(&*any.value).map_err(|error| malformed(&any.type_url, &error.to_string()))
     }
     Ok(match kind {
-        TypeUrl::Cluster => read::<Cluster>(any)?.name,
-        TypeUrl::Endpoints => read::<ClusterLoadAssignment>(any)?.cluster_name,
-        TypeUrl::Secret => read::<Secret>(any)?.name,
-        TypeUrl::Listener => read::<Listener>(any)?.name,
-        TypeUrl::Extension => read::<TypedExtensionConfig>(any)?.name,
-        TypeUrl::Route => read::<RouteConfiguration>(any)?.name,
+        TypeUrl::Cluster => decode::<Cluster>(any)?.name,
+        TypeUrl::Endpoints => decode::<ClusterLoadAssignment>(any)?.cluster_name,
+        TypeUrl::Secret => decode::<Secret>(any)?.name,
+        TypeUrl::Listener => decode::<Listener>(any)?.name,
+        TypeUrl::Extension => decode::<TypedExtensionConfig>(any)?.name,
+        TypeUrl::Route => decode::<RouteConfiguration>(any)?.name,
     })
 }
 
-fn wrong(what: &str, why: &str) -> Status {
+fn malformed(subject: &str, reason: &str) -> Status {
     Status::internal(format!(
-        "a response that no client could take: {what:?} {why}"
+        "a response that no client could take: {subject:?} {reason}"
     ))
 }

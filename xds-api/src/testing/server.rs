@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::QUEUE;
+use super::QUEUE_CAPACITY;
 use crate::delta::{Server, Verdict, View};
 use crate::envoy::config::core::v3::ControlPlane;
 use crate::envoy::service::discovery::v3 as discovery;
@@ -24,13 +24,13 @@ use crate::resource::Resource;
 use crate::type_url::{Served, TypeUrl};
 
 #[derive(Debug, Default, Clone)]
-struct Table {
+struct ResourceTable {
     version: MeshVersion,
     resources: BTreeMap<(TypeUrl, Arc<str>), Arc<Resource>>,
     control_plane: Option<ControlPlane>,
 }
 
-impl View for Table {
+impl View for ResourceTable {
     fn get(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>> {
         self.resources.get(&(kind, name.into())).cloned()
     }
@@ -40,7 +40,10 @@ impl View for Table {
     }
 
     fn wildcard(&self, kind: TypeUrl) -> Vec<Arc<str>> {
-        let of_kind = self.resources.keys().filter(|(one, _)| *one == kind);
+        let of_kind = self
+            .resources
+            .keys()
+            .filter(|(entry_kind, _)| *entry_kind == kind);
         of_kind.map(|(_, name)| name.clone()).collect()
     }
 
@@ -59,7 +62,7 @@ pub struct FakeServer {
 
 #[derive(Debug)]
 struct Shared {
-    table: watch::Sender<Table>,
+    table: watch::Sender<ResourceTable>,
     requests: Mutex<Vec<DeltaDiscoveryRequest>>,
     verdicts: watch::Sender<Vec<(TypeUrl, Verdict)>>,
 }
@@ -79,21 +82,21 @@ impl FakeServer {
             index: 1,
         };
         let shared = Arc::new(Shared {
-            table: watch::Sender::new(Table {
+            table: watch::Sender::new(ResourceTable {
                 version,
-                ..Table::default()
+                ..ResourceTable::default()
             }),
             requests: Mutex::default(),
             verdicts: watch::Sender::new(Vec::new()),
         });
-        let service = AggregatedDiscoveryServiceServer::new(Ads(shared.clone()));
+        let service = AggregatedDiscoveryServiceServer::new(FakeAds(shared.clone()));
         let task = tokio::spawn(async move {
             let server = tonic::transport::Server::builder().add_service(service);
-            if let Err(failure) = server
+            if let Err(error) = server
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await
             {
-                panic!("the fake ADS server failed: {failure}");
+                panic!("the fake ADS server failed: {error}");
             }
         });
         Ok(Self {
@@ -111,7 +114,7 @@ impl FakeServer {
     /// Sets a resource and raises the mesh's index by one.
     pub fn set<M: Served>(&self, name: &str, message: &M) {
         let resource = Resource::new(name.into(), message);
-        self.change(|table| {
+        self.update(|table| {
             table
                 .resources
                 .insert((M::TYPE, name.into()), Arc::new(resource));
@@ -120,14 +123,14 @@ impl FakeServer {
 
     /// Deletes a resource and raises the mesh's index by one.
     pub fn remove(&self, kind: TypeUrl, name: &str) {
-        self.change(|table| {
+        self.update(|table| {
             table.resources.remove(&(kind, name.into()));
         });
     }
 
     /// Begins another incarnation, at index 1.
     pub fn restore(&self) {
-        self.change(|table| {
+        self.update(|table| {
             table.version = MeshVersion {
                 incarnation: table.version.incarnation + 1,
                 index: 0,
@@ -136,11 +139,11 @@ impl FakeServer {
     }
 
     /// Says with every response from now on that it is cut off from other controllers, in these words; `None`: not any more.
-    pub fn cut_off(&self, words: Option<&str>) {
-        let control_plane = words.map(|words| ControlPlane {
-            identifier: words.to_owned(),
+    pub fn cut_off(&self, message: Option<&str>) {
+        let control_plane = message.map(|message| ControlPlane {
+            identifier: message.to_owned(),
         });
-        self.change(|table| table.control_plane = control_plane);
+        self.update(|table| table.control_plane = control_plane);
     }
 
     /// The mesh version that it serves.
@@ -158,9 +161,9 @@ impl FakeServer {
         self.shared.verdicts.subscribe()
     }
 
-    fn change(&self, with: impl FnOnce(&mut Table)) {
+    fn update(&self, apply: impl FnOnce(&mut ResourceTable)) {
         self.shared.table.send_modify(|table| {
-            with(table);
+            apply(table);
             table.version.index += 1;
         });
     }
@@ -180,18 +183,18 @@ impl Shared {
     }
 }
 
-struct Ads(Arc<Shared>);
+struct FakeAds(Arc<Shared>);
 
 #[tonic::async_trait]
-impl AggregatedDiscoveryService for Ads {
+impl AggregatedDiscoveryService for FakeAds {
     type DeltaAggregatedResourcesStream = ReceiverStream<Result<DeltaDiscoveryResponse, Status>>;
 
     async fn delta_aggregated_resources(
         &self,
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
-        let (sender, receiver) = mpsc::channel(QUEUE);
-        let stream = Stream {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let stream = AdsStream {
             table: self.0.table.subscribe(),
             shared: self.0.clone(),
             server: Server::new(),
@@ -203,14 +206,14 @@ impl AggregatedDiscoveryService for Ads {
 }
 
 /// One client's stream.
-struct Stream {
+struct AdsStream {
     shared: Arc<Shared>,
-    table: watch::Receiver<Table>,
+    table: watch::Receiver<ResourceTable>,
     server: Server,
     sender: mpsc::Sender<Result<DeltaDiscoveryResponse, Status>>,
 }
 
-impl Stream {
+impl AdsStream {
     async fn run(mut self, mut requests: Streaming<DeltaDiscoveryRequest>) {
         loop {
             tokio::select! {
@@ -231,7 +234,7 @@ impl Stream {
             while let Some(response) = self.server.next(&table) {
                 if self
                     .sender
-                    .send(Ok(message(response, &table)))
+                    .send(Ok(to_proto(response, &table)))
                     .await
                     .is_err()
                 {
@@ -243,26 +246,26 @@ impl Stream {
 
     fn request(&mut self, request: DeltaDiscoveryRequest) -> Result<(), Status> {
         self.shared.requests().push(request.clone());
-        let refused =
+        let to_status =
             |refusal: crate::delta::Refusal| Status::invalid_argument(refusal.to_string());
-        let taken = self.server.request(request).map_err(refused)?;
-        if let (Some(kind), Some(verdict)) = (taken.kind, taken.verdict) {
+        let outcome = self.server.request(request).map_err(to_status)?;
+        if let (Some(kind), Some(verdict)) = (outcome.kind, outcome.verdict) {
             self.shared
                 .verdicts
-                .send_modify(|all| all.push((kind, verdict)));
+                .send_modify(|verdicts| verdicts.push((kind, verdict)));
         }
         Ok(())
     }
 }
 
-fn message(response: crate::delta::Response, table: &Table) -> DeltaDiscoveryResponse {
+fn to_proto(response: crate::delta::Response, table: &ResourceTable) -> DeltaDiscoveryResponse {
     let type_url = response.kind.to_string();
-    let resource = |one: &Arc<Resource>| discovery::Resource {
-        name: one.name().to_string(),
-        version: one.version().to_string(),
+    let resource = |entry: &Arc<Resource>| discovery::Resource {
+        name: entry.name().to_string(),
+        version: entry.version().to_string(),
         resource: Some(Any {
             type_url: type_url.clone(),
-            value: one.body().clone(),
+            value: entry.body().clone(),
         }),
         ..Default::default()
     };

@@ -102,7 +102,7 @@ impl Iterator for Documents<'_> {
 }
 
 /// An event with its place in the whole text.
-pub(super) struct Located<'a> {
+pub(super) struct LocatedEvent<'a> {
     pub(super) event: Event<'a>,
     pub(super) position: Position,
     pub(super) bytes: Range<usize>,
@@ -141,7 +141,7 @@ impl<'a> Events<'a> {
         self.text.get(span.range()).unwrap_or_default()
     }
 
-    pub(super) fn next_event(&mut self) -> Result<Located<'a>, Error> {
+    pub(super) fn next_event(&mut self) -> Result<LocatedEvent<'a>, Error> {
         let (event, span) = match self.parser.next_event() {
             Some(Ok(next)) => next,
             Some(Err(error)) => {
@@ -150,7 +150,7 @@ impl<'a> Events<'a> {
             None => return Err(ErrorKind::Syntax("unexpected end".to_owned()).at(self.origin)),
         };
         let bytes = span.byte_range().unwrap_or_default();
-        Ok(Located {
+        Ok(LocatedEvent {
             event,
             position: self.position(&span.start),
             bytes: self.segment.start + bytes.start..self.segment.start + bytes.end,

@@ -7,7 +7,7 @@ use granit_parser::{Event, ScalarStyle, StructureStyle, Tag};
 use super::{
     Budget, Document, Error, ErrorKind, Key, MAX_DEPTH, Node, Position, Span, Style, Value,
     budget::VALUE_BYTES,
-    documents::{Events, Located},
+    documents::{Events, LocatedEvent},
     scalar,
 };
 
@@ -55,7 +55,7 @@ impl<'a, 'text> Loader<'a, 'text> {
         })
     }
 
-    fn node(&mut self, first: Located<'text>, depth: usize) -> Result<Node, Error> {
+    fn node(&mut self, first: LocatedEvent<'text>, depth: usize) -> Result<Node, Error> {
         let (position, mut start) = (first.position, first.bytes.start);
         if depth > MAX_DEPTH {
             return Err(ErrorKind::TooDeep.at(position));
@@ -190,7 +190,7 @@ impl<'a, 'text> Loader<'a, 'text> {
     }
 
     /// Returns the first event of the next item, or `None` at the end of the list or map.
-    fn next_item(&mut self, style: StructureStyle) -> Result<Option<Located<'text>>, Error> {
+    fn next_item(&mut self, style: StructureStyle) -> Result<Option<LocatedEvent<'text>>, Error> {
         let next = self.events.next_event()?;
         if !matches!(next.event, Event::SequenceEnd | Event::MappingEnd) {
             return Ok(Some(next));

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 
 use super::*;
 
-fn all(bytes: &[u8]) -> Result<Vec<Json>, Error> {
+fn parse_all(bytes: &[u8]) -> Result<Vec<Json>, Error> {
     let text = decode(bytes)?;
     parse(&text, &mut Budget::for_input(text.len()))
         .map(|document| Ok(document?.into_node()?.to_json()))
@@ -15,19 +15,19 @@ fn all(bytes: &[u8]) -> Result<Vec<Json>, Error> {
 #[test]
 fn encodings_byte_order_marks_and_line_ends_make_no_difference() {
     let expected = vec![json!({"a": "é😀", "b": "x\ny\n"}), json!({"c": 1})];
-    for mark in ["", "\u{feff}"] {
+    for bom in ["", "\u{feff}"] {
         for line_end in ["\n", "\r\n", "\r"] {
-            let text = format!("{mark}a: é😀\nb: |\n  x\n  y\n{mark}---\n{mark}c: 1\n\u{1a}");
+            let text = format!("{bom}a: é😀\nb: |\n  x\n  y\n{bom}---\n{bom}c: 1\n\u{1a}");
             let text = text.replace('\n', line_end);
-            let (short, long) = (|| text.encode_utf16(), || text.chars().map(u32::from));
+            let (utf16, utf32) = (|| text.encode_utf16(), || text.chars().map(u32::from));
             for bytes in [
                 text.clone().into_bytes(),
-                short().flat_map(u16::to_le_bytes).collect(),
-                short().flat_map(u16::to_be_bytes).collect(),
-                long().flat_map(u32::to_le_bytes).collect(),
-                long().flat_map(u32::to_be_bytes).collect(),
+                utf16().flat_map(u16::to_le_bytes).collect(),
+                utf16().flat_map(u16::to_be_bytes).collect(),
+                utf32().flat_map(u32::to_le_bytes).collect(),
+                utf32().flat_map(u32::to_be_bytes).collect(),
             ] {
-                assert_eq!(all(&bytes).unwrap(), expected, "{bytes:?}");
+                assert_eq!(parse_all(&bytes).unwrap(), expected, "{bytes:?}");
             }
         }
     }
@@ -35,10 +35,10 @@ fn encodings_byte_order_marks_and_line_ends_make_no_difference() {
 
 #[test]
 fn a_legacy_encoding_is_accepted_only_in_comments() {
-    assert_eq!(all(b"# caf\xe9\na: 1").unwrap(), [json!({"a": 1})]);
-    let error = all(b"a: 1\nb: caf\xe9").unwrap_err();
+    assert_eq!(parse_all(b"# caf\xe9\na: 1").unwrap(), [json!({"a": 1})]);
+    let error = parse_all(b"a: 1\nb: caf\xe9").unwrap_err();
     assert_eq!((error.position.line, error.kind), (2, ErrorKind::Encoding));
-    assert_eq!(all(b"a\0:").unwrap_err().kind, ErrorKind::Encoding);
+    assert_eq!(parse_all(b"a\0:").unwrap_err().kind, ErrorKind::Encoding);
 }
 
 #[test]
@@ -51,10 +51,10 @@ fn document_separators_make_no_difference() {
         "{\"a\":1}{\"b\":2}",
     ] {
         let expected = [json!({"a": 1}), json!({"b": 2})];
-        assert_eq!(all(text.as_bytes()).unwrap(), expected, "{text}");
+        assert_eq!(parse_all(text.as_bytes()).unwrap(), expected, "{text}");
     }
-    let one = parse_one("---\na: 1\n---\n# end\n").unwrap();
-    assert_eq!(one.to_json(), json!({"a": 1}));
+    let single = parse_one("---\na: 1\n---\n# end\n").unwrap();
+    assert_eq!(single.to_json(), json!({"a": 1}));
     assert!(parse_one("# nothing\n").unwrap().is_null());
 }
 
@@ -123,11 +123,14 @@ fn the_budget_covers_all_documents_together() {
     let ten = |item: &str| [item; 10].join(",");
     let (a, b, c) = (ten("x"), ten("*a"), ten("*b"));
     let document = format!("---\n[&a [{a}], &b [{b}], &c [{c}], {}]\n", ten("*c"));
-    assert_eq!(all(document.as_bytes()).unwrap().len(), 1);
-    let error = all(document.repeat(300).as_bytes()).unwrap_err();
+    assert_eq!(parse_all(document.as_bytes()).unwrap().len(), 1);
+    let error = parse_all(document.repeat(300).as_bytes()).unwrap_err();
     assert_eq!(error.kind, ErrorKind::TooLarge);
-    let long = format!("[&a {}, {}]", "x".repeat(100_000), ["*a"; 1000].join(","));
-    assert_eq!(all(long.as_bytes()).unwrap_err().kind, ErrorKind::TooLarge);
+    let large = format!("[&a {}, {}]", "x".repeat(100_000), ["*a"; 1000].join(","));
+    assert_eq!(
+        parse_all(large.as_bytes()).unwrap_err().kind,
+        ErrorKind::TooLarge
+    );
 }
 
 #[test]
@@ -152,6 +155,6 @@ proptest! {
         bytes in any::<Vec<u8>>(),
         text in "([-:,?#|>'\"!é \n\r\\[\\]{}]|&a |\\*a |<<: |---\n|0x|[a-c01]){0,60}",
     ) {
-        let _ = (all(&bytes), all(text.as_bytes()));
+        let _ = (parse_all(&bytes), parse_all(text.as_bytes()));
     }
 }

@@ -55,9 +55,9 @@ where
     Ours: Message + Default + PartialEq + std::fmt::Debug,
     Theirs: Message + Default,
 {
-    let read = Theirs::decode(sample.encode_to_vec().as_slice()).unwrap();
-    let back = Ours::decode(read.encode_to_vec().as_slice()).unwrap();
-    assert_eq!(back, sample);
+    let decoded = Theirs::decode(sample.encode_to_vec().as_slice()).unwrap();
+    let round_tripped = Ours::decode(decoded.encode_to_vec().as_slice()).unwrap();
+    assert_eq!(round_tripped, sample);
 }
 
 fn any(message: &impl prost::Name) -> Any {
@@ -153,8 +153,8 @@ fn envoy_reads_a_listener() {
     };
     let split = tcp(tcp_proxy::ClusterSpecifier::WeightedClusters(weighted));
     check::<_, theirs::extensions::filters::network::tcp_proxy::v3::TcpProxy>(split);
-    let one = tcp(tcp_proxy::ClusterSpecifier::Cluster("c".into()));
-    check::<_, theirs::extensions::filters::network::tcp_proxy::v3::TcpProxy>(one.clone());
+    let single = tcp(tcp_proxy::ClusterSpecifier::Cluster("c".into()));
+    check::<_, theirs::extensions::filters::network::tcp_proxy::v3::TcpProxy>(single.clone());
 
     let chain = |name: &str, config| FilterChain {
         filters: vec![Filter {
@@ -166,14 +166,14 @@ fn envoy_reads_a_listener() {
     check::<_, theirs::config::listener::v3::Listener>(Listener {
         name: "out/240.0.0.1:80".into(),
         filter_chains: vec![chain("http", any(&http))],
-        default_filter_chain: Some(chain("tcp", any(&one))),
+        default_filter_chain: Some(chain("tcp", any(&single))),
         metadata: metadata(),
         ..Default::default()
     });
 }
 
 fn weighted() -> route_action::ClusterSpecifier {
-    let one = weighted_cluster::ClusterWeight {
+    let cluster = weighted_cluster::ClusterWeight {
         name: "a".into(),
         weight: number(4),
         request_headers_to_add: header(HeaderAppendAction::OverwriteIfExistsOrAdd),
@@ -182,7 +182,7 @@ fn weighted() -> route_action::ClusterSpecifier {
         response_headers_to_remove: vec!["b".into()],
     };
     route_action::ClusterSpecifier::WeightedClusters(WeightedCluster {
-        clusters: vec![one],
+        clusters: vec![cluster],
     })
 }
 
@@ -247,7 +247,7 @@ fn cors() -> CorsPolicy {
 }
 
 #[test]
-fn envoy_reads_what_browsers_are_told() {
+fn envoy_reads_a_cors_policy() {
     check::<_, theirs::extensions::filters::http::cors::v3::CorsPolicy>(cors());
 }
 
@@ -304,16 +304,16 @@ fn envoy_reads_a_route_configuration() {
                 path_specifier: Some(path),
                 headers: headers
                     .clone()
-                    .map(|one| HeaderMatcher {
+                    .map(|specifier| HeaderMatcher {
                         name: "h".into(),
-                        header_match_specifier: Some(one),
+                        header_match_specifier: Some(specifier),
                     })
                     .into(),
                 query_parameters: queries
                     .clone()
-                    .map(|one| QueryParameterMatcher {
+                    .map(|specifier| QueryParameterMatcher {
                         name: "q".into(),
-                        query_parameter_match_specifier: Some(one),
+                        query_parameter_match_specifier: Some(specifier),
                     })
                     .into(),
             }),
@@ -426,13 +426,13 @@ fn envoy_reads_endpoints_and_a_secret() {
         name: "roots/example.org".into(),
         r#type: Some(secret::Type::ValidationContext(context)),
     });
-    let own = TlsCertificate {
+    let certificate = TlsCertificate {
         certificate_chain: Some(pem("chain")),
         private_key: Some(pem("key")),
     };
     check::<_, theirs::extensions::transport_sockets::tls::v3::Secret>(Secret {
         name: "own".into(),
-        r#type: Some(secret::Type::TlsCertificate(own)),
+        r#type: Some(secret::Type::TlsCertificate(certificate)),
     });
 }
 
@@ -445,7 +445,7 @@ fn envoy_reads_an_extension() {
 }
 
 #[test]
-fn envoy_reads_the_conversation() {
+fn envoy_reads_discovery_messages() {
     let text = Value {
         kind: Some(value::Kind::StringValue("7".into())),
     };

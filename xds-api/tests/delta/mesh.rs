@@ -8,15 +8,15 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 #[derive(Debug, Default)]
-pub(crate) struct Mesh {
+pub(crate) struct FakeMesh {
     resources: BTreeMap<(TypeUrl, Arc<str>), Arc<Resource>>,
     /// Until this type was asked for, nothing of the types before it in the list of [`Mesh::hold`] is answered.
-    pub(crate) held_back: Vec<TypeUrl>,
+    pub(crate) not_ready: Vec<TypeUrl>,
     /// Types of which a missing resource is replaced by an empty one.
-    pub(crate) filled: Vec<TypeUrl>,
+    pub(crate) placeholder_types: Vec<TypeUrl>,
 }
 
-impl Mesh {
+impl FakeMesh {
     /// Sets a resource's text. A cluster gets endpoints of its own name where its text ends with `@`.
     pub(crate) fn set(&mut self, kind: TypeUrl, name: &str, text: &str) {
         let name: Arc<str> = name.into();
@@ -33,7 +33,7 @@ impl Mesh {
     }
 }
 
-impl View for Mesh {
+impl View for FakeMesh {
     fn get(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>> {
         self.resources.get(&(kind, name.into())).cloned()
     }
@@ -43,16 +43,19 @@ impl View for Mesh {
     }
 
     fn wildcard(&self, kind: TypeUrl) -> Vec<Arc<str>> {
-        let of_kind = self.resources.keys().filter(|(one, _)| *one == kind);
+        let of_kind = self
+            .resources
+            .keys()
+            .filter(|(entry_kind, _)| *entry_kind == kind);
         of_kind.map(|(_, name)| name.clone()).collect()
     }
 
     fn ready(&self, kind: TypeUrl) -> bool {
-        !self.held_back.contains(&kind)
+        !self.not_ready.contains(&kind)
     }
 
     fn placeholder(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>> {
         let empty = || Resource::from_bytes(kind, name.into(), b"").into();
-        self.filled.contains(&kind).then(empty)
+        self.placeholder_types.contains(&kind).then(empty)
     }
 }

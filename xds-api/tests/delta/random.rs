@@ -12,7 +12,7 @@ use xds_api::envoy::service::discovery::v3::{
 use xds_api::google::protobuf::Any;
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -43,8 +43,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Default)]
-struct World {
-    mesh: Mesh,
+struct Simulation {
+    mesh: FakeMesh,
     server: Server,
     client: Client,
     requests: VecDeque<DeltaDiscoveryRequest>,
@@ -56,8 +56,8 @@ fn name(number: u8) -> Arc<str> {
     format!("n{number}").into()
 }
 
-impl World {
-    fn play(&mut self, step: Step) {
+impl Simulation {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Set(kind, number, text) => {
                 let mark = if kind == TypeUrl::Cluster { "@" } else { "" };
@@ -85,7 +85,7 @@ impl World {
             Step::Reconnect => self.reconnect(),
         }
         while let Some(response) = self.server.next(&self.mesh) {
-            self.responses.push_back(message(response));
+            self.responses.push_back(to_proto(response));
         }
     }
 
@@ -100,19 +100,19 @@ impl World {
             return;
         };
         let received = self.client.receive(response).unwrap();
-        let answer = match reject {
+        let ack = match reject {
             false => self.client.accept(received),
             // A client that rejects still applies removals and everything of its choice; here: all.
             true => {
-                let taken: Vec<_> = received
+                let accepted: Vec<_> = received
                     .resources
                     .iter()
-                    .map(|one| one.name.clone())
+                    .map(|entry| entry.name.clone())
                     .collect();
-                self.client.reject(received, &taken, "no".into())
+                self.client.reject(received, &accepted, "no".into())
             }
         };
-        self.requests.push_back(answer);
+        self.requests.push_back(ack);
     }
 
     fn reconnect(&mut self) {
@@ -125,8 +125,8 @@ impl World {
 
     fn settle(&mut self) {
         while !self.requests.is_empty() || !self.responses.is_empty() {
-            self.play(Step::Serve);
-            self.play(Step::Read(false));
+            self.apply(Step::Serve);
+            self.apply(Step::Read(false));
         }
     }
 
@@ -138,19 +138,19 @@ impl World {
         let version = |name: Arc<str>| {
             self.mesh
                 .get(kind, &name)
-                .map(|one| (name, one.version().to_string()))
+                .map(|entry| (name, entry.version().to_string()))
         };
         names.into_iter().filter_map(version).collect()
     }
 }
 
-fn message(response: Response) -> DeltaDiscoveryResponse {
-    let resource = |one: &Arc<xds_api::resource::Resource>| Resource {
-        name: one.name().to_string(),
-        version: one.version().to_string(),
+fn to_proto(response: Response) -> DeltaDiscoveryResponse {
+    let resource = |entry: &Arc<xds_api::resource::Resource>| Resource {
+        name: entry.name().to_string(),
+        version: entry.version().to_string(),
         resource: Some(Any {
             type_url: response.kind.to_string(),
-            value: one.body().clone(),
+            value: entry.body().clone(),
         }),
         ..Default::default()
     };
@@ -171,23 +171,23 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_client_ends_with_the_servers_view(steps in prop::collection::vec(step(), 1..120)) {
-        let mut world = World::default();
-        world.reconnect();
+    fn client_converges_on_the_server_view(steps in prop::collection::vec(step(), 1..120)) {
+        let mut sim = Simulation::default();
+        sim.reconnect();
         for step in steps {
-            world.play(step);
+            sim.apply(step);
         }
-        world.settle();
-        prop_assert!(world.server.is_idle());
+        sim.settle();
+        prop_assert!(sim.server.is_idle());
         for kind in TypeUrl::ALL {
-            prop_assert_eq!(world.client.held(kind), &world.expected(kind), "{}", kind.short());
+            prop_assert_eq!(sim.client.held(kind), &sim.expected(kind), "{}", kind.short());
         }
         // What is held is not sent again to a server that knows nothing.
-        world.reconnect();
-        while let Some(request) = world.requests.pop_front() {
-            world.server.request(request).unwrap();
+        sim.reconnect();
+        while let Some(request) = sim.requests.pop_front() {
+            sim.server.request(request).unwrap();
         }
-        while let Some(response) = world.server.next(&world.mesh) {
+        while let Some(response) = sim.server.next(&sim.mesh) {
             prop_assert!(response.resources.is_empty(), "{:?}", response);
         }
     }

@@ -13,7 +13,7 @@ use xds_api::google::protobuf::Any;
 use xds_api::resource::Version;
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 use crate::script::check;
 
 fn request(type_url: &str) -> DeltaDiscoveryRequest {
@@ -28,20 +28,20 @@ fn request(type_url: &str) -> DeltaDiscoveryRequest {
 }
 
 #[test]
-fn a2_a_request_without_a_type_ends_the_stream() {
+fn a2_request_without_a_type_closes_the_stream() {
     assert_eq!(Server::new().request(request("")), Err(Refusal::NoType));
 }
 
 #[test]
-fn a3_the_node_comes_once_and_later_ones_are_ignored() {
+fn a3_only_the_first_node_is_used() {
     let mut server = Server::new();
-    let nameless = DeltaDiscoveryRequest {
+    let without_node = DeltaDiscoveryRequest {
         node: None,
         ..request(TypeUrl::Cluster.as_str())
     };
-    assert_eq!(server.request(nameless.clone()), Err(Refusal::NoNode));
+    assert_eq!(server.request(without_node.clone()), Err(Refusal::NoNode));
     server.request(request(TypeUrl::Cluster.as_str())).unwrap();
-    server.request(nameless).unwrap();
+    server.request(without_node).unwrap();
     let other = Node {
         id: "other/one".into(),
         ..Default::default()
@@ -55,13 +55,13 @@ fn a3_the_node_comes_once_and_later_ones_are_ignored() {
 }
 
 #[test]
-fn a4_an_unknown_type_is_no_error_and_has_no_answer() {
+fn a4_unknown_type_is_ignored() {
     let mut server = Server::new();
-    let taken = server
+    let outcome = server
         .request(request("type.googleapis.com/envoy.Nope"))
         .unwrap();
-    assert_eq!(taken.kind, None);
-    assert!(server.next(&Mesh::default()).is_none());
+    assert_eq!(outcome.kind, None);
+    assert!(server.next(&FakeMesh::default()).is_none());
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a5_types_are_independent() {
 }
 
 #[test]
-fn a6_no_type_need_come_first() {
+fn a6_any_type_may_be_requested_first() {
     check(
         "A6",
         "mesh EDS a=1
@@ -99,19 +99,19 @@ fn a6_no_type_need_come_first() {
 }
 
 #[test]
-fn a7_streams_of_one_node_do_not_know_each_other() {
-    let (mut one, mut two) = (Server::new(), Server::new());
-    let mut mesh = Mesh::default();
+fn a7_streams_of_one_node_are_independent() {
+    let (mut first, mut second) = (Server::new(), Server::new());
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
-    one.request(request(TypeUrl::Cluster.as_str())).unwrap();
-    two.request(request(TypeUrl::Cluster.as_str())).unwrap();
-    assert_eq!(one.next(&mesh).unwrap().resources.len(), 1);
-    drop(one);
-    assert_eq!(two.next(&mesh).unwrap().resources.len(), 1);
+    first.request(request(TypeUrl::Cluster.as_str())).unwrap();
+    second.request(request(TypeUrl::Cluster.as_str())).unwrap();
+    assert_eq!(first.next(&mesh).unwrap().resources.len(), 1);
+    drop(first);
+    assert_eq!(second.next(&mesh).unwrap().resources.len(), 1);
 }
 
 #[test]
-fn a8_one_bad_resource_does_not_end_a_stream() {
+fn a8_nack_does_not_close_the_stream() {
     check(
         "A8",
         "mesh CDS a=1
@@ -124,7 +124,7 @@ fn a8_one_bad_resource_does_not_end_a_stream() {
 }
 
 #[test]
-fn a10_more_names_than_can_be_kept_are_refused() {
+fn a10_too_many_or_too_long_names_are_rejected() {
     let mut server = Server::new();
     let mut first = request(TypeUrl::Listener.as_str());
     first.resource_names_subscribe = (0..100_000).map(|number| number.to_string()).collect();
@@ -138,9 +138,9 @@ fn a10_more_names_than_can_be_kept_are_refused() {
 }
 
 #[test]
-fn a10_what_comes_without_being_named_is_no_name() {
+fn a10_wildcard_resources_do_not_count_as_subscribed_names() {
     let listeners = || request(TypeUrl::Listener.as_str());
-    let holding = |count: u32| {
+    let with_versions = |count: u32| {
         let version = Version::of(b"1").to_string();
         let held = (0..count).map(|number| (number.to_string(), version.clone()));
         DeltaDiscoveryRequest {
@@ -148,7 +148,7 @@ fn a10_what_comes_without_being_named_is_no_name() {
             ..listeners()
         }
     };
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     (0..100_001).for_each(|number| mesh.set(TypeUrl::Listener, &number.to_string(), "1"));
     let mut server = Server::new();
     server.request(listeners()).unwrap();
@@ -159,42 +159,44 @@ fn a10_what_comes_without_being_named_is_no_name() {
     }
     assert_eq!(server.held(), 100_001);
     let mut again = Server::new();
-    again.request(holding(100_001)).unwrap();
+    again.request(with_versions(100_001)).unwrap();
     assert!(again.next(&mesh).unwrap().resources.is_empty());
-    let refused = Server::new().request(holding(200_001));
-    assert_eq!(refused, Err(Refusal::TooManyHeld));
+    let rejected = Server::new().request(with_versions(200_001));
+    assert_eq!(rejected, Err(Refusal::TooManyHeld));
 }
 
 #[test]
-fn a10_names_that_come_and_go_without_an_answer_are_refused_in_the_end() {
+fn a10_subscription_churn_without_acks_is_eventually_rejected() {
     let mut server = Server::new();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Endpoints, "a", "1");
     let mut first = request(TypeUrl::Endpoints.as_str());
     first.resource_names_subscribe = vec!["a".into()];
     server.request(first).unwrap();
     server.next(&mesh).unwrap();
-    let mut refused = false;
+    let mut rejected = false;
     for round in 0..8 {
-        let names: Vec<String> = (0..50_000).map(|one| format!("{round}/{one}")).collect();
-        let mut come = request(TypeUrl::Endpoints.as_str());
-        come.resource_names_subscribe = names.clone();
-        let mut go = request(TypeUrl::Endpoints.as_str());
-        go.resource_names_unsubscribe = names;
-        for request in [come, go] {
+        let names: Vec<String> = (0..50_000)
+            .map(|index| format!("{round}/{index}"))
+            .collect();
+        let mut subscribe = request(TypeUrl::Endpoints.as_str());
+        subscribe.resource_names_subscribe = names.clone();
+        let mut unsubscribe = request(TypeUrl::Endpoints.as_str());
+        unsubscribe.resource_names_unsubscribe = names;
+        for request in [subscribe, unsubscribe] {
             match server.request(request) {
                 Ok(_) => assert!(server.next(&mesh).is_none()),
-                Err(refusal) => refused = refusal == Refusal::TooManyWaiting,
+                Err(error) => rejected = error == Refusal::TooManyWaiting,
             }
         }
     }
-    assert!(refused);
+    assert!(rejected);
 }
 
 #[test]
 fn b1_nonces_are_unique_within_a_stream() {
     let mut server = Server::new();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     let mut nonces = BTreeSet::new();
     for round in 0..50 {
         for kind in TypeUrl::ALL {
@@ -224,8 +226,8 @@ fn b1_nonces_are_unique_within_a_stream() {
 }
 
 #[test]
-fn b2_a_version_is_a_property_of_the_bytes() {
-    let mut mesh = Mesh::default();
+fn b2_version_depends_only_on_the_body() {
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     mesh.set(TypeUrl::Cluster, "b", "1");
     let version = |name| {
@@ -237,9 +239,9 @@ fn b2_a_version_is_a_property_of_the_bytes() {
 }
 
 #[test]
-fn b3_b7_a_verdict_is_told_by_error_detail_and_comes_after_the_names() {
+fn b3_b7_error_detail_marks_a_nack_and_its_names_still_apply() {
     let mut server = Server::new();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     mesh.set(TypeUrl::Cluster, "b", "1");
     let mut first = request(TypeUrl::Cluster.as_str());
@@ -255,14 +257,14 @@ fn b3_b7_a_verdict_is_told_by_error_detail_and_comes_after_the_names() {
         message: "no".into(),
         ..Default::default()
     });
-    let taken = server.request(nack).unwrap();
-    assert_eq!(taken.verdict, Some(Verdict::Rejected("no".into())));
-    assert_eq!(taken.subscribed, ["b".into()]);
+    let outcome = server.request(nack).unwrap();
+    assert_eq!(outcome.verdict, Some(Verdict::Rejected("no".into())));
+    assert_eq!(outcome.subscribed, ["b".into()]);
     assert_eq!(&**server.next(&mesh).unwrap().resources[0].name(), "b");
 }
 
 #[test]
-fn b5_what_was_rejected_is_not_sent_again_until_it_changes() {
+fn b5_nacked_resource_is_not_resent_until_it_changes() {
     check(
         "B5",
         "mesh CDS a=1
@@ -276,7 +278,7 @@ fn b5_what_was_rejected_is_not_sent_again_until_it_changes() {
 }
 
 #[test]
-fn b5_of_several_resources_the_client_is_asked_which_one_it_means() {
+fn b5_nacked_response_is_bisected() {
     check(
         "B5",
         "mesh CDS a=1 b=1 c=1 d=1
@@ -295,37 +297,37 @@ fn b5_of_several_resources_the_client_is_asked_which_one_it_means() {
 }
 
 /// Of a thousand clusters the client refuses the bad ones, and holds all others in the end.
-fn check_neighbours(is_bad: impl Fn(&str) -> bool) {
+fn check_bisection(is_bad: impl Fn(&str) -> bool) {
     let mut server = Server::new();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     (0..1_000).for_each(|name| mesh.set(TypeUrl::Cluster, &format!("{name:03}"), "1"));
     server.request(request(TypeUrl::Cluster.as_str())).unwrap();
     while let Some(response) = server.next(&mesh) {
-        let mut answer = request(TypeUrl::Cluster.as_str());
-        answer.response_nonce = response.nonce.to_string();
-        let refuses = response.resources.iter().any(|one| is_bad(one.name()));
-        answer.error_detail = refuses.then(xds_api::google::rpc::Status::default);
-        server.request(answer).unwrap();
+        let mut reply = request(TypeUrl::Cluster.as_str());
+        reply.response_nonce = response.nonce.to_string();
+        let rejects = response.resources.iter().any(|entry| is_bad(entry.name()));
+        reply.error_detail = rejects.then(xds_api::google::rpc::Status::default);
+        server.request(reply).unwrap();
     }
-    let stands = server.stands();
-    assert_eq!(stands.len(), 1_000);
-    for stand in stands {
-        let is_refused = matches!(stand.standing, Standing::Refused(_));
-        assert_eq!(is_refused, is_bad(&stand.name), "{}", stand.name);
+    let states = server.stands();
+    assert_eq!(states.len(), 1_000);
+    for state in states {
+        let is_rejected = matches!(state.standing, Standing::Refused(_));
+        assert_eq!(is_rejected, is_bad(&state.name), "{}", state.name);
     }
 }
 
 #[test]
-fn b5_the_neighbours_arrive_however_many_resources_are_refused() {
-    check_neighbours(|name| ("100".."900").contains(&name));
+fn b5_valid_resources_arrive_however_many_are_rejected() {
+    check_bisection(|name| ("100".."900").contains(&name));
     // One of each namespace's.
-    check_neighbours(|name| name.ends_with('5'));
+    check_bisection(|name| name.ends_with('5'));
 }
 
 #[test]
-fn b5_who_refuses_everything_is_not_asked_for_ever() {
+fn b5_bisection_stops_if_the_client_rejects_everything() {
     let mut server = Server::new();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     (0..1_000).for_each(|name| mesh.set(TypeUrl::Cluster, &name.to_string(), "1"));
     server.request(request(TypeUrl::Cluster.as_str())).unwrap();
     let mut responses = 0;
@@ -341,7 +343,7 @@ fn b5_who_refuses_everything_is_not_asked_for_ever() {
 }
 
 #[test]
-fn b6_a_rejection_does_not_turn_the_server_back() {
+fn b6_nack_does_not_roll_the_server_back() {
     check(
         "B6",
         "mesh CDS good=1 bad=1
@@ -356,7 +358,7 @@ fn b6_a_rejection_does_not_turn_the_server_back() {
 }
 
 #[test]
-fn b10_names_count_whatever_the_nonce_says() {
+fn b10_subscriptions_apply_regardless_of_the_nonce() {
     check(
         "B10",
         "mesh CDS a=1 b=1 c=1
@@ -370,7 +372,7 @@ fn b10_names_count_whatever_the_nonce_says() {
 }
 
 #[test]
-fn b11_an_acknowledgement_with_nothing_new_gets_silence() {
+fn b11_ack_without_changes_gets_no_response() {
     check(
         "B11",
         "mesh CDS a=1
@@ -384,7 +386,7 @@ fn b11_an_acknowledgement_with_nothing_new_gets_silence() {
 }
 
 #[test]
-fn b12_changes_under_way_come_together_in_their_last_state() {
+fn b12_changes_are_coalesced_while_a_response_is_in_flight() {
     check(
         "B12",
         "mesh CDS a=1 b=1
@@ -399,7 +401,7 @@ fn b12_changes_under_way_come_together_in_their_last_state() {
 }
 
 #[test]
-fn b12_what_goes_and_returns_unchanged_is_not_sent() {
+fn b12_resource_removed_and_restored_unchanged_is_not_sent() {
     check(
         "B12",
         "mesh CDS a=1
@@ -412,7 +414,7 @@ fn b12_what_goes_and_returns_unchanged_is_not_sent() {
 }
 
 #[test]
-fn b13_a_late_answer_holds_back_its_own_type_only() {
+fn b13_late_ack_delays_only_its_own_type() {
     check(
         "B13",
         "mesh CDS a=1
@@ -429,7 +431,7 @@ fn b13_a_late_answer_holds_back_its_own_type_only() {
 }
 
 #[test]
-fn c1_a_first_request_without_names_asks_for_all() {
+fn c1_first_request_without_names_is_a_wildcard() {
     check(
         "C1",
         "mesh CDS a=1
@@ -442,7 +444,7 @@ fn c1_a_first_request_without_names_asks_for_all() {
 }
 
 #[test]
-fn c2_the_wildcard_is_left_by_its_name_only() {
+fn c2_wildcard_ends_only_by_explicit_unsubscription() {
     check(
         "C2",
         "mesh CDS a=1 b=1
@@ -460,7 +462,7 @@ fn c2_the_wildcard_is_left_by_its_name_only() {
 }
 
 #[test]
-fn c2_the_wildcard_may_be_asked_for_by_its_name() {
+fn c2_wildcard_can_be_subscribed_explicitly() {
     check(
         "C2",
         "mesh CDS a=1 b=1
@@ -472,7 +474,7 @@ fn c2_the_wildcard_may_be_asked_for_by_its_name() {
 }
 
 #[test]
-fn c2_what_was_left_with_a_response_in_flight_is_taken_back_should_all_be_asked_for() {
+fn c2_name_unsubscribed_in_flight_is_rechecked_under_a_new_wildcard() {
     check(
         "C2",
         "mesh CDS a=1
@@ -501,9 +503,9 @@ fn c2_what_was_left_with_a_response_in_flight_is_taken_back_should_all_be_asked_
 }
 
 #[test]
-fn c3_a_client_that_only_names_gets_nothing_for_no_names() {
+fn c3_names_only_client_has_no_legacy_wildcard() {
     let mut server = Server::new().names_only();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     server.request(request(TypeUrl::Cluster.as_str())).unwrap();
     assert!(server.next(&mesh).is_none());
@@ -520,7 +522,7 @@ fn c4_an_empty_name_is_an_unknown_name() {
 }
 
 #[test]
-fn c6_what_is_asked_for_again_is_sent_again() {
+fn c6_resubscribed_resource_is_resent() {
     check(
         "C6",
         "mesh CDS a=1 b=1
@@ -536,7 +538,7 @@ fn c6_what_is_asked_for_again_is_sent_again() {
 }
 
 #[test]
-fn c7_an_unsubscription_is_answered_only_under_a_wildcard() {
+fn c7_unsubscription_gets_a_response_only_under_a_wildcard() {
     check(
         "C7",
         "mesh CDS a=1
@@ -555,7 +557,7 @@ fn c7_an_unsubscription_is_answered_only_under_a_wildcard() {
 }
 
 #[test]
-fn c8_what_does_not_exist_is_said_so_and_comes_when_it_does() {
+fn c8_missing_resource_is_reported_and_sent_once_it_exists() {
     check(
         "C8",
         "> EDS +late
@@ -567,7 +569,7 @@ fn c8_what_does_not_exist_is_said_so_and_comes_when_it_does() {
 }
 
 #[test]
-fn c9_a_client_ignores_what_it_did_not_ask_for() {
+fn c9_client_ignores_unsubscribed_resources() {
     let mut client = Client::new();
     client.connect(Node::default());
     client.subscribe(TypeUrl::Cluster, &["a".into()]).unwrap();
@@ -578,7 +580,7 @@ fn c9_a_client_ignores_what_it_did_not_ask_for() {
 }
 
 #[test]
-fn c11_a_name_can_be_asked_for_beside_the_wildcard() {
+fn c11_name_can_be_subscribed_alongside_the_wildcard() {
     check(
         "C11",
         "mesh CDS a=1
@@ -659,7 +661,7 @@ fn d2_a_name_twice_in_one_response_is_an_error() {
 }
 
 #[test]
-fn d3_only_differences_are_sent_and_only_what_is_held_is_removed() {
+fn d3_only_changes_are_sent_and_only_held_resources_are_removed() {
     check(
         "D3",
         "mesh CDS a=1 b=1
@@ -677,7 +679,7 @@ fn d3_only_differences_are_sent_and_only_what_is_held_is_removed() {
 }
 
 #[test]
-fn d4_what_is_referred_to_comes_first() {
+fn d4_dependencies_are_sent_first() {
     check(
         "D4",
         "hold LDS RDS CDS EDS SDS
@@ -701,7 +703,7 @@ fn d4_what_is_referred_to_comes_first() {
 }
 
 #[test]
-fn d4_removals_wait_until_nothing_can_refer_to_what_goes() {
+fn d4_removals_wait_until_nothing_can_refer_to_the_resource() {
     check(
         "D4",
         "mesh CDS old=1
@@ -732,7 +734,7 @@ fn d4_removals_wait_until_nothing_can_refer_to_what_goes() {
 }
 
 #[test]
-fn d5_a_cluster_that_changes_brings_its_endpoints_again() {
+fn d5_changed_cluster_resends_its_endpoints() {
     check(
         "D5",
         "mesh CDS a=1@
@@ -750,7 +752,7 @@ fn d5_a_cluster_that_changes_brings_its_endpoints_again() {
 }
 
 #[test]
-fn d5_endpoints_asked_for_after_the_cluster_came_are_sent_even_if_held() {
+fn d5_endpoints_subscribed_after_their_cluster_are_sent_even_if_held() {
     check(
         "D5",
         "mesh CDS a=2@
@@ -763,9 +765,9 @@ fn d5_endpoints_asked_for_after_the_cluster_came_are_sent_even_if_held() {
 }
 
 #[test]
-fn d8_a_big_answer_is_split_and_each_part_has_its_nonce() {
+fn d8_large_response_is_split_with_a_nonce_per_part() {
     let mut server = Server::new();
-    let mut mesh = Mesh::default();
+    let mut mesh = FakeMesh::default();
     let text = "x".repeat(400_000);
     for name in ["a", "b", "c", "d"] {
         mesh.set(TypeUrl::Cluster, name, &text);
@@ -788,7 +790,7 @@ fn d8_a_big_answer_is_split_and_each_part_has_its_nonce() {
 }
 
 #[test]
-fn d9_a_resource_of_another_type_than_its_response_is_an_error() {
+fn d9_resource_of_the_wrong_type_is_an_error() {
     let mut other = response(&["a"]);
     other.resources[0].resource.as_mut().unwrap().type_url = TypeUrl::Listener.to_string();
     check_rejected(other, "in a response of");
@@ -801,7 +803,7 @@ fn d9_a_resource_of_another_type_than_its_response_is_an_error() {
 }
 
 #[test]
-fn f_a_placeholder_stands_in_for_what_is_missing() {
+fn f_placeholder_replaces_a_missing_resource() {
     check(
         "F",
         "fill RDS
@@ -819,7 +821,7 @@ fn f_a_placeholder_stands_in_for_what_is_missing() {
 }
 
 #[test]
-fn f1_what_was_named_and_is_missing_is_an_error_of_the_response_too() {
+fn f1_missing_named_resource_is_also_a_resource_error() {
     check(
         "F1",
         "mesh CDS a=1
@@ -849,7 +851,7 @@ fn e1_after_a_reconnection_only_differences_are_sent() {
 }
 
 #[test]
-fn e2_e3_nothing_is_sent_again_but_a_wildcard_is_greeted() {
+fn e2_e3_nothing_is_resent_but_a_wildcard_gets_an_empty_response() {
     check(
         "E2 E3",
         "mesh CDS a=1
@@ -866,7 +868,7 @@ fn e2_e3_nothing_is_sent_again_but_a_wildcard_is_greeted() {
 }
 
 #[test]
-fn e5_what_was_removed_and_is_still_asked_for_is_answered_again() {
+fn e5_missing_resource_is_reported_again_after_a_reconnection() {
     check(
         "E5",
         "mesh EDS a=1
@@ -876,53 +878,62 @@ fn e5_what_was_removed_and_is_still_asked_for_is_answered_again() {
 }
 
 /// Type, name, version's presence and what became of it, after a client named `a` and `b`.
-fn stands(server: &Server) -> Vec<(String, bool, Standing)> {
-    let stands = server.stands().into_iter();
-    stands
-        .map(|one| (one.name.to_string(), one.version.is_some(), one.standing))
+fn statuses(server: &Server) -> Vec<(String, bool, Standing)> {
+    let states = server.stands().into_iter();
+    states
+        .map(|entry| {
+            (
+                entry.name.to_string(),
+                entry.version.is_some(),
+                entry.standing,
+            )
+        })
         .collect()
 }
 
 #[test]
-fn what_became_of_a_resource_is_known() {
-    let (mut server, mut mesh) = (Server::new(), Mesh::default());
+fn resource_status_tracks_acks_and_nacks() {
+    let (mut server, mut mesh) = (Server::new(), FakeMesh::default());
     mesh.set(TypeUrl::Cluster, "a", "1");
     let mut first = request(TypeUrl::Cluster.as_str());
     first.resource_names_subscribe = vec!["a".into(), "b".into()];
     server.request(first).unwrap();
-    let one = |name: &str, known, standing| (name.to_owned(), known, standing);
+    let entry = |name: &str, has_version, status| (name.to_owned(), has_version, status);
     let check = |server: &Server, a: (bool, Standing), b| {
-        assert_eq!(stands(server), [one("a", a.0, a.1), one("b", false, b)]);
+        assert_eq!(
+            statuses(server),
+            [entry("a", a.0, a.1), entry("b", false, b)]
+        );
     };
     check(&server, (false, Standing::Requested), Standing::Requested);
-    let answer = |server: &mut Server, nonce: u64, error: Option<&str>| {
+    let reply = |server: &mut Server, nonce: u64, error: Option<&str>| {
         let status = |text: &str| xds_api::google::rpc::Status {
             message: text.to_owned(),
             ..Default::default()
         };
-        let answer = DeltaDiscoveryRequest {
+        let reply = DeltaDiscoveryRequest {
             response_nonce: nonce.to_string(),
             error_detail: error.map(status),
             ..request(TypeUrl::Cluster.as_str())
         };
-        server.request(answer).unwrap();
+        server.request(reply).unwrap();
     };
     let nonce = server.next(&mesh).unwrap().nonce;
     check(&server, (true, Standing::Sent), Standing::Absent);
-    answer(&mut server, nonce, Some("no"));
-    let refused = Standing::Refused("no".into());
-    check(&server, (true, refused.clone()), Standing::Absent);
+    reply(&mut server, nonce, Some("no"));
+    let rejected = Standing::Refused("no".into());
+    check(&server, (true, rejected.clone()), Standing::Absent);
     // What is said of another response changes nothing.
-    answer(&mut server, nonce, None);
-    check(&server, (true, refused), Standing::Absent);
+    reply(&mut server, nonce, None);
+    check(&server, (true, rejected), Standing::Absent);
     mesh.set(TypeUrl::Cluster, "a", "2");
     server.changed(TypeUrl::Cluster, &"a".into());
     let nonce = server.next(&mesh).unwrap().nonce;
     check(&server, (true, Standing::Sent), Standing::Absent);
-    answer(&mut server, nonce, None);
+    reply(&mut server, nonce, None);
     check(&server, (true, Standing::Accepted), Standing::Absent);
-    let mut leave = request(TypeUrl::Cluster.as_str());
-    leave.resource_names_unsubscribe = vec!["a".into(), "b".into()];
-    server.request(leave).unwrap();
-    assert_eq!(stands(&server), []);
+    let mut unsubscribe = request(TypeUrl::Cluster.as_str());
+    unsubscribe.resource_names_unsubscribe = vec!["a".into(), "b".into()];
+    server.request(unsubscribe).unwrap();
+    assert_eq!(statuses(&server), []);
 }

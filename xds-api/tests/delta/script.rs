@@ -14,17 +14,17 @@ use xds_api::google::rpc::Status;
 use xds_api::resource::Version;
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 
 pub(crate) fn kind(short: &str) -> TypeUrl {
-    let known = TypeUrl::ALL.into_iter().find(|kind| kind.short() == short);
-    known.unwrap_or_else(|| panic!("{short:?} is no type"))
+    let found = TypeUrl::ALL.into_iter().find(|kind| kind.short() == short);
+    found.unwrap_or_else(|| panic!("{short:?} is no type"))
 }
 
-struct Stage {
-    mesh: Mesh,
+struct ScriptRunner {
+    mesh: FakeMesh,
     server: Server,
-    last: BTreeMap<TypeUrl, u64>,
+    last_nonces: BTreeMap<TypeUrl, u64>,
 }
 
 /// Plays the lines of a script that act, and compares what comes out with the lines that expect.
@@ -34,33 +34,33 @@ pub(crate) fn check(rule: &str, script: &str) {
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect();
-    let mut stage = Stage {
-        mesh: Mesh::default(),
+    let mut runner = ScriptRunner {
+        mesh: FakeMesh::default(),
         server: Server::new(),
-        last: BTreeMap::new(),
+        last_nonces: BTreeMap::new(),
     };
-    let mut played = String::new();
+    let mut transcript = String::new();
     for line in lines.iter().filter(|line| !line.starts_with('<')) {
-        writeln!(played, "{line}").unwrap();
+        writeln!(transcript, "{line}").unwrap();
         match line.split_once(' ').unwrap_or((line, "")) {
-            ("mesh", rest) => stage.change(rest),
-            (">", rest) => stage.request(rest),
-            ("hold", rest) => stage.mesh.held_back = rest.split(' ').map(kind).collect(),
-            ("fill", rest) => stage.mesh.filled = rest.split(' ').map(kind).collect(),
-            ("release", _) => stage.mesh.held_back.clear(),
-            ("restart", _) => stage.server = Server::new(),
+            ("mesh", rest) => runner.change(rest),
+            (">", rest) => runner.request(rest),
+            ("hold", rest) => runner.mesh.not_ready = rest.split(' ').map(kind).collect(),
+            ("fill", rest) => runner.mesh.placeholder_types = rest.split(' ').map(kind).collect(),
+            ("release", _) => runner.mesh.not_ready.clear(),
+            ("restart", _) => runner.server = Server::new(),
             _ => panic!("{line:?} is no line of a script"),
         }
-        stage.answers(&mut played);
+        runner.record_responses(&mut transcript);
     }
     let expected = lines.join("\n") + "\n";
     assert!(
-        played == expected,
-        "rule {rule}\nexpected:\n{expected}\nplayed:\n{played}"
+        transcript == expected,
+        "rule {rule}\nexpected:\n{expected}\nplayed:\n{transcript}"
     );
 }
 
-impl Stage {
+impl ScriptRunner {
     fn change(&mut self, line: &str) {
         let (short, rest) = line.split_once(' ').unwrap();
         let kind = kind(short);
@@ -89,20 +89,24 @@ impl Stage {
             type_url: kind.to_string(),
             ..Default::default()
         };
-        let last = self.last.get(&kind).map(u64::to_string).unwrap_or_default();
+        let last_nonce = self
+            .last_nonces
+            .get(&kind)
+            .map(u64::to_string)
+            .unwrap_or_default();
         for word in words {
             match word.split_at_checked(1) {
                 Some(("+", name)) => request
                     .resource_names_subscribe
                     .push(name.replace("''", "")),
                 Some(("-", name)) => request.resource_names_unsubscribe.push(name.into()),
-                _ => fill(&mut request, word, &last),
+                _ => apply_option(&mut request, word, &last_nonce),
             }
         }
         self.server.request(request).unwrap();
     }
 
-    fn answers(&mut self, played: &mut String) {
+    fn record_responses(&mut self, transcript: &mut String) {
         while let Some(Response {
             kind,
             nonce,
@@ -112,30 +116,30 @@ impl Stage {
             ..
         }) = self.server.next(&self.mesh)
         {
-            write!(played, "< {} {nonce}:", kind.short()).unwrap();
+            write!(transcript, "< {} {nonce}:", kind.short()).unwrap();
             for resource in resources {
                 let text = String::from_utf8(resource.body().to_vec()).unwrap();
-                write!(played, " {}={text}", resource.name()).unwrap();
+                write!(transcript, " {}={text}", resource.name()).unwrap();
             }
             removed
                 .iter()
-                .for_each(|name| write!(played, " -{name}").unwrap());
+                .for_each(|name| write!(transcript, " -{name}").unwrap());
             missing
                 .iter()
-                .for_each(|name| write!(played, " ?{name}").unwrap());
-            writeln!(played).unwrap();
-            self.last.insert(kind, nonce);
+                .for_each(|name| write!(transcript, " ?{name}").unwrap());
+            writeln!(transcript).unwrap();
+            self.last_nonces.insert(kind, nonce);
         }
     }
 }
 
-fn fill(request: &mut DeltaDiscoveryRequest, word: &str, last: &str) {
+fn apply_option(request: &mut DeltaDiscoveryRequest, word: &str, last_nonce: &str) {
     let (verb, rest) = word.split_once(':').unwrap_or((word, ""));
     match verb {
-        "ack" if rest.is_empty() => request.response_nonce = last.into(),
+        "ack" if rest.is_empty() => request.response_nonce = last_nonce.into(),
         "ack" => request.response_nonce = rest.into(),
         "nack" => {
-            request.response_nonce = last.into();
+            request.response_nonce = last_nonce.into();
             request.error_detail = Some(Status {
                 message: rest.into(),
                 ..Default::default()

@@ -3,11 +3,11 @@
 use xds_api::sotw::Server;
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 use crate::script::{check, request};
 
 #[test]
-fn d1_clusters_and_listeners_are_always_the_whole_set() {
+fn d1_cds_and_lds_responses_carry_the_full_state() {
     for kind in ["CDS", "LDS"] {
         let script = "mesh CDS a=1 b=1 c=1
              > CDS a b
@@ -42,7 +42,7 @@ fn d1_under_a_wildcard_a_deletion_is_an_omission() {
 }
 
 #[test]
-fn d1_of_the_other_types_only_what_changed_is_sent() {
+fn d1_other_types_send_only_changed_resources() {
     for kind in ["EDS", "RDS", "SDS", "ECDS"] {
         let script = "mesh EDS a=1 b=1 c=1
              > EDS a b
@@ -55,7 +55,7 @@ fn d1_of_the_other_types_only_what_changed_is_sent() {
 }
 
 #[test]
-fn d1_what_only_a_wildcard_covered_goes_without_a_word() {
+fn d1_deletion_under_a_wildcard_is_silent_for_other_types() {
     check(
         "D1",
         "mesh SDS a=1 b=1
@@ -69,7 +69,7 @@ fn d1_what_only_a_wildcard_covered_goes_without_a_word() {
 }
 
 #[test]
-fn d2_a_name_twice_is_sent_once() {
+fn d2_duplicate_name_is_sent_once() {
     check(
         "D2",
         "mesh CDS a=1
@@ -79,7 +79,7 @@ fn d2_a_name_twice_is_sent_once() {
 }
 
 #[test]
-fn d4_what_is_referred_to_comes_first() {
+fn d4_dependencies_are_sent_first() {
     check(
         "D4",
         "hold LDS RDS ECDS CDS EDS SDS
@@ -106,7 +106,7 @@ fn d4_what_is_referred_to_comes_first() {
 }
 
 #[test]
-fn d4_d7_what_goes_stays_until_nothing_can_refer_to_it() {
+fn d4_d7_removals_wait_until_nothing_can_refer_to_the_resource() {
     check(
         "D4 D7",
         "fill EDS
@@ -138,7 +138,7 @@ fn d4_d7_what_goes_stays_until_nothing_can_refer_to_it() {
 }
 
 #[test]
-fn d5_a_cluster_that_changes_brings_its_endpoints_again() {
+fn d5_changed_cluster_resends_its_endpoints() {
     check(
         "D5",
         "mesh CDS a=1@ b=1@
@@ -159,7 +159,7 @@ fn d5_a_cluster_that_changes_brings_its_endpoints_again() {
 }
 
 #[test]
-fn d5_endpoints_are_asked_for_again_while_a_cluster_warms_and_only_then() {
+fn d5_repeated_eds_request_is_served_only_while_a_cluster_warms() {
     check(
         "D5",
         "mesh CDS a=1@ b=1@
@@ -185,9 +185,9 @@ fn d5_endpoints_are_asked_for_again_while_a_cluster_warms_and_only_then() {
 }
 
 #[test]
-fn d8_what_must_be_whole_is_not_split() {
-    let pieces = |kind| {
-        let mut mesh = Mesh::default();
+fn d8_full_state_response_is_not_split() {
+    let first_response_len = |kind| {
+        let mut mesh = FakeMesh::default();
         for name in ["a", "b", "c", "d"] {
             mesh.set(kind, name, &"x".repeat(400_000));
         }
@@ -196,13 +196,13 @@ fn d8_what_must_be_whole_is_not_split() {
         server.request(first).unwrap();
         server.next(&mesh).unwrap().resources.len()
     };
-    assert_eq!(pieces(TypeUrl::Listener), 4);
-    assert_eq!(pieces(TypeUrl::Cluster), 4);
-    assert_eq!(pieces(TypeUrl::Endpoints), 3);
+    assert_eq!(first_response_len(TypeUrl::Listener), 4);
+    assert_eq!(first_response_len(TypeUrl::Cluster), 4);
+    assert_eq!(first_response_len(TypeUrl::Endpoints), 3);
 }
 
 #[test]
-fn f_a_placeholder_stands_in_for_what_is_missing() {
+fn f_placeholder_replaces_a_missing_resource() {
     check(
         "F",
         "fill EDS RDS
@@ -223,7 +223,7 @@ fn f_a_placeholder_stands_in_for_what_is_missing() {
 }
 
 #[test]
-fn f1_what_does_not_exist_is_said_once_and_not_in_place_of_what_does() {
+fn f1_missing_resource_is_reported_once_alongside_existing_ones() {
     check(
         "F1",
         "mesh LDS a=1
@@ -244,8 +244,8 @@ fn f1_what_does_not_exist_is_said_once_and_not_in_place_of_what_does() {
 }
 
 #[test]
-fn an_empty_sign_of_life_would_delete_everything_and_is_not_sent() {
-    let mut mesh = Mesh::default();
+fn heartbeat_is_not_sent_because_it_would_delete_everything() {
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Listener, "a", "1");
     let mut server = Server::of_the_world();
     let first = server.differences(request(TypeUrl::Listener, &["a"]));

@@ -10,11 +10,11 @@ use xds_api::resource::Version;
 use xds_api::sotw::{Response, Server};
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 use crate::script::request;
 
 /// What a client lists, beside everything.
-const EVERYTHING: &str = "*";
+const WILDCARD: &str = "*";
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -33,12 +33,12 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let kind = || prop::sample::select(TypeUrl::ALL.to_vec());
-    let whole = prop::sample::select(vec![TypeUrl::Cluster, TypeUrl::Listener]);
+    let full_state_kind = prop::sample::select(vec![TypeUrl::Cluster, TypeUrl::Listener]);
     prop_oneof![
         4 => (kind(), 0..6u8, 0..3u8).prop_map(|(kind, name, text)| Step::Set(kind, name, text)),
         2 => (kind(), 0..6u8).prop_map(|(kind, name)| Step::Remove(kind, name)),
         5 => (kind(), 0..8u8).prop_map(|(kind, name)| Step::Toggle(kind, name)),
-        1 => whole.prop_map(Step::ToggleAll),
+        1 => full_state_kind.prop_map(Step::ToggleAll),
         6 => Just(Step::Serve),
         6 => prop::bool::weighted(0.1).prop_map(Step::Read),
         1 => Just(Step::Reconnect),
@@ -47,27 +47,27 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// One type of a client.
 #[derive(Default)]
-struct Kept {
+struct ClientTypeState {
     /// All that it lists; `None`: it has never asked.
-    wanted: Option<BTreeSet<String>>,
+    subscribed: Option<BTreeSet<String>>,
     held: BTreeMap<String, Version>,
     nonce: String,
-    unanswered: usize,
+    unacked: usize,
 }
 
-impl Kept {
-    fn wants(&self, name: &str) -> bool {
-        let wanted = self.wanted.iter().flatten();
-        wanted
+impl ClientTypeState {
+    fn is_subscribed(&self, name: &str) -> bool {
+        let subscribed = self.subscribed.iter().flatten();
+        subscribed
             .into_iter()
-            .any(|one| one == name || one == EVERYTHING)
+            .any(|entry| entry == name || entry == WILDCARD)
     }
 }
 
-struct World {
-    mesh: Mesh,
+struct Simulation {
+    mesh: FakeMesh,
     server: Server,
-    client: BTreeMap<TypeUrl, Kept>,
+    client: BTreeMap<TypeUrl, ClientTypeState>,
     requests: VecDeque<DiscoveryRequest>,
     responses: VecDeque<Response>,
 }
@@ -76,14 +76,14 @@ fn name(number: u8) -> String {
     format!("n{number}")
 }
 
-fn is_whole(kind: TypeUrl) -> bool {
+fn is_full_state(kind: TypeUrl) -> bool {
     matches!(kind, TypeUrl::Cluster | TypeUrl::Listener)
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
         Self {
-            mesh: Mesh::default(),
+            mesh: FakeMesh::default(),
             server: Server::of_the_world(),
             client: BTreeMap::new(),
             requests: VecDeque::new(),
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    fn play(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Set(kind, number, text) => {
                 let mark = if kind == TypeUrl::Cluster { "@" } else { "" };
@@ -103,37 +103,42 @@ impl World {
                 self.server.changed(kind, &name(number).into());
             }
             Step::Toggle(kind, number) => self.toggle(kind, name(number)),
-            Step::ToggleAll(kind) => self.toggle(kind, EVERYTHING.into()),
+            Step::ToggleAll(kind) => self.toggle(kind, WILDCARD.into()),
             Step::Serve => self.serve(),
             Step::Read(reject) => self.read(reject),
             Step::Reconnect => self.reconnect(),
         }
         while let Some(response) = self.server.next(&self.mesh) {
-            let kept = self.client.get_mut(&response.kind).unwrap();
-            kept.unanswered += 1;
-            assert_eq!(kept.unanswered, 1, "one response in flight");
+            let state = self.client.get_mut(&response.kind).unwrap();
+            state.unacked += 1;
+            assert_eq!(state.unacked, 1, "one response in flight");
             self.responses.push_back(response);
         }
     }
 
     fn toggle(&mut self, kind: TypeUrl, name: String) {
-        let kept = self.client.entry(kind).or_default();
-        let wanted = kept.wanted.get_or_insert_default();
-        if !wanted.remove(&name) {
-            wanted.insert(name);
+        let state = self.client.entry(kind).or_default();
+        let subscribed = state.subscribed.get_or_insert_default();
+        if !subscribed.remove(&name) {
+            subscribed.insert(name);
         }
-        let mut held = std::mem::take(&mut kept.held);
-        held.retain(|name, _| kept.wants(name));
-        kept.held = held;
-        self.ask(kind, None);
+        let mut held = std::mem::take(&mut state.held);
+        held.retain(|name, _| state.is_subscribed(name));
+        state.held = held;
+        self.send_request(kind, None);
     }
 
     /// Sends all that is wanted, with the last nonce.
-    fn ask(&mut self, kind: TypeUrl, error: Option<Status>) {
-        let kept = &self.client[&kind];
-        let names: Vec<&str> = kept.wanted.iter().flatten().map(String::as_str).collect();
+    fn send_request(&mut self, kind: TypeUrl, error: Option<Status>) {
+        let state = &self.client[&kind];
+        let names: Vec<&str> = state
+            .subscribed
+            .iter()
+            .flatten()
+            .map(String::as_str)
+            .collect();
         self.requests.push_back(DiscoveryRequest {
-            response_nonce: kept.nonce.clone(),
+            response_nonce: state.nonce.clone(),
             error_detail: error,
             ..request(kind, &names)
         });
@@ -143,8 +148,8 @@ impl World {
         if let Some(request) = self.requests.pop_front() {
             let kind = TypeUrl::parse(&request.type_url).unwrap();
             let request = self.server.differences(request);
-            let answered = self.server.request(request).unwrap().verdict.is_some();
-            self.client.get_mut(&kind).unwrap().unanswered -= usize::from(answered);
+            let acked = self.server.request(request).unwrap().verdict.is_some();
+            self.client.get_mut(&kind).unwrap().unacked -= usize::from(acked);
         }
     }
 
@@ -153,21 +158,22 @@ impl World {
             return;
         };
         let kind = response.kind;
-        let kept = self.client.get_mut(&kind).unwrap();
-        if is_whole(kind) {
-            kept.held.clear();
+        let state = self.client.get_mut(&kind).unwrap();
+        if is_full_state(kind) {
+            state.held.clear();
         }
         for resource in &response.resources {
-            if kept.wants(resource.name()) {
-                kept.held
+            if state.is_subscribed(resource.name()) {
+                state
+                    .held
                     .insert(resource.name().to_string(), resource.version());
             }
         }
         for name in &response.missing {
-            kept.held.remove(&**name);
+            state.held.remove(&**name);
         }
-        kept.nonce = response.nonce.to_string();
-        self.ask(kind, reject.then(Status::default));
+        state.nonce = response.nonce.to_string();
+        self.send_request(kind, reject.then(Status::default));
     }
 
     fn reconnect(&mut self) {
@@ -176,31 +182,35 @@ impl World {
         self.server = Server::of_the_world();
         let kinds: Vec<TypeUrl> = self.client.keys().copied().collect();
         for kind in kinds {
-            let kept = self.client.get_mut(&kind).unwrap();
-            (kept.nonce, kept.unanswered) = (String::new(), 0);
+            let state = self.client.get_mut(&kind).unwrap();
+            (state.nonce, state.unacked) = (String::new(), 0);
             // A type of which nothing is wanted any more is not opened again: without names that would mean everything.
-            match kept.wanted.as_ref().is_some_and(|one| !one.is_empty()) {
-                true => self.ask(kind, None),
-                false => kept.wanted = None,
+            match state
+                .subscribed
+                .as_ref()
+                .is_some_and(|names| !names.is_empty())
+            {
+                true => self.send_request(kind, None),
+                false => state.subscribed = None,
             }
         }
     }
 
     fn settle(&mut self) {
         while !self.requests.is_empty() || !self.responses.is_empty() {
-            self.play(Step::Serve);
-            self.play(Step::Read(false));
+            self.apply(Step::Serve);
+            self.apply(Step::Read(false));
         }
     }
 
     fn expected(&self, kind: TypeUrl) -> BTreeMap<String, Version> {
-        let every = self.mesh.wildcard(kind);
-        let wanted = every.into_iter().filter(|name| {
-            let kept = self.client.get(&kind);
-            kept.is_some_and(|kept| kept.wants(name))
+        let all_names = self.mesh.wildcard(kind);
+        let subscribed = all_names.into_iter().filter(|name| {
+            let state = self.client.get(&kind);
+            state.is_some_and(|state| state.is_subscribed(name))
         });
         let version = |name: &str| self.mesh.get(kind, name).unwrap().version();
-        wanted
+        subscribed
             .map(|name| (name.to_string(), version(&name)))
             .collect()
     }
@@ -210,16 +220,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_client_ends_with_the_servers_view(steps in prop::collection::vec(step(), 1..120)) {
-        let mut world = World::new();
+    fn client_converges_on_the_server_view(steps in prop::collection::vec(step(), 1..120)) {
+        let mut sim = Simulation::new();
         for step in steps {
-            world.play(step);
+            sim.apply(step);
         }
-        world.settle();
-        prop_assert!(world.server.is_idle());
+        sim.settle();
+        prop_assert!(sim.server.is_idle());
         for kind in TypeUrl::ALL {
-            let held = world.client.get(&kind).map(|kept| kept.held.clone());
-            prop_assert_eq!(held.unwrap_or_default(), world.expected(kind), "{}", kind.short());
+            let held = sim.client.get(&kind).map(|state| state.held.clone());
+            prop_assert_eq!(held.unwrap_or_default(), sim.expected(kind), "{}", kind.short());
         }
     }
 }

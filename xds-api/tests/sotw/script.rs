@@ -13,11 +13,11 @@ use xds_api::google::rpc::Status;
 use xds_api::sotw::{Response, Server};
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 
 pub(crate) fn kind(short: &str) -> TypeUrl {
-    let known = TypeUrl::ALL.into_iter().find(|kind| kind.short() == short);
-    known.unwrap_or_else(|| panic!("{short:?} is no type"))
+    let found = TypeUrl::ALL.into_iter().find(|kind| kind.short() == short);
+    found.unwrap_or_else(|| panic!("{short:?} is no type"))
 }
 
 /// A request of this type for these names.
@@ -30,54 +30,54 @@ pub(crate) fn request(kind: TypeUrl, names: &[&str]) -> DiscoveryRequest {
     }
 }
 
-struct Stage {
-    mesh: Mesh,
+struct ScriptRunner {
+    mesh: FakeMesh,
     server: Server,
-    last: BTreeMap<TypeUrl, u64>,
+    last_nonces: BTreeMap<TypeUrl, u64>,
 }
 
 /// Plays the lines of a script that act, and compares what comes out with the lines that expect.
 pub(crate) fn check(rule: &str, script: &str) {
-    play(rule, Server::of_the_world(), script);
+    run(rule, Server::of_the_world(), script);
 }
 
 /// The same on a stream of a client that never means everything by naming nothing.
 pub(crate) fn check_names_only(rule: &str, script: &str) {
-    play(rule, Server::of_the_world().names_only(), script);
+    run(rule, Server::of_the_world().names_only(), script);
 }
 
-fn play(rule: &str, server: Server, script: &str) {
+fn run(rule: &str, server: Server, script: &str) {
     let lines: Vec<&str> = script
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect();
-    let mut stage = Stage {
-        mesh: Mesh::default(),
+    let mut runner = ScriptRunner {
+        mesh: FakeMesh::default(),
         server,
-        last: BTreeMap::new(),
+        last_nonces: BTreeMap::new(),
     };
-    let mut played = String::new();
+    let mut transcript = String::new();
     for line in lines.iter().filter(|line| !line.starts_with('<')) {
-        writeln!(played, "{line}").unwrap();
+        writeln!(transcript, "{line}").unwrap();
         match line.split_once(' ').unwrap_or((line, "")) {
-            ("mesh", rest) => stage.change(rest),
-            (">", rest) => stage.request(rest),
-            ("hold", rest) => stage.mesh.held_back = rest.split(' ').map(kind).collect(),
-            ("fill", rest) => stage.mesh.filled = rest.split(' ').map(kind).collect(),
-            ("release", _) => stage.mesh.held_back.clear(),
+            ("mesh", rest) => runner.change(rest),
+            (">", rest) => runner.request(rest),
+            ("hold", rest) => runner.mesh.not_ready = rest.split(' ').map(kind).collect(),
+            ("fill", rest) => runner.mesh.placeholder_types = rest.split(' ').map(kind).collect(),
+            ("release", _) => runner.mesh.not_ready.clear(),
             _ => panic!("{line:?} is no line of a script"),
         }
-        stage.answers(&mut played);
+        runner.record_responses(&mut transcript);
     }
     let expected = lines.join("\n") + "\n";
     assert!(
-        played == expected,
-        "rule {rule}\nexpected:\n{expected}\nplayed:\n{played}"
+        transcript == expected,
+        "rule {rule}\nexpected:\n{expected}\nplayed:\n{transcript}"
     );
 }
 
-impl Stage {
+impl ScriptRunner {
     fn change(&mut self, line: &str) {
         let (short, rest) = line.split_once(' ').unwrap();
         let kind = kind(short);
@@ -101,10 +101,14 @@ impl Stage {
         let mut words = line.split(' ');
         let kind = kind(words.next().unwrap());
         let mut request = request(kind, &[]);
-        let last = self.last.get(&kind).map(u64::to_string).unwrap_or_default();
+        let last_nonce = self
+            .last_nonces
+            .get(&kind)
+            .map(u64::to_string)
+            .unwrap_or_default();
         for word in words {
             match word.strip_prefix('!') {
-                Some(word) => fill(&mut request, word, &last),
+                Some(word) => apply_option(&mut request, word, &last_nonce),
                 None => request.resource_names.push(word.replace("''", "")),
             }
         }
@@ -112,7 +116,7 @@ impl Stage {
         self.server.request(request).unwrap();
     }
 
-    fn answers(&mut self, played: &mut String) {
+    fn record_responses(&mut self, transcript: &mut String) {
         while let Some(Response {
             kind,
             nonce,
@@ -123,27 +127,27 @@ impl Stage {
         }) = self.server.next(&self.mesh)
         {
             assert!(version.is_some());
-            write!(played, "< {} {nonce}:", kind.short()).unwrap();
+            write!(transcript, "< {} {nonce}:", kind.short()).unwrap();
             for resource in resources {
                 let text = String::from_utf8(resource.body().to_vec()).unwrap();
-                write!(played, " {}={text}", resource.name()).unwrap();
+                write!(transcript, " {}={text}", resource.name()).unwrap();
             }
             missing
                 .iter()
-                .for_each(|name| write!(played, " ?{name}").unwrap());
-            writeln!(played).unwrap();
-            self.last.insert(kind, nonce);
+                .for_each(|name| write!(transcript, " ?{name}").unwrap());
+            writeln!(transcript).unwrap();
+            self.last_nonces.insert(kind, nonce);
         }
     }
 }
 
-fn fill(request: &mut DiscoveryRequest, word: &str, last: &str) {
+fn apply_option(request: &mut DiscoveryRequest, word: &str, last_nonce: &str) {
     let (verb, rest) = word.split_once(':').unwrap_or((word, ""));
     match verb {
-        "ack" if rest.is_empty() => request.response_nonce = last.into(),
+        "ack" if rest.is_empty() => request.response_nonce = last_nonce.into(),
         "ack" => request.response_nonce = rest.into(),
         "nack" => {
-            request.response_nonce = last.into();
+            request.response_nonce = last_nonce.into();
             request.error_detail = Some(Status {
                 message: rest.into(),
                 ..Default::default()

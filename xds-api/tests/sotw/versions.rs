@@ -4,26 +4,26 @@ use xds_api::resource::Version;
 use xds_api::sotw::{Refusal, Server, Verdict};
 use xds_api::type_url::TypeUrl;
 
-use crate::mesh::Mesh;
+use crate::mesh::FakeMesh;
 use crate::script::{check, request};
 
 #[test]
-fn a2_a_request_without_a_type_ends_the_stream() {
+fn a2_request_without_a_type_closes_the_stream() {
     let mut server = Server::of_the_world();
-    let mut nameless = request(TypeUrl::Cluster, &[]);
-    nameless.type_url.clear();
-    let request = server.differences(nameless);
+    let mut untyped = request(TypeUrl::Cluster, &[]);
+    untyped.type_url.clear();
+    let request = server.differences(untyped);
     assert_eq!(server.request(request), Err(Refusal::NoType));
 }
 
 #[test]
-fn a4_an_unknown_type_is_no_error_and_has_no_answer() {
+fn a4_unknown_type_is_ignored() {
     let mut server = Server::of_the_world();
     let mut unknown = request(TypeUrl::Cluster, &["a"]);
     unknown.type_url = "type.googleapis.com/envoy.Nope".into();
     let request = server.differences(unknown);
     assert_eq!(server.request(request).unwrap().kind, None);
-    assert!(server.next(&Mesh::default()).is_none());
+    assert!(server.next(&FakeMesh::default()).is_none());
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a5_types_are_independent() {
 }
 
 #[test]
-fn a5_a_nonce_of_another_type_says_nothing() {
+fn a5_nonce_of_another_type_is_ignored() {
     check(
         "A5",
         "mesh CDS a=1
@@ -63,7 +63,7 @@ fn a5_a_nonce_of_another_type_says_nothing() {
 }
 
 /// The answer to one request for these names, as its version.
-fn version(mesh: &Mesh, kind: TypeUrl, names: &[&str]) -> Version {
+fn version(mesh: &FakeMesh, kind: TypeUrl, names: &[&str]) -> Version {
     let mut server = Server::of_the_world();
     let request = server.differences(request(kind, names));
     server.request(request).unwrap();
@@ -71,23 +71,23 @@ fn version(mesh: &Mesh, kind: TypeUrl, names: &[&str]) -> Version {
 }
 
 #[test]
-fn b2_a_version_is_that_of_the_data() {
-    let mut mesh = Mesh::default();
+fn b2_version_depends_only_on_the_resources() {
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     mesh.set(TypeUrl::Cluster, "b", "1");
-    let all = version(&mesh, TypeUrl::Cluster, &[]);
-    assert_eq!(all, version(&mesh, TypeUrl::Cluster, &["b", "a"]));
-    assert_ne!(all, version(&mesh, TypeUrl::Cluster, &["a"]));
+    let combined = version(&mesh, TypeUrl::Cluster, &[]);
+    assert_eq!(combined, version(&mesh, TypeUrl::Cluster, &["b", "a"]));
+    assert_ne!(combined, version(&mesh, TypeUrl::Cluster, &["a"]));
     mesh.set(TypeUrl::Cluster, "a", "2");
     let changed = version(&mesh, TypeUrl::Cluster, &[]);
-    assert_ne!(all, changed);
+    assert_ne!(combined, changed);
     mesh.set(TypeUrl::Cluster, "a", "1");
-    assert_eq!(all, version(&mesh, TypeUrl::Cluster, &[]));
+    assert_eq!(combined, version(&mesh, TypeUrl::Cluster, &[]));
 }
 
 #[test]
-fn b2_the_version_of_a_part_is_that_of_all_that_is_held() {
-    let mut mesh = Mesh::default();
+fn b2_partial_response_has_the_version_of_all_held_resources() {
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Endpoints, "a", "1");
     mesh.set(TypeUrl::Endpoints, "b", "1");
     let mut server = Server::of_the_world();
@@ -107,16 +107,16 @@ fn b2_the_version_of_a_part_is_that_of_all_that_is_held() {
 }
 
 #[test]
-fn b3_b4_a_verdict_is_told_by_error_detail_whatever_the_version_is() {
-    let mut mesh = Mesh::default();
+fn b3_b4_error_detail_marks_a_nack_regardless_of_the_version() {
+    let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     let mut server = Server::of_the_world();
     let first = server.differences(request(TypeUrl::Cluster, &[]));
     server.request(first).unwrap();
-    let mut answer = request(TypeUrl::Cluster, &[]);
-    answer.response_nonce = server.next(&mesh).unwrap().nonce.to_string();
-    answer.version_info = "an older one".into();
-    let ack = server.differences(answer.clone());
+    let mut reply = request(TypeUrl::Cluster, &[]);
+    reply.response_nonce = server.next(&mesh).unwrap().nonce.to_string();
+    reply.version_info = "an older one".into();
+    let ack = server.differences(reply.clone());
     assert_eq!(
         server.request(ack).unwrap().verdict,
         Some(Verdict::Accepted)
@@ -124,19 +124,19 @@ fn b3_b4_a_verdict_is_told_by_error_detail_whatever_the_version_is() {
     mesh.set(TypeUrl::Cluster, "a", "2");
     server.changed(TypeUrl::Cluster, &"a".into());
     let response = server.next(&mesh).unwrap();
-    answer.response_nonce = response.nonce.to_string();
-    answer.version_info = response.version.unwrap().to_string();
-    answer.error_detail = Some(xds_api::google::rpc::Status {
+    reply.response_nonce = response.nonce.to_string();
+    reply.version_info = response.version.unwrap().to_string();
+    reply.error_detail = Some(xds_api::google::rpc::Status {
         message: "no".into(),
         ..Default::default()
     });
-    let nack = server.differences(answer);
-    let taken = server.request(nack).unwrap();
-    assert_eq!(taken.verdict, Some(Verdict::Rejected("no".into())));
+    let nack = server.differences(reply);
+    let outcome = server.request(nack).unwrap();
+    assert_eq!(outcome.verdict, Some(Verdict::Rejected("no".into())));
 }
 
 #[test]
-fn b5_what_was_rejected_is_not_sent_again_until_it_changes() {
+fn b5_nacked_resource_is_not_resent_until_it_changes() {
     check(
         "B5",
         "mesh CDS a=1
@@ -151,7 +151,7 @@ fn b5_what_was_rejected_is_not_sent_again_until_it_changes() {
 }
 
 #[test]
-fn b7_names_that_come_with_a_rejection_count() {
+fn b7_names_in_a_nack_still_apply() {
     check(
         "B7",
         "mesh EDS a=1 b=1
@@ -163,7 +163,7 @@ fn b7_names_that_come_with_a_rejection_count() {
 }
 
 #[test]
-fn b8_names_count_though_their_nonce_is_stale() {
+fn b8_names_apply_even_with_a_stale_nonce() {
     check(
         "B8",
         "mesh EDS a=1 b=1 c=1
@@ -181,7 +181,7 @@ fn b8_names_count_though_their_nonce_is_stale() {
 }
 
 #[test]
-fn b8_a_nonce_of_an_earlier_stream_is_no_verdict() {
+fn b8_nonce_of_an_earlier_stream_is_not_an_ack() {
     check(
         "B8",
         "mesh CDS a=1
@@ -195,7 +195,7 @@ fn b8_a_nonce_of_an_earlier_stream_is_no_verdict() {
 }
 
 #[test]
-fn b9_an_empty_nonce_beside_an_unanswered_response_only_subscribes() {
+fn b9_empty_nonce_only_subscribes_while_a_response_is_in_flight() {
     check(
         "B9",
         "mesh CDS a=1 b=1
@@ -209,7 +209,7 @@ fn b9_an_empty_nonce_beside_an_unanswered_response_only_subscribes() {
 }
 
 #[test]
-fn b11_an_acknowledgement_with_nothing_new_gets_silence() {
+fn b11_ack_without_changes_gets_no_response() {
     check(
         "B11",
         "mesh CDS a=1
@@ -228,7 +228,7 @@ fn b11_an_acknowledgement_with_nothing_new_gets_silence() {
 }
 
 #[test]
-fn b12_changes_under_way_come_together_in_their_last_state() {
+fn b12_changes_are_coalesced_while_a_response_is_in_flight() {
     check(
         "B12",
         "mesh EDS a=1 b=1 c=1
@@ -244,7 +244,7 @@ fn b12_changes_under_way_come_together_in_their_last_state() {
 }
 
 #[test]
-fn b13_a_late_answer_holds_back_its_own_type_only() {
+fn b13_late_ack_delays_only_its_own_type() {
     check(
         "B13",
         "mesh CDS a=1

@@ -7,11 +7,11 @@ use crate::args::operate::Revoke;
 use crate::cluster::Cluster;
 use crate::commands::wait;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, or_dash, say, time};
+use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Revocation {
+struct RevocationView {
     subject: String,
     spiffe_id: String,
     serial: String,
@@ -23,14 +23,14 @@ struct Revocation {
 }
 
 #[derive(Serialize)]
-struct Revoked {
-    revoked: Revocation,
+struct RevokeOutput {
+    revoked: RevocationView,
     index: u64,
     warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct Unrevoked {
+struct UnrevokeOutput {
     unrevoked: String,
     index: u64,
 }
@@ -41,25 +41,25 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
         subject: args.subject.clone(),
         reason: args.reason.clone(),
         lifetime_seconds: u32::try_from(lifetime).unwrap_or(u32::MAX),
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.revoke(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| failed(&format!("cannot revoke {}", args.subject), &status))?;
-    for warning in &answer.warnings {
-        say(&format!("warning: {warning}"));
+    let response =
+        response.map_err(|status| failed(&format!("cannot revoke {}", args.subject), &status))?;
+    for warning in &response.warnings {
+        eprint(&format!("warning: {warning}"));
     }
-    let index = answer.index;
-    let revoked = Revoked {
-        revoked: shown(answer.revocation.unwrap_or_default()),
+    let index = response.index;
+    let revoked = RevokeOutput {
+        revoked: to_view(response.revocation.unwrap_or_default()),
         index,
-        warnings: answer.warnings,
+        warnings: response.warnings,
     };
     printer.text(&revoked, || {
-        let Revocation {
+        let RevocationView {
             subject, spiffe_id, ..
         } = &revoked.revoked;
         match subject == spiffe_id {
@@ -68,7 +68,7 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
         }
     })?;
     match args.wait.wait {
-        Some(limit) => wait::until_live(cluster, index, limit).await,
+        Some(timeout) => wait::until_converged(cluster, index, timeout).await,
         None => Ok(()),
     }
 }
@@ -76,17 +76,17 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
 pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = api::UnrevokeRequest {
         subject: subject.to_string(),
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.unrevoke(request.clone()).await?.into_inner()))
         .await;
-    let answer = answer
+    let response = response
         .map_err(|status| failed(&format!("cannot undo the revocation of {subject}"), &status))?;
-    let unrevoked = Unrevoked {
-        unrevoked: answer.subject,
-        index: answer.index,
+    let unrevoked = UnrevokeOutput {
+        unrevoked: response.subject,
+        index: response.index,
     };
     printer.text(&unrevoked, || {
         format!("{} is no longer revoked\n", unrevoked.unrevoked)
@@ -94,7 +94,7 @@ pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer)
 }
 
 pub(super) async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| {
             Ok(client
                 .revocations(api::RevocationsRequest {})
@@ -102,25 +102,25 @@ pub(super) async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
                 .into_inner())
         })
         .await;
-    let answer = answer.map_err(|status| failed("cannot list revocations", &status))?;
-    let revocations: Vec<Revocation> = answer.revocations.into_iter().map(shown).collect();
+    let response = response.map_err(|status| failed("cannot list revocations", &status))?;
+    let revocations: Vec<RevocationView> = response.revocations.into_iter().map(to_view).collect();
     printer.result(&revocations, || {
         let mut rows = Rows::new(["identity", "certificate", "revoked", "until", "reason"])
             .wide(["author", "serial", "sha-256"]);
-        for one in &revocations {
-            let digest = match one.subject == one.spiffe_id {
+        for entry in &revocations {
+            let digest = match entry.subject == entry.spiffe_id {
                 true => "",
-                false => &one.subject,
+                false => &entry.subject,
             };
             let short = digest.get(..16).unwrap_or("all");
             rows.push([
-                &one.spiffe_id,
+                &entry.spiffe_id,
                 short,
-                &one.revoked_at,
-                &or_dash(&one.until),
-                &one.reason,
-                &one.author,
-                &or_dash(&one.serial),
+                &entry.revoked_at,
+                &or_dash(&entry.until),
+                &entry.reason,
+                &entry.author,
+                &or_dash(&entry.serial),
                 &or_dash(digest),
             ]);
         }
@@ -128,21 +128,21 @@ pub(super) async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-fn shown(revocation: api::Revocation) -> Revocation {
-    Revocation {
+fn to_view(revocation: api::Revocation) -> RevocationView {
+    RevocationView {
         subject: revocation.subject,
         spiffe_id: revocation.spiffe_id,
         serial: revocation.serial,
         reason: revocation.reason,
         author: revocation.author,
-        revoked_at: time(revocation.revoked_at),
+        revoked_at: format_time(revocation.revoked_at),
         until: match revocation.ends_at {
             0 => String::new(),
-            end => time(end),
+            end => format_time(end),
         },
     }
 }
 
-fn failed(doing: &str, status: &tonic::Status) -> Failure {
-    Failure::from_status(doing, status, &[])
+fn failed(context: &str, status: &tonic::Status) -> Failure {
+    Failure::from_status(context, status, &[])
 }

@@ -3,25 +3,25 @@
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
-use super::{Certificate, certificate};
+use super::{CertificateView, certificate};
 use crate::cluster::Cluster;
-use crate::commands::proxies::say_silent;
+use crate::commands::proxies::warn_unreachable;
 use crate::commands::wait;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, counted, time};
+use crate::printer::{Printer, format_time, pluralize};
 
 #[derive(Serialize)]
-struct Begun {
+struct RotateOutput {
     index: u64,
 }
 
 /// How far a change is; without `other` there is none.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Rotation {
-    active: Option<Certificate>,
+struct RotationView {
+    active: Option<CertificateView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    other: Option<Certificate>,
+    other: Option<CertificateView>,
     since: String,
     /// Those who may call or be called.
     proxies: u32,
@@ -37,102 +37,107 @@ struct Rotation {
 pub(super) async fn rotate(abort: bool, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = api::RotateRequest {
         abort,
-        client: cluster.writer().to_string(),
+        client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.rotate(request.clone()).await?.into_inner()))
         .await;
-    let doing = match abort {
+    let context = match abort {
         true => "cannot abort the root CA rotation",
         false => "cannot start the root CA rotation",
     };
-    let answer = answer.map_err(|status| Failure::from_status(doing, &status, &[]))?;
-    let begun = Begun {
-        index: answer.index,
+    let response = response.map_err(|status| Failure::from_status(context, &status, &[]))?;
+    let output = RotateOutput {
+        index: response.index,
     };
-    printer.text(&begun, || match abort {
+    printer.text(&output, || match abort {
         true => "root CA rotation aborted; the mesh keeps its current root\n".to_owned(),
         false => "root CA rotation started. The new root starts signing once all proxies trust it, and the old root is removed after its last certificate expires. Both steps are automatic.\n`maille ca rotation` shows the progress; `maille ca rotate --abort` aborts the rotation until the new root starts signing\n".to_owned(),
     })
 }
 
 pub(super) async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.rotation(api::RotationRequest {}).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| {
+    let response = response.map_err(|status| {
         Failure::from_status("cannot read the root CA rotation status", &status, &[])
     })?;
-    let silent = answer
+    let unreachable = response
         .trust
         .iter()
         .flat_map(|trust| &trust.silent_controllers);
-    say_silent(&silent.cloned().collect::<Vec<_>>());
-    let rotation = view(answer);
-    printer.text(&rotation, || described(&rotation))
+    warn_unreachable(&unreachable.cloned().collect::<Vec<_>>());
+    let rotation = view(response);
+    printer.text(&rotation, || describe(&rotation))
 }
 
-fn view(answer: api::RotationResponse) -> Rotation {
-    let trust = answer.trust.unwrap_or_default();
-    let mut waiting_for: Vec<String> = trust.laggards.iter().map(why).collect();
+fn view(response: api::RotationResponse) -> RotationView {
+    let trust = response.trust.unwrap_or_default();
+    let mut waiting_for: Vec<String> = trust.laggards.iter().map(describe_laggard).collect();
     let unnamed = (trust.behind as usize).saturating_sub(waiting_for.len());
     if unnamed > 0 {
         waiting_for.push(format!("{unnamed} more"));
     }
-    Rotation {
-        active: answer.active.map(certificate),
-        other: answer.other.map(certificate),
-        since: time(answer.since),
+    RotationView {
+        active: response.active.map(certificate),
+        other: response.other.map(certificate),
+        since: format_time(response.since),
         proxies: trust.clients,
         behind: trust.behind,
         waiting_for,
-        remaining_certificates: answer.remaining,
-        remaining_until: time(answer.remaining_until),
-        late_controllers: answer.late_controllers,
+        remaining_certificates: response.remaining,
+        remaining_until: format_time(response.remaining_until),
+        late_controllers: response.late_controllers,
     }
 }
 
-fn why(proxy: &api::Proxy) -> String {
+fn describe_laggard(proxy: &api::Proxy) -> String {
     match proxy.last_nack.as_str() {
-        "" => wait::name(proxy),
-        refused => format!("{} (rejected {refused})", proxy.node),
+        "" => wait::describe_laggard(proxy),
+        nack => format!("{} (rejected {nack})", proxy.node),
     }
 }
 
-fn described(rotation: &Rotation) -> String {
+fn describe(rotation: &RotationView) -> String {
     let Some(active) = &rotation.active else {
         return "the mesh has no root CA yet\n".to_owned();
     };
-    let (signs, since) = (&active.subject, &rotation.since);
+    let (signer, since) = (&active.subject, &rotation.since);
     let Some(other) = &rotation.other else {
         let until = &active.not_after;
         return format!(
-            "no rotation in progress: {signs} is the active root and expires at {until}\n"
+            "no rotation in progress: {signer} is the active root and expires at {until}\n"
         );
     };
     let name = &other.subject;
     let mut lines = match other.phase {
         "retiring" => vec![
-            format!("{signs} has been the active root since {since}"),
+            format!("{signer} has been the active root since {since}"),
             format!(
                 "{name} will be removed after its last certificate expires: {} still valid, the last until {}",
                 rotation.remaining_certificates, rotation.remaining_until
             ),
         ],
         _ => vec![
-            format!("{signs} is the active root"),
+            format!("{signer} is the active root"),
             format!("{name} was prepared at {since} and becomes active once all proxies trust it"),
             match rotation.behind {
                 0 => "all proxies trust it; it becomes active shortly".to_owned(),
                 behind => format!(
                     "waiting for {behind} of {}:",
-                    counted(rotation.proxies, "proxy", "proxies")
+                    pluralize(rotation.proxies, "proxy", "proxies")
                 ),
             },
         ],
     };
-    lines.extend(rotation.waiting_for.iter().map(|one| format!("  {one}")));
+    lines.extend(
+        rotation
+            .waiting_for
+            .iter()
+            .map(|entry| format!("  {entry}")),
+    );
     let late = rotation.late_controllers.iter();
     lines.extend(late.map(|controller| {
         format!(
@@ -202,7 +207,7 @@ mod tests {
             late_controllers: vec!["c3".to_owned()],
             ..Default::default()
         };
-        let texts = [none, prepared, retiring].map(|answer| described(&view(answer)));
+        let texts = [none, prepared, retiring].map(|response| describe(&view(response)));
         insta::assert_snapshot!(texts.join("\n"));
     }
 }

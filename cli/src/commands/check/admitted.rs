@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::pods::Injection;
+use super::pods::InjectionPolicy;
 use super::{CheckId, Finding};
 use crate::commands::pod;
 use crate::failure::Outcome;
@@ -21,28 +21,29 @@ const FAILED_CREATE: &str = "events?fieldSelector=reason%3DFailedCreate";
 
 pub(super) async fn finding(
     kubernetes: &Kubernetes,
-    injection: &Injection<'_>,
+    injection: &InjectionPolicy<'_>,
 ) -> Outcome<Finding> {
-    let mut short = Vec::new();
+    let mut lacking = Vec::new();
     for (group, resource) in OWNERS {
         let mut owners = kubernetes.list(&injection.path(group, resource)).await?;
         owners.retain(|owner| {
             let namespace = &owner["metadata"]["namespace"];
-            lacks_pods(resource, owner) && injection.wants(namespace, &owner["spec"]["template"])
+            lacks_pods(resource, owner)
+                && injection.should_inject(namespace, &owner["spec"]["template"])
         });
-        short.extend(owners.into_iter().map(|owner| (resource, owner)));
+        lacking.extend(owners.into_iter().map(|owner| (resource, owner)));
     }
     let mut events = Vec::new();
-    if !short.is_empty() {
+    if !lacking.is_empty() {
         let path = injection.path("/api/v1", FAILED_CREATE);
         events = kubernetes.list(&path).await?;
     }
-    let rejected = short.iter().filter_map(|(resource, owner)| {
+    let rejected = lacking.iter().filter_map(|(resource, owner)| {
         let reason = rejection(owner, &events)?;
         let kind = resource.trim_end_matches('s');
         Some(format!("{kind} {} ({reason})", pod::name(owner)))
     });
-    Ok(Finding::about(
+    Ok(Finding::from_offenders(
         CheckId::PodsAdmitted,
         &rejected.collect::<Vec<_>>(),
         "the API server admits the pods of all meshed workloads",
@@ -61,7 +62,7 @@ fn lacks_pods(resource: &str, owner: &Value) -> bool {
         }
         "jobs" => {
             // A Job has a true condition once it is suspended, complete or failed.
-            let is_stopped = conditions(owner).any(|one| one["status"] == "True");
+            let is_stopped = conditions(owner).any(|condition| condition["status"] == "True");
             let remaining = spec["completions"].as_u64().unwrap_or(1);
             let remaining = remaining.saturating_sub(count(&status["succeeded"]));
             !is_stopped && count(&status["active"]) < remaining.min(count(&spec["parallelism"]))
@@ -72,11 +73,11 @@ fn lacks_pods(resource: &str, owner: &Value) -> bool {
 
 /// Returns why the owner's last pod was rejected. Events expire, so a condition comes first.
 fn rejection<'a>(owner: &'a Value, events: &'a [Value]) -> Option<&'a str> {
-    let condition = conditions(owner).find(|one| one["reason"] == "FailedCreate");
+    let condition = conditions(owner).find(|condition| condition["reason"] == "FailedCreate");
     let uid = &owner["metadata"]["uid"];
-    let own = events.iter();
-    let own = own.filter(|event| event["involvedObject"]["uid"] == *uid);
-    let latest = own.max_by_key(|event| event["lastTimestamp"].as_str());
+    let related = events.iter();
+    let related = related.filter(|event| event["involvedObject"]["uid"] == *uid);
+    let latest = related.max_by_key(|event| event["lastTimestamp"].as_str());
     condition.or(latest)?["message"].as_str()
 }
 
@@ -101,7 +102,7 @@ mod tests {
         check("replicasets", replicas(2), replicas(1), true);
         check("replicasets", replicas(0), json!({}), false);
         check("statefulsets", replicas(2), replicas(2), false);
-        let nodes = |now: u64| json!({"currentNumberScheduled": now, "desiredNumberScheduled": 2});
+        let nodes = |scheduled: u64| json!({"currentNumberScheduled": scheduled, "desiredNumberScheduled": 2});
         check("daemonsets", json!({}), nodes(1), true);
         check("daemonsets", json!({}), nodes(2), false);
         let job = || json!({"completions": 3, "parallelism": 2});

@@ -14,13 +14,13 @@ const CALICO: &str = "/apis/crd.projectcalico.org/v1/felixconfigurations/default
 /// Returns `None` if the cluster has neither Cilium nor Calico.
 pub(super) async fn finding(kubernetes: &Kubernetes) -> Outcome<Option<Finding>> {
     if let Some(settings) = kubernetes.get(CILIUM).await? {
-        return Ok(Some(of_cilium(&settings["data"])));
+        return Ok(Some(check_cilium(&settings["data"])));
     }
     let settings = kubernetes.get(CALICO).await?;
-    Ok(settings.map(|settings| of_calico(&settings["spec"])))
+    Ok(settings.map(|settings| check_calico(&settings["spec"])))
 }
 
-fn of_cilium(settings: &Value) -> Finding {
+fn check_cilium(settings: &Value) -> Finding {
     let is = |name: &str, values: &[&str]| {
         let value = settings[name].as_str();
         value.is_some_and(|value| values.contains(&value))
@@ -28,28 +28,28 @@ fn of_cilium(settings: &Value) -> Finding {
     // Older versions write `strict` or `probe`. In place of kube-proxy it balances at sockets whatever `bpf-lb-sock` says.
     let balances =
         is("kube-proxy-replacement", &["true", "strict", "probe"]) || is("bpf-lb-sock", &["true"]);
-    let spares_pods = is("bpf-lb-sock-hostns-only", &["true"]);
-    judge(
+    let exempts_pods = is("bpf-lb-sock-hostns-only", &["true"]);
+    to_finding(
         "Cilium",
-        balances && !spares_pods,
+        balances && !exempts_pods,
         "set `socketLB.hostNamespaceOnly=true` in its Helm values, and restart its agents",
     )
 }
 
 /// In eBPF mode it balances at sockets unless it is told not to. Versions before 3.27 have another word for that.
-fn of_calico(settings: &Value) -> Finding {
-    let spares_pods = match settings["bpfConnectTimeLoadBalancing"].as_str() {
+fn check_calico(settings: &Value) -> Finding {
+    let exempts_pods = match settings["bpfConnectTimeLoadBalancing"].as_str() {
         Some(mode) => mode == "Disabled",
         None => settings["bpfConnectTimeLoadBalancingEnabled"] == false,
     };
-    judge(
+    to_finding(
         "Calico",
-        settings["bpfEnabled"] == true && !spares_pods,
+        settings["bpfEnabled"] == true && !exempts_pods,
         "set `bpfConnectTimeLoadBalancing: Disabled` and `bpfHostNetworkedNATWithoutCTLB: Enabled` in its FelixConfiguration `default`",
     )
 }
 
-fn judge(network: &str, balances: bool, remedy: &str) -> Finding {
+fn to_finding(network: &str, balances: bool, remedy: &str) -> Finding {
     Finding::new(
         CheckId::ServicesSeen,
         !balances,
@@ -67,9 +67,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn balancing_within_pods_is_a_failure_that_names_the_setting() {
+    fn cilium_socket_load_balancing_fails_and_names_the_setting() {
         let check = |settings: Value, passed: bool| {
-            let finding = of_cilium(&settings);
+            let finding = check_cilium(&settings);
             assert_eq!(finding.passed(), passed, "{settings}");
             let remedy = finding.detail.contains("socketLB.hostNamespaceOnly=true");
             assert_eq!(remedy, !passed, "{finding:?}");
@@ -79,16 +79,15 @@ mod tests {
         check(json!({"kube-proxy-replacement": "true"}), false);
         check(json!({"kube-proxy-replacement": "strict"}), false);
         check(json!({"bpf-lb-sock": "true"}), false);
-        let spared =
-            |yes: &str| json!({"kube-proxy-replacement": "true", "bpf-lb-sock-hostns-only": yes});
-        check(spared("false"), false);
-        check(spared("true"), true);
+        let host_only = |value: &str| json!({"kube-proxy-replacement": "true", "bpf-lb-sock-hostns-only": value});
+        check(host_only("false"), false);
+        check(host_only("true"), true);
     }
 
     #[test]
-    fn calico_balances_within_pods_only_in_its_ebpf_mode() {
+    fn calico_balances_inside_pods_only_in_ebpf_mode() {
         let check = |settings: Value, passed: bool| {
-            let finding = of_calico(&settings);
+            let finding = check_calico(&settings);
             assert_eq!(finding.passed(), passed, "{settings}");
             let remedy = finding
                 .detail
@@ -98,9 +97,10 @@ mod tests {
         check(json!({}), true);
         check(json!({"bpfEnabled": false}), true);
         check(json!({"bpfEnabled": true}), false);
-        let told = |mode: &str| json!({"bpfEnabled": true, "bpfConnectTimeLoadBalancing": mode});
-        check(told("TCP"), false);
-        check(told("Disabled"), true);
+        let with_mode =
+            |mode: &str| json!({"bpfEnabled": true, "bpfConnectTimeLoadBalancing": mode});
+        check(with_mode("TCP"), false);
+        check(with_mode("Disabled"), true);
         let older = json!({"bpfEnabled": true, "bpfConnectTimeLoadBalancingEnabled": false});
         check(older, true);
     }

@@ -9,7 +9,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 
-use super::pods::REFUSED;
+use super::pods::DENIAL_PREFIX;
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
@@ -22,17 +22,17 @@ const VALIDATOR: &str = "validatingwebhookconfigurations/maille-validator";
 const HAS_INJECTOR: &str = "maille.dev/injector";
 
 /// What there is of an installation.
-pub(super) struct Installed {
+pub(super) struct Installation {
     pub(super) checks: Vec<Finding>,
     /// When somebody last wrote a part of it, or a controller's pod was made: what is wrong soon after that may still come.
-    pub(super) changed: Timestamp,
+    pub(super) changed_at: Timestamp,
 }
 
 /// Looks at an installation; nothing where there is none.
 pub(super) async fn findings(
     kubernetes: &Kubernetes,
     namespace: &str,
-) -> Outcome<Option<Installed>> {
+) -> Outcome<Option<Installation>> {
     let set = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/maille-controller");
     let Some(set) = kubernetes.get(&set).await? else {
         return Ok(None);
@@ -42,25 +42,29 @@ pub(super) async fn findings(
     );
     let pods = kubernetes.list(&pods).await;
     let webhooks = webhooks(kubernetes, namespace).await;
-    let there = webhooks.iter().flatten();
-    let there = there.filter_map(|(_, webhook)| webhook.as_ref());
-    let changed = last_change(pods.iter().flatten().chain(there).chain([&set]));
+    let existing = webhooks.iter().flatten();
+    let existing = existing.filter_map(|(_, webhook)| webhook.as_ref());
+    let changed_at = last_change(pods.iter().flatten().chain(existing).chain([&set]));
     let running = match pods {
-        Ok(pods) => Ok(running(&set, &pods, &lost_nodes(kubernetes, &pods).await)),
+        Ok(pods) => Ok(running(
+            &set,
+            &pods,
+            &unready_nodes(kubernetes, &pods).await,
+        )),
         Err(failure) => Err(failure),
     };
     let mut checks = vec![
-        Finding::of(CheckId::ControllersRun, running),
-        Finding::of(
+        Finding::from_result(CheckId::ControllersRun, running),
+        Finding::from_result(
             CheckId::WebhooksRegistered,
-            webhooks.map(|all| registered(&all)),
+            webhooks.map(|items| registered(&items)),
         ),
     ];
     // The call can only succeed with running controllers and registered webhooks.
     if !checks.iter().any(Finding::is_failed) {
-        checks.push(called(kubernetes).await);
+        checks.push(probe_webhook(kubernetes).await);
     }
-    Ok(Some(Installed { checks, changed }))
+    Ok(Some(Installation { checks, changed_at }))
 }
 
 /// When the last of these was made or written, but for what Kubernetes notes on them by itself.
@@ -77,7 +81,7 @@ fn last_change<'a>(objects: impl Iterator<Item = &'a Value>) -> Timestamp {
 }
 
 /// The nodes of pods that are not ready, as far as they do not answer. Who may not look at nodes is told without them.
-async fn lost_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<String> {
+async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<String> {
     let mut lost = BTreeSet::new();
     for pod in pods.iter().filter(|pod| !is_ready(pod)) {
         let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
@@ -116,53 +120,55 @@ async fn webhooks(
     namespace: &str,
 ) -> Outcome<Vec<(&'static str, Option<Value>)>> {
     let mut found = Vec::new();
-    for path in expected(&config_map(kubernetes, namespace).await?) {
-        let at = format!("/apis/admissionregistration.k8s.io/v1/{path}");
-        found.push((path, kubernetes.get(&at).await?));
+    for path in expected_webhooks(&config_map(kubernetes, namespace).await?) {
+        let url = format!("/apis/admissionregistration.k8s.io/v1/{path}");
+        found.push((path, kubernetes.get(&url).await?));
     }
     Ok(found)
 }
 
 /// Objects are looked at before Kubernetes takes them wherever Maille is; an injector is there if somebody wants one.
-fn expected(config_map: &Value) -> Vec<&'static str> {
+fn expected_webhooks(config_map: &Value) -> Vec<&'static str> {
     match config_map["metadata"]["annotations"][HAS_INJECTOR].as_str() {
         Some("false") => vec![VALIDATOR],
         _ => vec![INJECTOR, VALIDATOR],
     }
 }
 
-fn running(set: &Value, pods: &[Value], lost_nodes: &BTreeSet<String>) -> Finding {
-    let wanted = set["spec"]["replicas"].as_u64().unwrap_or(1);
+fn running(set: &Value, pods: &[Value], unready_nodes: &BTreeSet<String>) -> Finding {
+    let replicas = set["spec"]["replicas"].as_u64().unwrap_or(1);
     let ready = pods.iter().filter(|pod| is_ready(pod)).count() as u64;
-    let waiting = pods.iter().filter_map(|pod| why_not_ready(pod, lost_nodes));
+    let waiting = pods
+        .iter()
+        .filter_map(|pod| why_not_ready(pod, unready_nodes));
     let mut waiting: Vec<String> = waiting.collect();
-    let settled = is_settled(set);
+    let rolled_out = is_rolled_out(set);
     if waiting.is_empty() {
-        let why = if wanted == 0 {
+        let reason = if replicas == 0 {
             "the StatefulSet is scaled to zero"
-        } else if settled {
+        } else if rolled_out {
             "the controller pods have not been created yet"
         } else {
             "a rolling update is in progress"
         };
-        waiting.push(why.to_owned());
+        waiting.push(reason.to_owned());
     }
     Finding::new(
         CheckId::ControllersRun,
-        ready >= wanted.max(1) && settled,
-        format!("{ready} of {wanted} ready"),
+        ready >= replicas.max(1) && rolled_out,
+        format!("{ready} of {replicas} ready"),
         format!(
-            "{ready} of {wanted} ready; {}; for details, run `kubectl describe` and `kubectl logs` on the pod",
+            "{ready} of {replicas} ready; {}; for details, run `kubectl describe` and `kubectl logs` on the pod",
             waiting.join("; ")
         ),
     )
 }
 
 /// Whether every pod is as the set is written now. During an upgrade one of them is always away.
-fn is_settled(set: &Value) -> bool {
+fn is_rolled_out(set: &Value) -> bool {
     let status = &set["status"];
-    let seen = status["observedGeneration"].as_u64() >= set["metadata"]["generation"].as_u64();
-    seen && status["currentRevision"] == status["updateRevision"]
+    let observed = status["observedGeneration"].as_u64() >= set["metadata"]["generation"].as_u64();
+    observed && status["currentRevision"] == status["updateRevision"]
 }
 
 /// Of a pod or a node.
@@ -172,51 +178,54 @@ pub(super) fn is_ready(object: &Value) -> bool {
 
 fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     let conditions = object["status"]["conditions"].as_array()?;
-    conditions.iter().find(|one| one["type"] == kind)
+    conditions.iter().find(|item| item["type"] == kind)
 }
 
 /// What a pod waits for; nothing where it is ready.
-fn why_not_ready(pod: &Value, lost_nodes: &BTreeSet<String>) -> Option<String> {
+fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String> {
     if is_ready(pod) {
         return None;
     }
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
-    if lost_nodes.contains(node) {
+    if unready_nodes.contains(node) {
         return Some(format!(
             "{name}: its node {node} is not ready; restore the node, or, if it is permanently lost, run `kubectl delete node {node}` to reschedule the pod"
         ));
     }
-    let scheduled = condition(pod, "PodScheduled").filter(|one| one["status"] == "False");
+    let scheduled = condition(pod, "PodScheduled").filter(|item| item["status"] == "False");
     let statuses = ["initContainerStatuses", "containerStatuses"];
     let statuses = statuses
         .iter()
         .flat_map(|list| pod["status"][list].as_array());
-    let held = statuses.flatten().find_map(|container| {
+    let blocked = statuses.flatten().find_map(|container| {
         let waiting = &container["state"]["waiting"];
         let reason = waiting["reason"].as_str()?;
-        let usual = ["PodInitializing", "ContainerCreating"].contains(&reason);
+        let is_normal = ["PodInitializing", "ContainerCreating"].contains(&reason);
         let message = waiting["message"].as_str().unwrap_or_default();
-        (!usual).then(|| format!("{reason} {message}"))
+        (!is_normal).then(|| format!("{reason} {message}"))
     });
     let unscheduled = || Some(scheduled?["message"].as_str()?.to_owned());
-    let why = held.or_else(unscheduled);
-    let why = why.unwrap_or_else(|| "starting".to_owned());
-    Some(format!("{name}: {}", why.trim_end()))
+    let reason = blocked.or_else(unscheduled);
+    let reason = reason.unwrap_or_else(|| "starting".to_owned());
+    Some(format!("{name}: {}", reason.trim_end()))
 }
 
 /// Webhooks that the API server could call: it needs to know whom to trust.
 fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
     let is_complete = |webhook: &Option<Value>| {
-        let all = webhook.as_ref().and_then(|one| one["webhooks"].as_array());
-        all.is_some_and(|all| {
-            all.iter()
-                .all(|one| one["clientConfig"]["caBundle"].is_string())
+        let items = webhook
+            .as_ref()
+            .and_then(|item| item["webhooks"].as_array());
+        items.is_some_and(|items| {
+            items
+                .iter()
+                .all(|item| item["clientConfig"]["caBundle"].is_string())
         })
     };
     let missing = webhooks.iter().filter(|(_, webhook)| !is_complete(webhook));
     let missing: Vec<String> = missing.map(|(path, _)| (*path).to_owned()).collect();
-    Finding::about(
+    Finding::from_offenders(
         CheckId::WebhooksRegistered,
         &missing,
         "the webhooks are registered with the API server",
@@ -225,24 +234,24 @@ fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
 }
 
 /// Has the API server ask a controller: about a policy, which it takes after a controller's word alone and which is not made. Pods are asked about on the same way.
-async fn called(kubernetes: &Kubernetes) -> Finding {
+async fn probe_webhook(kubernetes: &Kubernetes) -> Finding {
     let policy = json!({
         "apiVersion": "maille.dev/v1alpha1", "kind": "TrafficPolicy",
         "metadata": {"name": "maille-check"},
         "spec": {"targetRef": {"name": "maille-check"}},
     });
     let path = "/apis/maille.dev/v1alpha1/namespaces/default/trafficpolicies";
-    match kubernetes.refusal(path, &policy).await {
+    match kubernetes.dry_run_rejection(path, &policy).await {
         Err(failure) if failure.exit() == Exit::NotFound => {
             Finding::unknown(CheckId::WebhooksCalled, "the TrafficPolicy CRD is missing")
         }
-        tried => Finding::of(CheckId::WebhooksCalled, tried.map(reached)),
+        result => Finding::from_result(CheckId::WebhooksCalled, result.map(evaluate_probe)),
     }
 }
 
 /// A rejection by a controller also proves the call. A rejection by anything else proves nothing.
-fn reached(refusal: Option<String>) -> Finding {
-    let failure = refusal.filter(|text| !text.contains(REFUSED));
+fn evaluate_probe(rejection: Option<String>) -> Finding {
+    let failure = rejection.filter(|text| !text.contains(DENIAL_PREFIX));
     if let Some(other) = &failure
         && !other.contains("failed calling webhook")
     {
@@ -260,7 +269,7 @@ fn reached(refusal: Option<String>) -> Finding {
 }
 
 /// Whether what Kubernetes holds is what the mesh trusts now: in the webhooks, and in every namespace for pods that start.
-pub(super) async fn trust(
+pub(super) async fn check_roots(
     kubernetes: &Kubernetes,
     namespace: &str,
     cluster: &Cluster,
@@ -271,35 +280,44 @@ pub(super) async fn trust(
             .iter()
             .map(|root| root.der.to_vec())
             .collect(),
-        Err(status) => return Ok(Finding::of_status(CheckId::RootsSpread, &status)),
+        Err(status) => return Ok(Finding::from_status(CheckId::RootsSpread, &status)),
     };
-    let mut held = Vec::new();
+    let mut bundles = Vec::new();
     for (path, webhook) in webhooks(kubernetes, namespace).await? {
-        let all = webhook.as_ref().and_then(|one| one["webhooks"].as_array());
-        for one in all.into_iter().flatten() {
-            let bundle = one["clientConfig"]["caBundle"].as_str().unwrap_or_default();
+        let items = webhook
+            .as_ref()
+            .and_then(|item| item["webhooks"].as_array());
+        for item in items.into_iter().flatten() {
+            let bundle = item["clientConfig"]["caBundle"]
+                .as_str()
+                .unwrap_or_default();
             let pem = STANDARD.decode(bundle).unwrap_or_default();
-            held.push((path.to_owned(), pem));
+            bundles.push((path.to_owned(), pem));
         }
     }
     let maps = "/api/v1/configmaps?fieldSelector=metadata.name%3Dmaille-roots";
     for map in kubernetes.list(maps).await? {
         let pem = map["data"]["roots.pem"].as_str().unwrap_or_default();
-        let place = map["metadata"]["namespace"].as_str().unwrap_or_default();
-        held.push((format!("configmap/maille-roots in {place}"), pem.into()));
+        let location = map["metadata"]["namespace"].as_str().unwrap_or_default();
+        bundles.push((format!("configmap/maille-roots in {location}"), pem.into()));
     }
-    Ok(spread(&roots, &held))
+    Ok(compare_roots(&roots, &bundles))
 }
 
-fn spread(roots: &BTreeSet<Vec<u8>>, held: &[(String, Vec<u8>)]) -> Finding {
+fn compare_roots(roots: &BTreeSet<Vec<u8>>, bundles: &[(String, Vec<u8>)]) -> Finding {
     let certificates = |pem: &[u8]| -> BTreeSet<Vec<u8>> {
-        let all = CertificateDer::pem_slice_iter(pem);
-        all.filter_map(Result::ok).map(|one| one.to_vec()).collect()
+        let items = CertificateDer::pem_slice_iter(pem);
+        items
+            .filter_map(Result::ok)
+            .map(|item| item.to_vec())
+            .collect()
     };
-    let old = held.iter().filter(|(_, pem)| certificates(pem) != *roots);
-    let mut old: Vec<String> = old.map(|(place, _)| place.clone()).collect();
+    let old = bundles
+        .iter()
+        .filter(|(_, pem)| certificates(pem) != *roots);
+    let mut old: Vec<String> = old.map(|(location, _)| location.clone()).collect();
     old.dedup();
-    Finding::about(
+    Finding::from_offenders(
         CheckId::RootsSpread,
         &old,
         "webhooks and namespaces have the current root certificates",
@@ -320,15 +338,15 @@ mod tests {
     }
 
     #[test]
-    fn controllers_that_are_not_ready_say_why() {
+    fn unready_controllers_are_reported_with_the_reason() {
         let ready = || {
             pod(
                 "c-0",
                 json!({"conditions": [{"type": "Ready", "status": "True"}]}),
             )
         };
-        let check = |wanted: u64, pods: &[Value], passed: bool, words: &str| {
-            let set = json!({"spec": {"replicas": wanted}});
+        let check = |replicas: u64, pods: &[Value], passed: bool, words: &str| {
+            let set = json!({"spec": {"replicas": replicas}});
             let lost = BTreeSet::from(["gone".to_owned()]);
             let finding = running(&set, pods, &lost);
             assert_eq!(finding.passed(), passed);
@@ -364,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_somebody_has_done_is_a_change() {
+    fn status_updates_do_not_count_as_changes() {
         let write = |hour: &str, subresource: &str| json!({"time": format!("2026-12-19T{hour}:00:00Z"), "subresource": subresource});
         let set = json!({"metadata": {
             "creationTimestamp": "2026-12-19T01:00:00Z",
@@ -382,8 +400,8 @@ mod tests {
             "c-0",
             json!({"conditions": [{"type": "Ready", "status": "True"}]}),
         );
-        let check = |seen: u64, current: &str, passed: bool| {
-            let status = json!({"observedGeneration": seen, "currentRevision": current, "updateRevision": "b"});
+        let check = |observed: u64, current: &str, passed: bool| {
+            let status = json!({"observedGeneration": observed, "currentRevision": current, "updateRevision": "b"});
             let set =
                 json!({"metadata": {"generation": 2}, "spec": {"replicas": 1}, "status": status});
             let finding = running(&set, std::slice::from_ref(&pod), &BTreeSet::new());
@@ -395,17 +413,17 @@ mod tests {
     }
 
     #[test]
-    fn an_injector_is_looked_for_where_the_chart_has_made_one() {
+    fn the_injector_is_expected_only_if_the_chart_installs_it() {
         for (enabled, webhooks) in [(true, vec![INJECTOR, VALIDATOR]), (false, vec![VALIDATOR])] {
             let values = json!({"injector": {"enabled": enabled}});
             let installed = Chart::control_plane().render(&values, "x");
             let installed = installed.expect("these are values of the chart");
             let named = |name: &str| {
-                let mut all = installed.iter().map(|manifest| &manifest.object);
-                all.find(|one| one["metadata"]["name"] == name)
+                let mut items = installed.iter().map(|manifest| &manifest.object);
+                items.find(|item| item["metadata"]["name"] == name)
             };
             let config_map = named("maille-config").expect("controllers are configured");
-            assert_eq!(expected(config_map), webhooks);
+            assert_eq!(expected_webhooks(config_map), webhooks);
             assert_eq!(named("maille-injector").is_some(), enabled);
         }
     }
@@ -415,8 +433,8 @@ mod tests {
         let webhook =
             |bundle: Value| Some(json!({"webhooks": [{"clientConfig": {"caBundle": bundle}}]}));
         assert!(registered(&[("a", webhook(json!("x")))]).passed());
-        for wrong in [None, webhook(Value::Null)] {
-            let finding = registered(&[("a", webhook(json!("x"))), ("b", wrong)]);
+        for invalid in [None, webhook(Value::Null)] {
+            let finding = registered(&[("a", webhook(json!("x"))), ("b", invalid)]);
             assert!(
                 !finding.passed() && finding.detail.starts_with("b: "),
                 "{finding:?}"
@@ -425,14 +443,14 @@ mod tests {
     }
 
     #[test]
-    fn an_api_server_that_reaches_nobody_is_told_from_one_that_is_refused() {
-        assert!(reached(None).passed());
-        assert!(!reached(Some("exceeded quota".to_owned())).passed());
+    fn an_unreachable_webhook_is_distinguished_from_a_rejection() {
+        assert!(evaluate_probe(None).passed());
+        assert!(!evaluate_probe(Some("exceeded quota".to_owned())).passed());
         let denied =
             "admission webhook \"kinds.validate.maille.dev\" denied the request: maille: no";
-        assert!(reached(Some(denied.to_owned())).passed());
+        assert!(evaluate_probe(Some(denied.to_owned())).passed());
         let timeout = "Internal error occurred: failed calling webhook \"kinds.validate.maille.dev\": context deadline exceeded";
-        let finding = reached(Some(timeout.to_owned()));
+        let finding = evaluate_probe(Some(timeout.to_owned()));
         assert!(
             !finding.passed() && finding.detail.contains("port 8443"),
             "{finding:?}"
@@ -440,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_other_roots_is_named() {
+    fn outdated_root_bundles_are_reported() {
         let root = || {
             let key = KeyPair::generate().expect("a key");
             let params = CertificateParams::new(Vec::new()).expect("no names");
@@ -449,11 +467,11 @@ mod tests {
         let (old, new) = (root(), root());
         let roots = BTreeSet::from([old.der().to_vec(), new.der().to_vec()]);
         let both = format!("{}{}", new.pem(), old.pem()).into_bytes();
-        let held = [
+        let bundles = [
             ("a".to_owned(), both),
             ("b".to_owned(), old.pem().into_bytes()),
         ];
-        assert!(spread(&roots, &held[..1]).passed());
-        assert!(spread(&roots, &held).detail.starts_with("b: "));
+        assert!(compare_roots(&roots, &bundles[..1]).passed());
+        assert!(compare_roots(&roots, &bundles).detail.starts_with("b: "));
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::survey::{Controller, Survey};
+use super::survey::{ControllerHealth, Survey};
 use super::{CheckId, Finding};
-use crate::printer::counted;
+use crate::printer::pluralize;
 
 /// Certificates and leases need clocks that agree.
 const MAX_SKEW_MILLIS: i64 = 2_000;
@@ -25,22 +25,26 @@ pub(super) fn reachable(survey: &Survey) -> Finding {
 
 /// Runs the checks. `gap` names the controllers that the survey does not cover.
 pub(super) fn findings(survey: &Survey, gap: Option<&str>) -> Vec<Finding> {
-    let all = &survey.controllers;
+    let controllers = &survey.controllers;
     vec![
         one_leader(survey),
-        one_cluster(all).unless(gap.filter(|_| !survey.errors.is_empty())),
-        same_mesh(all).unless(gap),
-        clocks(all).unless(gap),
-        keys_unsealed(all).unless(gap),
-        disk_space(all).unless(gap),
+        one_cluster(controllers).unknown_if(gap.filter(|_| !survey.errors.is_empty())),
+        same_mesh(controllers).unknown_if(gap),
+        clocks(controllers).unknown_if(gap),
+        keys_unsealed(controllers).unknown_if(gap),
+        disk_space(controllers).unknown_if(gap),
     ]
 }
 
 /// A controller remembers its leader after the quorum is lost, so the name alone proves nothing.
 fn one_leader(survey: &Survey) -> Finding {
-    let all = survey.controllers.iter();
-    let leaders: BTreeSet<&str> = all.map(|one| one.status.leader.as_str()).collect();
-    let isolated = names(&survey.controllers, |one| !one.health.has_quorum);
+    let controllers = survey.controllers.iter();
+    let leaders: BTreeSet<&str> = controllers
+        .map(|controller| controller.status.leader.as_str())
+        .collect();
+    let isolated = names(&survey.controllers, |controller| {
+        !controller.health.has_quorum
+    });
     let problem = if !isolated.is_empty() {
         format!(
             "{} cannot reach a leader with a quorum",
@@ -64,8 +68,8 @@ fn one_leader(survey: &Survey) -> Finding {
     )
 }
 
-fn one_cluster(all: &[Controller]) -> Finding {
-    let statuses = all.iter().map(|one| &one.status);
+fn one_cluster(controllers: &[ControllerHealth]) -> Finding {
+    let statuses = controllers.iter().map(|controller| &controller.status);
     let clusters: BTreeSet<_> = statuses
         .map(|status| (status.trust_domain.as_str(), &status.cluster_id))
         .collect();
@@ -80,17 +84,25 @@ fn one_cluster(all: &[Controller]) -> Finding {
 
 /// Compares hashes that were taken at the same index: the current one of a small mesh, and the
 /// periodic digest of any mesh.
-fn same_mesh(all: &[Controller]) -> Finding {
-    let index_of = |one: &Controller| one.status.state.as_ref().map_or(0, |state| state.index);
+fn same_mesh(controllers: &[ControllerHealth]) -> Finding {
+    let index_of = |controller: &ControllerHealth| {
+        controller
+            .status
+            .state
+            .as_ref()
+            .map_or(0, |state| state.index)
+    };
     let mut hashes = BTreeMap::<(&str, u64), Vec<&str>>::new();
-    for one in all {
-        if !one.status.mesh_hash.is_empty() {
-            let at = hashes.entry(("mesh index", index_of(one))).or_default();
-            at.push(&one.status.mesh_hash);
+    for controller in controllers {
+        if !controller.status.mesh_hash.is_empty() {
+            let group = hashes
+                .entry(("mesh index", index_of(controller)))
+                .or_default();
+            group.push(&controller.status.mesh_hash);
         }
-        if let Some(digest) = &one.health.digest {
-            let at = hashes.entry(("log index", digest.log_index)).or_default();
-            at.push(&digest.sha256);
+        if let Some(digest) = &controller.health.digest {
+            let group = hashes.entry(("log index", digest.log_index)).or_default();
+            group.push(&digest.sha256);
         }
     }
     let differs = |hashes: &[&str]| hashes.windows(2).any(|pair| pair[0] != pair[1]);
@@ -101,8 +113,10 @@ fn same_mesh(all: &[Controller]) -> Finding {
         );
         return Finding::failed(CheckId::SameMesh, detail);
     }
-    let common = hashes.iter().rfind(|(_, hashes)| hashes.len() == all.len());
-    let good = match (common, all) {
+    let common = hashes
+        .iter()
+        .rfind(|(_, hashes)| hashes.len() == controllers.len());
+    let good = match (common, controllers) {
         (_, [only]) => format!("mesh index {}", index_of(only)),
         (Some(((kind, index), _)), _) => format!("identical at {kind} {index}"),
         (None, _) => {
@@ -113,94 +127,109 @@ fn same_mesh(all: &[Controller]) -> Finding {
     Finding::new(CheckId::SameMesh, true, good, String::new())
 }
 
-fn clocks(all: &[Controller]) -> Finding {
-    let wrong = all.iter().filter_map(|one| {
-        let skew = one
+fn clocks(controllers: &[ControllerHealth]) -> Finding {
+    let offenders = controllers.iter().filter_map(|controller| {
+        let skew = controller
             .skew_millis
             .filter(|skew| skew.abs() > MAX_SKEW_MILLIS)?;
-        Some(format!("{} ({:+} s)", one.name, skew / 1_000))
+        Some(format!("{} ({:+} s)", controller.name, skew / 1_000))
     });
-    let clocks = counted(all.len(), "controller clock", "controller clocks");
-    let gap = missing(all, |one| one.skew_millis.is_none(), "reported no time");
-    Finding::about(
+    let clocks = pluralize(controllers.len(), "controller clock", "controller clocks");
+    let gap = missing(
+        controllers,
+        |controller| controller.skew_millis.is_none(),
+        "reported no time",
+    );
+    Finding::from_offenders(
         CheckId::ControllerClocks,
-        &wrong.collect::<Vec<_>>(),
+        &offenders.collect::<Vec<_>>(),
         &format!("{clocks} in sync with this machine"),
         "the clock differs from this machine's; certificates require synchronized clocks, so \
          enable time synchronization (NTP)",
     )
     .or_warning()
-    .unless(gap.as_deref())
+    .unknown_if(gap.as_deref())
 }
 
 /// A controller also cannot sign until a quorum has recorded its issuing certificate. That says
 /// nothing about its key.
-fn keys_unsealed(all: &[Controller]) -> Finding {
-    let wrong = all.iter().filter(|one| one.status.sealed);
-    let wrong = wrong.filter_map(|one| match one.health.key_error.as_str() {
-        "" if !one.health.has_quorum => None,
+fn keys_unsealed(controllers: &[ControllerHealth]) -> Finding {
+    let offenders = controllers
+        .iter()
+        .filter(|controller| controller.status.sealed);
+    let offenders = offenders.filter_map(|controller| match controller.health.key_error.as_str() {
+        "" if !controller.health.has_quorum => None,
         "" => Some(format!(
             "{} has no issuing certificate; check its log",
-            one.name
+            controller.name
         )),
         error => Some(format!(
             "{} cannot decrypt the root key ({error}); configure this cluster's key-encryption key \
              there",
-            one.name
+            controller.name
         )),
     });
-    let wrong: Vec<String> = wrong.collect();
+    let offenders: Vec<String> = offenders.collect();
     let waiting = "cannot get an issuing certificate without a quorum";
-    let gap = missing(all, |one| one.status.sealed, waiting);
+    let gap = missing(controllers, |controller| controller.status.sealed, waiting);
     Finding::new(
         CheckId::KeysUnsealed,
-        wrong.is_empty(),
+        offenders.is_empty(),
         "every controller can decrypt the root key".to_owned(),
-        wrong.join("; "),
+        offenders.join("; "),
     )
-    .unless(gap.as_deref())
+    .unknown_if(gap.as_deref())
 }
 
-fn disk_space(all: &[Controller]) -> Finding {
+fn disk_space(controllers: &[ControllerHealth]) -> Finding {
     let below = |factor: u64| -> Vec<String> {
-        let low = all.iter().filter_map(|one| {
-            let disk = one.health.disk?;
+        let low = controllers.iter().filter_map(|controller| {
+            let disk = controller.health.disk?;
             let (free, needed) = (disk.free_bytes >> 20, disk.reserved_bytes >> 20);
             let is_low = disk.free_bytes < disk.reserved_bytes.saturating_mul(factor);
-            is_low.then(|| format!("{} ({free} MiB free, {needed} MiB needed)", one.name))
+            is_low.then(|| format!("{} ({free} MiB free, {needed} MiB needed)", controller.name))
         });
         low.collect()
     };
-    let about = |low: &[String], problem: &str| {
+    let report = |low: &[String], problem: &str| {
         let remedy = format!("{problem}; free up space or enlarge the volume");
         let good = "every controller has free disk space";
-        Finding::about(CheckId::DiskSpace, low, good, &remedy)
+        Finding::from_offenders(CheckId::DiskSpace, low, good, &remedy)
     };
     let full = below(1);
     if !full.is_empty() {
-        return about(
+        return report(
             &full,
             "the disk is full, so it rejects writes as the leader",
         );
     }
     let gap = missing(
-        all,
-        |one| one.health.disk.is_none(),
+        controllers,
+        |controller| controller.health.disk.is_none(),
         "reported no disk space",
     );
-    let finding = about(&below(LOW_DISK_FACTOR), "the disk is nearly full");
-    finding.or_warning().unless(gap.as_deref())
+    let finding = report(&below(LOW_DISK_FACTOR), "the disk is nearly full");
+    finding.or_warning().unknown_if(gap.as_deref())
 }
 
-fn names(all: &[Controller], matches: impl Fn(&Controller) -> bool) -> Vec<&str> {
-    let matching = all.iter().filter(|one| matches(one));
-    matching.map(|one| one.name.as_str()).collect()
+fn names(
+    controllers: &[ControllerHealth],
+    matches: impl Fn(&ControllerHealth) -> bool,
+) -> Vec<&str> {
+    let matching = controllers.iter().filter(|controller| matches(controller));
+    matching
+        .map(|controller| controller.name.as_str())
+        .collect()
 }
 
 /// Names the controllers that lack the data for a check, if any do.
-fn missing(all: &[Controller], lacks: impl Fn(&Controller) -> bool, why: &str) -> Option<String> {
-    let names = names(all, lacks);
-    (!names.is_empty()).then(|| format!("{} {why}", names.join(", ")))
+fn missing(
+    controllers: &[ControllerHealth],
+    lacks: impl Fn(&ControllerHealth) -> bool,
+    reason: &str,
+) -> Option<String> {
+    let names = names(controllers, lacks);
+    (!names.is_empty()).then(|| format!("{} {reason}", names.join(", ")))
 }
 
 #[cfg(test)]

@@ -8,35 +8,35 @@ use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
 /// One kind: its name, how this program defines it, and what the cluster has.
-type Kind = (String, Value, Option<Value>);
+type CrdState = (String, Value, Option<Value>);
 
 pub(super) async fn finding(kubernetes: &Kubernetes) -> Outcome<Finding> {
     let mut kinds = Vec::new();
     // They are in no namespace.
-    for kind in Chart::kinds().render(&Value::Null, "")? {
+    for kind in Chart::crds().render(&Value::Null, "")? {
         let name = kind.object["metadata"]["name"].as_str().unwrap_or_default();
         let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
         let found = kubernetes.get(&path).await?;
         kinds.push((name.to_owned(), kind.object, found));
     }
-    Ok(defined(&kinds))
+    Ok(evaluate(&kinds))
 }
 
 /// Fails where a kind is missing. One that is only old serves what it knows.
-fn defined(kinds: &[Kind]) -> Finding {
-    let mut wrong = Vec::new();
-    for (name, wanted, found) in kinds {
+fn evaluate(kinds: &[CrdState]) -> Finding {
+    let mut offenders = Vec::new();
+    for (name, expected, found) in kinds {
         match found {
-            None => wrong.push(format!("{name} (missing)")),
-            Some(found) if !holds(&found["spec"]["versions"], &wanted["spec"]["versions"]) => {
-                wrong.push(format!("{name} (outdated)"));
+            None => offenders.push(format!("{name} (missing)")),
+            Some(found) if !contains(&found["spec"]["versions"], &expected["spec"]["versions"]) => {
+                offenders.push(format!("{name} (outdated)"));
             }
             Some(_) => {}
         }
     }
-    let finding = Finding::about(
+    let finding = Finding::from_offenders(
         CheckId::KindsCurrent,
-        &wrong,
+        &offenders,
         "Maille's CRDs are up to date",
         "Kubernetes drops fields that the installed CRDs do not define; update them with `maille install --crds | kubectl apply -f -` or `helm upgrade --install maille-crds charts/maille-crds`",
     );
@@ -47,17 +47,21 @@ fn defined(kinds: &[Kind]) -> Finding {
 }
 
 /// Whether all that is wanted is there. The API server fills in more, and a newer definition has more.
-fn holds(found: &Value, wanted: &Value) -> bool {
-    match (found, wanted) {
-        (Value::Object(found), Value::Object(wanted)) => {
-            let mut wanted = wanted.iter();
-            wanted.all(|(key, wanted)| found.get(key).is_some_and(|found| holds(found, wanted)))
+fn contains(found: &Value, expected: &Value) -> bool {
+    match (found, expected) {
+        (Value::Object(found), Value::Object(expected)) => {
+            let mut expected = expected.iter();
+            expected.all(|(key, expected)| {
+                found
+                    .get(key)
+                    .is_some_and(|found| contains(found, expected))
+            })
         }
-        (Value::Array(found), Value::Array(wanted)) => {
-            let mut wanted = wanted.iter();
-            wanted.all(|wanted| found.iter().any(|found| holds(found, wanted)))
+        (Value::Array(found), Value::Array(expected)) => {
+            let mut expected = expected.iter();
+            expected.all(|expected| found.iter().any(|found| contains(found, expected)))
         }
-        _ => found == wanted,
+        _ => found == expected,
     }
 }
 
@@ -68,12 +72,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_that_is_missing_or_old_is_named() {
+    fn a_missing_or_outdated_crd_is_reported() {
         let kind =
             |fields: Value| json!({"spec": {"versions": [{"name": "v1", "fields": fields}]}});
         let check = |found: Option<Value>, passed: bool, warning: bool, word: &str| {
-            let wanted = kind(json!({"a": ["x", "y"], "b": {"type": "string"}}));
-            let finding = defined(&[("one.maille.dev".to_owned(), wanted, found)]);
+            let expected = kind(json!({"a": ["x", "y"], "b": {"type": "string"}}));
+            let finding = evaluate(&[("one.maille.dev".to_owned(), expected, found)]);
             assert_eq!(
                 (finding.passed(), finding.is_warning()),
                 (passed, warning),

@@ -52,23 +52,28 @@ impl Finding {
     }
 
     /// Fails if any object is `wrong`, and names the first few.
-    pub(super) fn about(id: CheckId, wrong: &[String], good: &str, remedy: &str) -> Finding {
-        let bad = format!("{}: {remedy}", some(wrong));
-        Finding::new(id, wrong.is_empty(), good.to_owned(), bad)
+    pub(super) fn from_offenders(
+        id: CheckId,
+        offenders: &[String],
+        good: &str,
+        remedy: &str,
+    ) -> Finding {
+        let bad = format!("{}: {remedy}", list_names(offenders));
+        Finding::new(id, offenders.is_empty(), good.to_owned(), bad)
     }
 
     /// Unwraps the result of a check that queries Kubernetes.
-    pub(super) fn of(id: CheckId, result: Outcome<Finding>) -> Finding {
-        result.unwrap_or_else(|failure| Finding::of_failure(id, &failure))
+    pub(super) fn from_result(id: CheckId, result: Outcome<Finding>) -> Finding {
+        result.unwrap_or_else(|failure| Finding::from_failure(id, &failure))
     }
 
     /// Reports a failed query. A missing permission is no fault of the mesh; any other error is.
-    pub(super) fn of_failure(id: CheckId, failure: &Failure) -> Finding {
-        Finding::unknown(id, &line(failure)).failing_if(failure.exit() != Exit::Denied)
+    pub(super) fn from_failure(id: CheckId, failure: &Failure) -> Finding {
+        Finding::unknown(id, &one_line(failure)).failing_if(failure.exit() != Exit::Denied)
     }
 
     /// Reports a failed call to a controller.
-    pub(super) fn of_status(id: CheckId, status: &Status) -> Finding {
+    pub(super) fn from_status(id: CheckId, status: &Status) -> Finding {
         match status.code() {
             Code::Unimplemented => Finding::unknown(id, "the controller is too old; upgrade it"),
             code => {
@@ -86,7 +91,7 @@ impl Finding {
     }
 
     /// Withdraws an `ok` that rests on incomplete data. `gap` says what is missing, if anything.
-    pub(super) fn unless(self, gap: Option<&str>) -> Finding {
+    pub(super) fn unknown_if(self, gap: Option<&str>) -> Finding {
         match gap {
             Some(reason) if self.verdict == Verdict::Ok => Finding::unknown(self.id, reason),
             _ => self,
@@ -119,17 +124,17 @@ pub(super) fn add_unknown(findings: &mut Vec<Finding>, scope: Scope, reason: &st
 }
 
 /// Formats a failure for a table cell.
-pub(super) fn line(failure: &Failure) -> String {
+pub(super) fn one_line(failure: &Failure) -> String {
     failure.to_string().replace('\n', "; ")
 }
 
 /// Lists the first few names.
-pub(super) fn some(names: &[String]) -> String {
-    some_of(names, names.len())
+pub(super) fn list_names(names: &[String]) -> String {
+    list_first(names, names.len())
 }
 
 /// Lists the first few of `total` names.
-pub(super) fn some_of(names: &[String], total: usize) -> String {
+pub(super) fn list_first(names: &[String], total: usize) -> String {
     let shown = &names[..names.len().min(MAX_NAMES)];
     match total.saturating_sub(shown.len()) {
         0 => shown.join(", "),
@@ -151,30 +156,30 @@ mod tests {
 
     #[test]
     fn a_failed_query_never_passes() {
-        let of = |exit: Exit| {
-            let failure = Failure::new(exit, "cannot list pods").next("ask for access");
-            Finding::of(ID, Err(failure))
+        let for_exit = |exit: Exit| {
+            let failure = Failure::new(exit, "cannot list pods").hint("ask for access");
+            Finding::from_result(ID, Err(failure))
         };
-        let denied = of(Exit::Denied);
+        let denied = for_exit(Exit::Denied);
         assert_eq!(denied.verdict, Verdict::Unknown);
         let expected = "not evaluated: cannot list pods; ask for access";
         assert_eq!(denied.detail, expected);
-        assert_eq!(of(Exit::Unreachable).verdict, Verdict::Failed);
+        assert_eq!(for_exit(Exit::Unreachable).verdict, Verdict::Failed);
         for (code, expected) in [
             (Code::Unimplemented, Verdict::Unknown),
             (Code::PermissionDenied, Verdict::Unknown),
             (Code::Unavailable, Verdict::Failed),
         ] {
-            let finding = Finding::of_status(ID, &Status::new(code, ""));
+            let finding = Finding::from_status(ID, &Status::new(code, ""));
             assert_eq!(finding.verdict, expected, "{code}");
         }
     }
 
     #[test]
-    fn incomplete_data_withdraws_an_ok_and_keeps_a_failure() {
+    fn incomplete_data_downgrades_an_ok_but_not_a_failure() {
         let verdict = |passed: bool, gap: Option<&str>| {
             let finding = Finding::new(ID, passed, String::new(), String::new());
-            finding.unless(gap).verdict
+            finding.unknown_if(gap).verdict
         };
         assert_eq!(verdict(true, None), Verdict::Ok);
         assert_eq!(verdict(true, Some("c2 is down")), Verdict::Unknown);

@@ -9,17 +9,17 @@ use crate::kubernetes::Kubernetes;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 /// What any of its releases has.
-const FIRST: &str = "httproutes";
+const HTTP_ROUTES: &str = "httproutes";
 /// It says who may name what, and no webhook asks about it.
 const GRANTS: &str = "referencegrants";
 /// `linkerd uninstall` deletes what has this label.
-const LINKERDS: &str = "linkerd.io/control-plane-ns";
+const LINKERD_LABEL: &str = "linkerd.io/control-plane-ns";
 
 /// The plural name of a kind, and how the cluster defines it.
-type Kind = (String, Option<Value>);
+type InstalledCrd = (String, Option<Value>);
 
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
-    let (mut names, versions) = read(namespace)?;
+    let (mut names, versions) = supported(namespace)?;
     names.push(GRANTS.to_owned());
     let mut kinds = Vec::new();
     for name in names {
@@ -28,73 +28,76 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
         let found = kubernetes.get(&path).await?;
         kinds.push((name, found));
     }
-    Ok(judge(&kinds, &versions))
+    Ok(evaluate(&kinds, &versions))
 }
 
 /// The kinds and the versions, newest first, that the validating webhook has the API server ask about: those that controllers read.
-fn read(namespace: &str) -> Outcome<(Vec<String>, Vec<String>)> {
-    let texts = |list: &Value| {
-        let all = list.as_array().into_iter().flatten();
-        let texts = all.filter_map(|one| one.as_str().map(str::to_owned));
-        texts.collect::<Vec<_>>()
+fn supported(namespace: &str) -> Outcome<(Vec<String>, Vec<String>)> {
+    let strings = |list: &Value| {
+        let items = list.as_array().into_iter().flatten();
+        let strings = items.filter_map(|item| item.as_str().map(str::to_owned));
+        strings.collect::<Vec<_>>()
     };
-    let manifests = install::planned(namespace)?;
+    let manifests = install::default_manifests(namespace)?;
     let webhooks = manifests
         .iter()
-        .filter_map(|one| one.object["webhooks"].as_array());
-    let rules = webhooks.flatten().filter_map(|one| one["rules"].as_array());
+        .filter_map(|item| item.object["webhooks"].as_array());
+    let rules = webhooks
+        .flatten()
+        .filter_map(|item| item["rules"].as_array());
     let mut rules = rules.flatten();
-    let rule = rules.find(|rule| texts(&rule["apiGroups"]) == [GROUP]);
+    let rule = rules.find(|rule| strings(&rule["apiGroups"]) == [GROUP]);
     let rule = rule.unwrap_or(&Value::Null);
-    Ok((texts(&rule["resources"]), texts(&rule["apiVersions"])))
+    Ok((strings(&rule["resources"]), strings(&rule["apiVersions"])))
 }
 
 /// Without routes everything else works, so nothing of this fails.
-fn judge(kinds: &[Kind], versions: &[String]) -> Finding {
+fn evaluate(kinds: &[InstalledCrd], versions: &[String]) -> Finding {
     const ID: CheckId = CheckId::GatewayApi;
-    let first = kinds.iter().find(|(name, _)| name == FIRST);
-    let Some(first) = first.and_then(|(_, found)| found.as_ref()) else {
+    let http_routes = kinds.iter().find(|(name, _)| name == HTTP_ROUTES);
+    let Some(http_routes) = http_routes.and_then(|(_, found)| found.as_ref()) else {
         let detail = "the HTTPRoute CRD is not installed; routes require the Gateway API CRDs (https://gateway-api.sigs.k8s.io), but everything else works without them";
         return Finding::failed(ID, detail.to_owned()).or_warning();
     };
-    let (mut good, mut wrong) = (Vec::new(), Vec::new());
+    let (mut good, mut unsupported) = (Vec::new(), Vec::new());
     for (name, found) in kinds {
         let Some(found) = found else { continue };
-        let all = found["spec"]["versions"].as_array().into_iter().flatten();
-        let served = all.filter(|version| version["served"] == true);
-        let served: Vec<&str> = served.filter_map(|one| one["name"].as_str()).collect();
-        match versions.iter().find(|one| served.contains(&one.as_str())) {
+        let items = found["spec"]["versions"].as_array().into_iter().flatten();
+        let served = items.filter(|version| version["served"] == true);
+        let served: Vec<&str> = served.filter_map(|item| item["name"].as_str()).collect();
+        match versions.iter().find(|item| served.contains(&item.as_str())) {
             Some(version) => good.push(format!("{name} {version}")),
-            None => wrong.push(format!("{name} (served as {})", served.join(", "))),
+            None => unsupported.push(format!("{name} (served as {})", served.join(", "))),
         }
     }
-    let release = &first["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"];
+    let release =
+        &http_routes["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"];
     let release = release.as_str().unwrap_or("unknown version");
     let good = format!("Gateway API is installed ({release}): {}", good.join(", "));
-    if let Some(theirs) = of_linkerd(kinds).filter(|_| wrong.is_empty()) {
-        return Finding::failed(ID, format!("{good}; {theirs}")).or_warning();
+    if let Some(warning) = linkerd_warning(kinds).filter(|_| unsupported.is_empty()) {
+        return Finding::failed(ID, format!("{good}; {warning}")).or_warning();
     }
     let remedy = format!(
         "the controllers support {}, but the cluster serves none of these versions, so the mesh ignores these objects; install a Gateway API release that serves one of them (https://gateway-api.sigs.k8s.io), or upgrade Maille",
         versions.join(", ")
     );
-    Finding::about(ID, &wrong, &good, &remedy).or_warning()
+    Finding::from_offenders(ID, &unsupported, &good, &remedy).or_warning()
 }
 
 /// Whether Linkerd has brought some of these kinds, and what keeps them when it goes.
-fn of_linkerd(kinds: &[Kind]) -> Option<String> {
-    let is_theirs = |found: &Value| found["metadata"]["labels"].get(LINKERDS).is_some();
-    let theirs = kinds
+fn linkerd_warning(kinds: &[InstalledCrd]) -> Option<String> {
+    let is_linkerd = |found: &Value| found["metadata"]["labels"].get(LINKERD_LABEL).is_some();
+    let owned = kinds
         .iter()
-        .filter(|(_, found)| found.as_ref().is_some_and(is_theirs));
-    let theirs: Vec<String> = theirs.map(|(name, _)| format!("{name}.{GROUP}")).collect();
-    if theirs.is_empty() {
+        .filter(|(_, found)| found.as_ref().is_some_and(is_linkerd));
+    let owned: Vec<String> = owned.map(|(name, _)| format!("{name}.{GROUP}")).collect();
+    if owned.is_empty() {
         return None;
     }
     Some(format!(
         "Linkerd installed these CRDs, so `linkerd uninstall` will delete them and all routes, including Maille's, unless you first run: \
-         `kubectl label customresourcedefinition {} {LINKERDS}-`",
-        theirs.join(" ")
+         `kubectl label customresourcedefinition {} {LINKERD_LABEL}-`",
+        owned.join(" ")
     ))
 }
 
@@ -106,8 +109,8 @@ mod tests {
 
     use super::*;
 
-    fn check(kinds: &[(&str, &[(&str, bool)])], fine: bool, words: &str) {
-        let (_, versions) = read("maille-system").unwrap();
+    fn check(kinds: &[(&str, &[(&str, bool)])], is_ok: bool, words: &str) {
+        let (_, versions) = supported("maille-system").unwrap();
         let kinds = kinds.iter().map(|(name, served)| {
             let served = served.iter();
             let served = served.map(|(name, served)| json!({"name": name, "served": served}));
@@ -117,17 +120,17 @@ mod tests {
                 Some(json!({"spec": {"versions": versions}})),
             )
         });
-        let finding = judge(&kinds.collect::<Vec<_>>(), &versions);
+        let finding = evaluate(&kinds.collect::<Vec<_>>(), &versions);
         assert_eq!(
             finding.passed() && !finding.is_warning(),
-            fine,
+            is_ok,
             "{finding:?}"
         );
         assert!(finding.detail.contains(words), "{finding:?}");
     }
 
     #[test]
-    fn the_newest_version_that_is_served_and_read_is_told() {
+    fn the_newest_served_and_supported_version_is_reported() {
         let old: &[(&str, bool)] = &[("v1", false), ("v1alpha2", true), ("v1alpha3", true)];
         let both: &[(&str, bool)] = &[("v1beta1", true), ("v1", true)];
         check(
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_or_cannot_be_read_is_a_warning() {
+    fn missing_or_unsupported_crds_are_a_warning() {
         check(&[], false, "HTTPRoute CRD is not installed");
         let newer: &[(&str, bool)] = &[("v1", false), ("v2", true), ("v3", true)];
         check(
@@ -149,15 +152,15 @@ mod tests {
     }
 
     #[test]
-    fn routes_that_would_go_with_linkerd_are_a_warning() {
-        let (_, versions) = read("maille-system").unwrap();
+    fn crds_owned_by_linkerd_are_a_warning() {
+        let (_, versions) = supported("maille-system").unwrap();
         let kind = |labels: Value| {
             let versions = json!([{"name": "v1", "served": true}]);
             let found = json!({"metadata": {"labels": labels}, "spec": {"versions": versions}});
-            [(FIRST.to_owned(), Some(found))]
+            [(HTTP_ROUTES.to_owned(), Some(found))]
         };
-        assert!(!judge(&kind(json!({"a": "b"})), &versions).is_warning());
-        let finding = judge(&kind(json!({LINKERDS: "linkerd"})), &versions);
+        assert!(!evaluate(&kind(json!({"a": "b"})), &versions).is_warning());
+        let finding = evaluate(&kind(json!({LINKERD_LABEL: "linkerd"})), &versions);
         let command = "`kubectl label customresourcedefinition httproutes.gateway.networking.k8s.io linkerd.io/control-plane-ns-`";
         assert!(
             finding.passed() && finding.is_warning() && finding.detail.ends_with(command),
@@ -166,8 +169,8 @@ mod tests {
     }
 
     #[test]
-    fn the_chart_says_which_kinds_are_read() {
-        let (names, _) = read("maille-system").unwrap();
-        assert!(names.iter().any(|name| name == FIRST), "{names:?}");
+    fn the_supported_kinds_come_from_the_chart() {
+        let (names, _) = supported("maille-system").unwrap();
+        assert!(names.iter().any(|name| name == HTTP_ROUTES), "{names:?}");
     }
 }

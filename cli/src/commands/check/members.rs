@@ -7,7 +7,7 @@ use xds_api::node::LEVEL;
 
 use super::survey::Survey;
 use super::{CheckId, Finding};
-use crate::printer::counted;
+use crate::printer::pluralize;
 
 const CLI_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// In log entries. Under load every follower is a few entries behind; at this lag it is not
@@ -30,10 +30,12 @@ pub(super) fn findings(response: &api::MembersResponse, survey: &Survey) -> Vec<
     let responder = response.state.as_ref().map(|state| &state.controller);
     let is_responder = |member: &api::Member| Some(&member.name) == responder;
     // Only the leader knows which members are reachable and how far they lag.
-    let is_from_leader = members.iter().any(|one| one.leader && is_responder(one));
+    let is_from_leader = members.iter().any(|item| item.leader && is_responder(item));
     let mut findings = if is_from_leader {
         let findings = [reachable(members), current(members)];
-        findings.map(|one| one.unless(survey.staleness())).into()
+        findings
+            .map(|item| item.unknown_if(survey.staleness()))
+            .into()
     } else {
         let reason = if survey.has_quorum() {
             "only the leader knows this, and it is not among the endpoints that responded"
@@ -44,42 +46,42 @@ pub(super) fn findings(response: &api::MembersResponse, survey: &Survey) -> Vec<
         Vec::from(ids.map(|id| Finding::unknown(id, reason)))
     };
     findings.push(one_may_fail(members, is_from_leader, survey));
-    findings.extend(versions(members).map(|one| one.unless(survey.staleness())));
+    findings.extend(versions(members).map(|item| item.unknown_if(survey.staleness())));
     findings
 }
 
 fn reachable(members: &[api::Member]) -> Finding {
-    let lost = members.iter().filter(|member| !member.reachable);
-    let lost: Vec<&str> = lost.map(|member| member.name.as_str()).collect();
+    let unreachable = members.iter().filter(|member| !member.reachable);
+    let unreachable: Vec<&str> = unreachable.map(|member| member.name.as_str()).collect();
     let voters = members.iter().filter(|member| member.voter).count();
     Finding::new(
         CheckId::MembersReachable,
-        lost.is_empty(),
+        unreachable.is_empty(),
         format!(
             "{}, {}",
-            counted(members.len(), "member", "members"),
-            counted(voters, "voter", "voters")
+            pluralize(members.len(), "member", "members"),
+            pluralize(voters, "voter", "voters")
         ),
         format!(
             "the leader cannot reach {}; start the controller, or remove it permanently with \
              `maille members remove`",
-            lost.join(", ")
+            unreachable.join(", ")
         ),
     )
 }
 
 fn current(members: &[api::Member]) -> Finding {
-    let late = members.iter().filter(|member| member.lag > MAX_LAG);
-    let late = late.map(|member| format!("{} ({} entries)", member.name, member.lag));
-    let is_any_lost = members.iter().any(|member| !member.reachable);
-    Finding::about(
+    let lagging = members.iter().filter(|member| member.lag > MAX_LAG);
+    let lagging = lagging.map(|member| format!("{} ({} entries)", member.name, member.lag));
+    let is_any_unreachable = members.iter().any(|member| !member.reachable);
+    Finding::from_offenders(
         CheckId::MembersCurrent,
-        &late.collect::<Vec<_>>(),
+        &lagging.collect::<Vec<_>>(),
         "no member is lagging",
         "lagging behind the leader; a controller that was down or has just joined catches up on \
          its own; otherwise it needs a faster disk, more CPU or a better network",
     )
-    .unless(is_any_lost.then_some("a member is unreachable"))
+    .unknown_if(is_any_unreachable.then_some("a member is unreachable"))
 }
 
 fn one_may_fail(members: &[api::Member], is_from_leader: bool, survey: &Survey) -> Finding {
@@ -105,7 +107,7 @@ fn one_may_fail(members: &[api::Member], is_from_leader: bool, survey: &Survey) 
         if is_from_leader {
             voter.reachable
         } else {
-            surveyed.any(|one| one.name == voter.name && one.health.has_quorum)
+            surveyed.any(|item| item.name == voter.name && item.health.has_quorum)
         }
     };
     let up = voters.iter().filter(|voter| is_up(voter)).count();
@@ -129,11 +131,13 @@ fn one_may_fail(members: &[api::Member], is_from_leader: bool, survey: &Survey) 
 fn versions(members: &[api::Member]) -> [Finding; 2] {
     // A member that has just joined has not reported its version yet.
     let reported = members.iter().filter(|member| !member.version.is_empty());
-    let builds: BTreeSet<_> = reported.map(|one| (&*one.version, one.max_level)).collect();
+    let builds: BTreeSet<_> = reported
+        .map(|item| (&*item.version, item.max_level))
+        .collect();
     let numbers: BTreeSet<&str> = builds.iter().map(|(version, _)| *version).collect();
     let describe = |(version, level): &(&str, u32)| format!("{version} (feature level {level})");
     let running = builds.iter().map(describe).collect::<Vec<_>>().join(", ");
-    let own = describe(&(CLI_VERSION, LEVEL));
+    let cli_build = describe(&(CLI_VERSION, LEVEL));
     let uniform = Finding::new(
         CheckId::OneVersion,
         builds.len() <= 1,
@@ -145,22 +149,27 @@ fn versions(members: &[api::Member]) -> [Finding; 2] {
     } else {
         uniform.or_warning()
     };
-    let here = Finding::new(
+    let cli_match = Finding::new(
         CheckId::SameVersionHere,
         builds.is_empty() || builds.contains(&(CLI_VERSION, LEVEL)),
-        own.clone(),
-        format!("this CLI is version {own}, but the controllers run {running}; use a matching CLI"),
+        cli_build.clone(),
+        format!(
+            "this CLI is version {cli_build}, but the controllers run {running}; use a matching CLI"
+        ),
     );
-    let is_any_silent = members.iter().any(|member| member.version.is_empty());
-    let gap = is_any_silent.then_some("a member has not reported its version yet");
-    [uniform.unless(gap), here.or_warning().unless(gap)]
+    let is_any_unreported = members.iter().any(|member| member.version.is_empty());
+    let gap = is_any_unreported.then_some("a member has not reported its version yet");
+    [
+        uniform.unknown_if(gap),
+        cli_match.or_warning().unknown_if(gap),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::commands::check::Verdict;
-    use crate::commands::check::survey::Controller;
+    use crate::commands::check::survey::ControllerHealth;
 
     fn voters(count: usize) -> Vec<api::Member> {
         let voter = api::Member {
@@ -179,9 +188,9 @@ mod tests {
             let mut members = voters(total);
             members[..down]
                 .iter_mut()
-                .for_each(|one| one.reachable = false);
+                .for_each(|item| item.reachable = false);
             let mut survey = Survey::default();
-            survey.controllers.push(Controller::default());
+            survey.controllers.push(ControllerHealth::default());
             survey.controllers[0].health.has_quorum = has_quorum;
             let finding = one_may_fail(&members, true, &survey);
             assert_eq!(finding.verdict, expected, "{finding:?}");

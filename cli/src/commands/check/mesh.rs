@@ -7,22 +7,22 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
-use super::finding::{add_unknown, some_of};
+use super::finding::{add_unknown, list_first};
 use super::survey::Survey;
 use super::{CheckId, Finding, POLL_INTERVAL, Scope, controllers, members, proxies};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
-use crate::printer::counted;
+use crate::printer::pluralize;
 
 /// A root that expires within this time must be rotated now.
 const ROOT_WARNING_SECONDS: i64 = 30 * 24 * 3600;
 /// A new member writes its record within a second or two.
-const DESCRIPTION_LIMIT: Duration = Duration::from_secs(5);
+const MEMBER_INFO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the checks. `namespace` limits the check of Services.
 pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<Finding> {
     // First, so that the other checks do not see a cluster in the middle of its bootstrap.
     let authority = authority_after_bootstrap(cluster).await;
-    let survey = Survey::take(cluster).await;
+    let survey = Survey::collect(cluster).await;
     let mut checks = vec![controllers::reachable(&survey)];
     checks.extend(cluster.credentials().map(administrator));
     let Some(first) = survey.controllers.first() else {
@@ -35,20 +35,20 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
             survey.gap(&response.members)
         }
         Err(status) => {
-            checks.extend(members::CHECKS.map(|id| Finding::of_status(id, &status)));
+            checks.extend(members::CHECKS.map(|id| Finding::from_status(id, &status)));
             Some("the member list is unavailable".to_owned())
         }
     };
     checks.extend(controllers::findings(&survey, gap.as_deref()));
     let now = Timestamp::now().as_second();
     let roots = match &authority {
-        Ok(answer) => roots(answer, now),
-        Err(status) => Finding::of_status(CheckId::RootsValid, status),
+        Ok(response) => roots(response, now),
+        Err(status) => Finding::from_status(CheckId::RootsValid, status),
     };
     let services = services(cluster, namespace).await;
     let replicated = [rollout(&first.status), roots, services];
-    checks.extend(replicated.map(|finding| finding.unless(survey.staleness())));
-    let lifetime = authority.ok().map(|one| one.leaf_lifetime_seconds.into());
+    checks.extend(replicated.map(|finding| finding.unknown_if(survey.staleness())));
+    let lifetime = authority.ok().map(|item| item.leaf_lifetime_seconds.into());
     checks.extend(proxies::findings(cluster, lifetime, now).await);
     checks
 }
@@ -67,10 +67,10 @@ async fn authority_after_bootstrap(cluster: &Cluster) -> Result<api::AuthorityRe
 
 /// Lists the members. One that has just joined gets a moment to write its name and version.
 async fn described_members(cluster: &Cluster) -> Result<api::MembersResponse, Status> {
-    let deadline = Instant::now() + DESCRIPTION_LIMIT;
+    let deadline = Instant::now() + MEMBER_INFO_TIMEOUT;
     loop {
         let response = cluster.members().await?;
-        let is_described = response.members.iter().all(|one| !one.name.is_empty());
+        let is_described = response.members.iter().all(|item| !item.name.is_empty());
         if is_described || Instant::now() >= deadline {
             return Ok(response);
         }
@@ -80,12 +80,12 @@ async fn described_members(cluster: &Cluster) -> Result<api::MembersResponse, St
 
 /// Checks the user's own certificate, which is not renewed automatically.
 fn administrator(credentials: &Credentials) -> Finding {
-    let end = credentials.end();
+    let expires_at = credentials.expires_at();
     Finding::new(
         CheckId::AdministratorValid,
-        !credentials.ends_soon(Timestamp::now()),
-        format!("your admin certificate is valid until {end}"),
-        format!("your admin certificate expires on {end}; {RENEWAL}"),
+        !credentials.expires_soon(Timestamp::now()),
+        format!("your admin certificate is valid until {expires_at}"),
+        format!("your admin certificate expires on {expires_at}; {RENEWAL}"),
     )
     .or_warning()
 }
@@ -96,7 +96,7 @@ fn rollout(status: &api::StatusResponse) -> Finding {
         let (id, author, share) = (rollout.id, &rollout.author, rollout.share);
         format!("rollout {id} by {author} is at {share}%")
     });
-    Finding::about(
+    Finding::from_offenders(
         CheckId::Rollout,
         &open.collect::<Vec<_>>(),
         "none in progress",
@@ -114,7 +114,7 @@ async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
         cluster.call(async |mut client| client.unhealthy_services(request.clone()).await);
     let unhealthy = match response.await {
         Ok(response) => response.into_inner(),
-        Err(status) => return Finding::of_status(CheckId::ServicesHealthy, &status),
+        Err(status) => return Finding::from_status(CheckId::ServicesHealthy, &status),
     };
     let count = usize::try_from(unhealthy.count).unwrap_or(usize::MAX);
     Finding::new(
@@ -124,7 +124,7 @@ async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
         format!(
             "{}: a port has no healthy endpoint, so requests to it fail; check the selector and \
              the workloads' health with `maille get service NAME -n NAMESPACE -o yaml`",
-            some_of(&unhealthy.services, count)
+            list_first(&unhealthy.services, count)
         ),
     )
     .or_warning()
@@ -137,31 +137,31 @@ fn roots(authority: &api::AuthorityResponse, now: i64) -> Finding {
         let roots = authority.roots.iter();
         roots.filter(move |root| root.phase() == phase)
     };
-    let ending = in_phase(api::RootPhase::Active)
+    let expiring = in_phase(api::RootPhase::Active)
         .filter(|root| root.not_after < soon)
         .map(|root| root.subject.as_str())
         .collect::<Vec<_>>();
-    let is_followed = in_phase(api::RootPhase::Prepared).next().is_some();
-    let remedy = match is_followed {
+    let has_successor = in_phase(api::RootPhase::Prepared).next().is_some();
+    let remedy = match has_successor {
         true => "`maille ca rotation` shows what the rotation is waiting for",
         false => "rotate it with `maille ca rotate`",
     };
-    let change = match is_followed || in_phase(api::RootPhase::Retiring).next().is_some() {
+    let rotation_note = match has_successor || in_phase(api::RootPhase::Retiring).next().is_some() {
         true => "; a rotation is in progress, see `maille ca rotation`",
         false => "",
     };
     Finding::new(
         CheckId::RootsValid,
-        ending.is_empty() && !authority.roots.is_empty(),
+        expiring.is_empty() && !authority.roots.is_empty(),
         format!(
-            "{}, {} issued{change}",
-            counted(authority.roots.len(), "root", "roots"),
-            counted(authority.issued, "certificate", "certificates")
+            "{}, {} issued{rotation_note}",
+            pluralize(authority.roots.len(), "root", "roots"),
+            pluralize(authority.issued, "certificate", "certificates")
         ),
         if authority.roots.is_empty() {
             "the mesh has no root CA yet".to_string()
         } else {
-            format!("{} expires within 30 days; {remedy}", ending.join(", "))
+            format!("{} expires within 30 days; {remedy}", expiring.join(", "))
         },
     )
 }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_root_that_ends_is_named_until_another_signs() {
+    fn an_expiring_root_is_reported_until_another_is_active() {
         use api::RootPhase::{Active, Prepared, Retiring};
         let check = |phases: [(api::RootPhase, i64); 2], expected: Option<&str>| {
             let root = |(phase, not_after): (api::RootPhase, i64)| api::Certificate {

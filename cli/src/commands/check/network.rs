@@ -11,19 +11,19 @@ const MESH_PORT: u64 = 4743;
 const XDS_PORT: u64 = 4700;
 
 /// One way through a pod's policies.
-struct Direction {
+struct PolicyDirection {
     kind: &'static str,
     rules: &'static str,
     ports: &'static [u64],
 }
 
-const DIRECTIONS: [Direction; 2] = [
-    Direction {
+const DIRECTIONS: [PolicyDirection; 2] = [
+    PolicyDirection {
         kind: "Ingress",
         rules: "ingress",
         ports: &[MESH_PORT],
     },
-    Direction {
+    PolicyDirection {
         kind: "Egress",
         rules: "egress",
         ports: &[MESH_PORT, XDS_PORT],
@@ -31,70 +31,81 @@ const DIRECTIONS: [Direction; 2] = [
 ];
 
 /// What no policy lets through to or from a pod, though some policy governs it.
-struct Barrier<'a> {
+struct BlockedPort<'a> {
     pod: &'a Value,
     /// The first that governs it.
     policy: &'a Value,
-    way: String,
+    traffic: String,
 }
 
 /// Meshed pods that cannot use the mesh's port.
-pub(super) fn closed(policies: &[Value], meshed: &[&Value]) -> Finding {
-    let named = |Barrier { pod, policy, way }: Barrier<'_>| {
+pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value]) -> Finding {
+    let describe = |BlockedPort {
+                        pod,
+                        policy,
+                        traffic,
+                    }: BlockedPort<'_>| {
         let policy = policy["metadata"]["name"].as_str().unwrap_or_default();
-        format!("{} ({way}, by {policy})", pod::name(pod))
+        format!("{} ({traffic}, by {policy})", pod::name(pod))
     };
-    let wrong = barriers(policies, meshed).into_iter().map(named);
-    Finding::about(
+    let offenders = blocked_ports(policies, meshed).into_iter().map(describe);
+    Finding::from_offenders(
         CheckId::MeshPortOpen,
-        &wrong.collect::<Vec<_>>(),
+        &offenders.collect::<Vec<_>>(),
         "no NetworkPolicy blocks traffic between sidecars",
         "a NetworkPolicy blocks this port; allow meshed pods to reach each other on TCP 4743 and the controllers on TCP 4700",
     )
 }
 
 /// Policies that would part these pods, had they sidecars.
-pub(super) fn closing(policies: &[Value], pods: &[&Value]) -> Finding {
-    let mut wrong = Vec::new();
-    for Barrier { policy, way, .. } in barriers(policies, pods) {
-        let named = format!("{} ({way})", pod::name(policy));
-        if !wrong.contains(&named) {
-            wrong.push(named);
+pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Value]) -> Finding {
+    let mut offenders = Vec::new();
+    for BlockedPort {
+        policy, traffic, ..
+    } in blocked_ports(policies, pods)
+    {
+        let entry = format!("{} ({traffic})", pod::name(policy));
+        if !offenders.contains(&entry) {
+            offenders.push(entry);
         }
     }
-    Finding::about(
+    Finding::from_offenders(
         CheckId::NetworkPolicies,
-        &wrong,
+        &offenders,
         "no NetworkPolicy would block traffic between sidecars",
         "these NetworkPolicies block ports that sidecars need; before you inject sidecars, allow the pods to reach each other on TCP 4743 and the controllers on TCP 4700",
     )
     .or_warning()
 }
 
-fn barriers<'a>(policies: &'a [Value], pods: &[&'a Value]) -> Vec<Barrier<'a>> {
+fn blocked_ports<'a>(policies: &'a [Value], pods: &[&'a Value]) -> Vec<BlockedPort<'a>> {
     let mut found = Vec::new();
     for &pod in pods {
         for direction in &DIRECTIONS {
-            let governing: Vec<&Value> = policies
+            let applicable: Vec<&Value> = policies
                 .iter()
-                .filter(|policy| governs(policy, pod, direction))
+                .filter(|policy| applies_to(policy, pod, direction))
                 .collect();
             let open = |port: u64| {
-                governing
+                applicable
                     .iter()
-                    .any(|policy| opens(policy, pod, direction, port))
+                    .any(|policy| allows(policy, pod, direction, port))
             };
             let port = direction.ports.iter().find(|port| !open(**port));
-            if let (Some(&policy), Some(port)) = (governing.first(), port) {
-                let way = format!("{} to {port}", direction.rules);
-                found.push(Barrier { pod, policy, way });
+            if let (Some(&policy), Some(port)) = (applicable.first(), port) {
+                let traffic = format!("{} to {port}", direction.rules);
+                found.push(BlockedPort {
+                    pod,
+                    policy,
+                    traffic,
+                });
             }
         }
     }
     found
 }
 
-fn governs(policy: &Value, pod: &Value, direction: &Direction) -> bool {
+fn applies_to(policy: &Value, pod: &Value, direction: &PolicyDirection) -> bool {
     let spec = &policy["spec"];
     let applies = match spec["policyTypes"].as_array() {
         Some(kinds) => kinds.iter().any(|kind| kind == direction.kind),
@@ -114,10 +125,10 @@ pub(super) fn selects(selector: &Value, labels: &Value) -> bool {
         .as_array()
         .into_iter()
         .flatten();
-    let holds = |expression: &Value| {
+    let matches = |expression: &Value| {
         let label = expression["key"].as_str().and_then(|key| labels.get(key));
         let values = expression["values"].as_array();
-        let listed = || label.is_some_and(|label| values.is_some_and(|all| all.contains(label)));
+        let listed = || label.is_some_and(|label| values.is_some_and(|list| list.contains(label)));
         match expression["operator"].as_str() {
             Some("In") => listed(),
             Some("NotIn") => !listed(),
@@ -128,27 +139,29 @@ pub(super) fn selects(selector: &Value, labels: &Value) -> bool {
     pairs
         .into_iter()
         .all(|(key, value)| labels.get(key) == Some(value))
-        && expressions.into_iter().all(holds)
+        && expressions.into_iter().all(matches)
 }
 
-fn opens(policy: &Value, pod: &Value, direction: &Direction, port: u64) -> bool {
+fn allows(policy: &Value, pod: &Value, direction: &PolicyDirection, port: u64) -> bool {
     let rules = policy["spec"][direction.rules].as_array();
     rules
         .into_iter()
         .flatten()
         .any(|rule| match rule["ports"].as_array() {
-            Some(ports) if !ports.is_empty() => ports.iter().any(|one| covers(one, pod, port)),
+            Some(ports) if !ports.is_empty() => {
+                ports.iter().any(|entry| covers_port(entry, pod, port))
+            }
             _ => true,
         })
 }
 
-fn covers(allowed: &Value, pod: &Value, port: u64) -> bool {
+fn covers_port(allowed: &Value, pod: &Value, port: u64) -> bool {
     let is_tcp = allowed["protocol"]
         .as_str()
         .is_none_or(|protocol| protocol == "TCP");
     let matches = match &allowed["port"] {
         Value::Null => true,
-        Value::String(name) => named(pod, name) == Some(port),
+        Value::String(name) => named_port(pod, name) == Some(port),
         first => {
             let first = first.as_u64().unwrap_or_default();
             let last = allowed["endPort"].as_u64().unwrap_or(first);
@@ -159,12 +172,12 @@ fn covers(allowed: &Value, pod: &Value, port: u64) -> bool {
 }
 
 /// The number of a port that a container names.
-pub(super) fn named(pod: &Value, name: &str) -> Option<u64> {
+pub(super) fn named_port(pod: &Value, name: &str) -> Option<u64> {
     let lists = ["initContainers", "containers"];
     let containers = lists.iter().filter_map(|list| pod["spec"][list].as_array());
     let ports = containers
         .flatten()
-        .filter_map(|one| one["ports"].as_array());
+        .filter_map(|container| container["ports"].as_array());
     let found = ports.flatten().find(|port| port["name"] == name)?;
     found["containerPort"].as_u64()
 }
@@ -176,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_that_closes_the_mesh_port_is_named() {
+    fn a_policy_that_blocks_the_mesh_port_is_reported() {
         let pod = json!({
             "metadata": {"namespace": "shop", "name": "web-1", "labels": {"app": "web"}},
             "spec": {"containers": [{"ports": [{"name": "mesh", "containerPort": MESH_PORT}]}]},
@@ -184,7 +197,7 @@ mod tests {
         let check = |specs: &[Value], expected: &str| {
             let policy = |spec: &Value| json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": spec});
             let policies: Vec<Value> = specs.iter().map(policy).collect();
-            let finding = closed(&policies, &[&pod]);
+            let finding = check_meshed(&policies, &[&pod]);
             assert_eq!(
                 finding.passed(),
                 expected.is_empty(),
@@ -231,15 +244,15 @@ mod tests {
     }
 
     #[test]
-    fn before_there_are_sidecars_the_policy_is_named_once_for_all_its_pods() {
+    fn the_preflight_check_reports_each_policy_once() {
         let pod = |namespace: &str| json!({"metadata": {"namespace": namespace, "name": "web-1"}});
         let deny =
             json!({"metadata": {"namespace": "shop", "name": "deny"}, "spec": {"podSelector": {}}});
         let (one, two, other) = (pod("shop"), pod("shop"), pod("bank"));
-        let finding = closing(&[deny], &[&one, &two, &other]);
+        let finding = check_unmeshed(&[deny], &[&one, &two, &other]);
         assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         let start = "shop/deny (ingress to 4743): ";
         assert!(finding.detail.starts_with(start), "{finding:?}");
-        assert!(!closing(&[], &[&one]).is_warning());
+        assert!(!check_unmeshed(&[], &[&one]).is_warning());
     }
 }

@@ -12,9 +12,9 @@ use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
 /// The pods that bring the plugin to their nodes, in whichever namespace it was installed.
-const PLUGINS: &str = "/api/v1/pods?labelSelector=app.kubernetes.io%2Fname%3Dmaille-cni";
+const PLUGIN_PODS: &str = "/api/v1/pods?labelSelector=app.kubernetes.io%2Fname%3Dmaille-cni";
 /// By which such a pod takes the plugin away instead.
-const REMOVE: &str = "--remove";
+const REMOVE_FLAG: &str = "--remove";
 
 /// Nothing where pods redirect their traffic themselves.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option<Finding>> {
@@ -23,12 +23,12 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
         return Ok(None);
     }
     let nodes = kubernetes.list("/api/v1/nodes").await?;
-    let plugins = kubernetes.list(PLUGINS).await?;
-    Ok(Some(judge(&nodes, &plugins, &planned()?)))
+    let plugins = kubernetes.list(PLUGIN_PODS).await?;
+    Ok(Some(evaluate(&nodes, &plugins, &plugin_pod_spec()?)))
 }
 
 /// A pod of the DaemonSet, as the chart has it: it says for which nodes it is.
-fn planned() -> Outcome<Value> {
+fn plugin_pod_spec() -> Outcome<Value> {
     // Wherever it is installed, it is for the same.
     let manifests = Chart::cni().render(&Value::Null, "")?;
     let set = manifests.into_iter().find(|one| one.kind() == "DaemonSet");
@@ -37,45 +37,45 @@ fn planned() -> Outcome<Value> {
 }
 
 /// Fails where no node redirects. On one alone the plugin may be about to come, or work on while its pod is replaced.
-fn judge(nodes: &[Value], plugins: &[Value], planned: &Value) -> Finding {
-    let redirecting = plugins
+fn evaluate(nodes: &[Value], plugins: &[Value], pod_spec: &Value) -> Finding {
+    let covered = plugins
         .iter()
-        .filter(|pod| is_ready(pod) && !removes(pod))
+        .filter(|pod| is_ready(pod) && !is_uninstaller(pod))
         .filter_map(|pod| pod["spec"]["nodeName"].as_str());
-    let redirecting: BTreeSet<&str> = redirecting.collect();
+    let covered: BTreeSet<&str> = covered.collect();
     // Nothing starts on a node that does not answer.
-    let wanted = nodes
+    let eligible = nodes
         .iter()
-        .filter(|node| is_ready(node) && is_for(planned, &node["metadata"]["labels"]))
+        .filter(|node| is_ready(node) && is_schedulable(pod_spec, &node["metadata"]["labels"]))
         .filter_map(|node| node["metadata"]["name"].as_str());
-    let missing = wanted.filter(|name| !redirecting.contains(name));
-    let finding = Finding::about(
+    let missing = eligible.filter(|name| !covered.contains(name));
+    let finding = Finding::from_offenders(
         CheckId::NodesRedirect,
         &missing.map(str::to_owned).collect::<Vec<_>>(),
         "every node runs the CNI plugin",
         "the CNI plugin is not ready on these nodes, so new pods with sidecars cannot start there; check it with `kubectl get pods -A -o wide -l app.kubernetes.io/name=maille-cni`, or install it with `maille install-cni | kubectl apply -f -` and your values (see docs/guides/cni.md)",
     );
-    match redirecting.is_empty() {
+    match covered.is_empty() {
         true => finding,
         false => finding.or_warning(),
     }
 }
 
-fn removes(pod: &Value) -> bool {
+fn is_uninstaller(pod: &Value) -> bool {
     let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
     let mut arguments = containers
         .filter_map(|one| one["args"].as_array())
         .flatten();
-    arguments.any(|one| one == REMOVE)
+    arguments.any(|one| one == REMOVE_FLAG)
 }
 
 /// Whether a pod may be on a node with these labels. Terms are alternatives.
-fn is_for(pod: &Value, labels: &Value) -> bool {
+fn is_schedulable(pod: &Value, labels: &Value) -> bool {
     let affinity = &pod["affinity"]["nodeAffinity"];
     let terms = &affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
-    let is_near = |terms: &Vec<Value>| terms.iter().any(|term| selects(term, labels));
+    let matches_any = |terms: &Vec<Value>| terms.iter().any(|term| selects(term, labels));
     selects(&json!({"matchLabels": pod["nodeSelector"]}), labels)
-        && terms.as_array().is_none_or(is_near)
+        && terms.as_array().is_none_or(matches_any)
 }
 
 #[cfg(test)]
@@ -102,10 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_do_not_redirect_are_named() {
-        let planned = planned().unwrap();
+    fn nodes_without_the_plugin_are_reported() {
+        let planned = plugin_pod_spec().unwrap();
         let check = |plugins: &[Value], expected: (bool, bool), start: &str| {
-            let finding = judge(&[linux("a"), linux("b")], plugins, &planned);
+            let finding = evaluate(&[linux("a"), linux("b")], plugins, &planned);
             assert_eq!(
                 (finding.passed(), finding.is_warning()),
                 expected,
@@ -119,21 +119,21 @@ mod tests {
         let waiting = plugin("b", false, json!(["cni"]));
         check(&[on("a"), waiting], (true, true), "b: ");
         check(&[], (false, false), "a, b: ");
-        let removes = ["a", "b"].map(|node| plugin(node, true, json!(["cni", REMOVE])));
+        let removes = ["a", "b"].map(|node| plugin(node, true, json!(["cni", REMOVE_FLAG])));
         check(&removes, (false, false), "a, b: ");
     }
 
     #[test]
-    fn nodes_that_have_no_pods_with_sidecars_need_no_plugin() {
-        let planned = planned().unwrap();
+    fn ineligible_nodes_need_no_plugin() {
+        let planned = plugin_pod_spec().unwrap();
         let check = |node: Value, expected: bool| {
-            let finding = judge(std::slice::from_ref(&node), &[], &planned);
+            let finding = evaluate(std::slice::from_ref(&node), &[], &planned);
             assert_eq!(finding.passed(), expected, "{node}");
         };
-        let mut silent = linux("a");
-        silent["status"]["conditions"][0]["status"] = json!("Unknown");
+        let mut unreachable = linux("a");
+        unreachable["status"]["conditions"][0]["status"] = json!("Unknown");
         check(linux("a"), false);
-        check(silent, true);
+        check(unreachable, true);
         check(node("a", json!({"kubernetes.io/os": "windows"})), true);
         let remote = |label: &str, value: &str| {
             node("a", json!({"kubernetes.io/os": "linux", label: value}))

@@ -12,36 +12,36 @@ use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
 /// Where a cluster says which Services its API server calls: webhooks, conversions of kinds, aggregated APIs.
-const CALLED: [&str; 4] = [
+const API_SERVER_CALLOUTS: [&str; 4] = [
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
     "/apis/apiregistration.k8s.io/v1/apiservices",
 ];
 /// The port of a Service that the API server calls unless it is told another.
-const HTTPS: u64 = 443;
+const DEFAULT_PORT: u64 = 443;
 /// The annotation by which a pod tells its node how to redirect.
-const REDIRECTION: &str = "maille.dev/redirection";
+const REDIRECT_ANNOTATION: &str = "maille.dev/redirection";
 /// Before the ports of a pod that are reached without its sidecar.
-const SKIPPED: &str = "--skip-inbound-ports=";
+const SKIP_INBOUND_FLAG: &str = "--skip-inbound-ports=";
 /// Ports of each kind in one `StrictPorts` call, which accepts 1,000 in total.
 const PORTS_PER_CALL: usize = 500;
 
 /// A port of a Service, and who calls it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Call {
+struct CalledPort {
     namespace: String,
     service: String,
     port: u64,
     caller: &'static str,
 }
 
-impl Call {
+impl CalledPort {
     /// `named` has the name of a Service and its namespace.
-    fn new(named: &Value, port: u64, caller: &'static str) -> Option<Call> {
-        Some(Call {
-            namespace: named["namespace"].as_str()?.to_owned(),
-            service: named["name"].as_str()?.to_owned(),
+    fn new(service: &Value, port: u64, caller: &'static str) -> Option<CalledPort> {
+        Some(CalledPort {
+            namespace: service["namespace"].as_str()?.to_owned(),
+            service: service["name"].as_str()?.to_owned(),
             port,
             caller,
         })
@@ -60,21 +60,27 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
     // Asked first, because the list of a cluster's CRDs can be many megabytes.
     match strict_ports(cluster, &[], &[]).await {
         Ok(strict) if strict.any_strict => {}
-        Ok(_) => return Ok(judge(&[])),
-        Err(status) => return Ok(Finding::of_status(CheckId::PlainTextTaken, &status)),
+        Ok(_) => return Ok(evaluate(&[])),
+        Err(status) => return Ok(Finding::from_status(CheckId::PlainTextTaken, &status)),
     }
     let mut calls = BTreeSet::new();
-    for path in CALLED {
-        calls.extend(kubernetes.list(path).await?.iter().flat_map(by_api_server));
+    for path in API_SERVER_CALLOUTS {
+        calls.extend(
+            kubernetes
+                .list(path)
+                .await?
+                .iter()
+                .flat_map(api_server_ports),
+        );
     }
     let services = kubernetes.list("/api/v1/services").await?;
-    calls.extend(services.iter().flat_map(from_outside));
-    let ports: Vec<api::NamedPort> = calls.iter().map(Call::target).collect();
+    calls.extend(services.iter().flat_map(external_ports));
+    let ports: Vec<api::NamedPort> = calls.iter().map(CalledPort::target).collect();
     let strict = match strict_ports(cluster, &ports, &[]).await {
         Ok(strict) => strict.service_ports,
-        Err(status) => return Ok(Finding::of_status(CheckId::PlainTextTaken, &status)),
+        Err(status) => return Ok(Finding::from_status(CheckId::PlainTextTaken, &status)),
     };
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for (call, target) in calls.iter().zip(&ports) {
         let found = strict
             .iter()
@@ -88,13 +94,13 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
         );
         let pod = kubernetes.get(&pod).await?.unwrap_or_default();
         if !is_skipped(&pod, endpoint.port.into()) {
-            refused.push(format!(
+            rejected.push(format!(
                 "{}/{} (pod port {}, called {})",
                 call.namespace, call.service, endpoint.port, call.caller
             ));
         }
     }
-    Ok(judge(&refused))
+    Ok(evaluate(&rejected))
 }
 
 /// Asks the controllers which of these ports of Services and workloads reject plaintext.
@@ -103,7 +109,7 @@ pub(super) async fn strict_ports(
     services: &[api::NamedPort],
     workloads: &[api::NamedPort],
 ) -> Result<api::StrictPortsResponse, Status> {
-    let mut all = api::StrictPortsResponse::default();
+    let mut merged = api::StrictPortsResponse::default();
     let mut services = services.chunks(PORTS_PER_CALL);
     let mut workloads = workloads.chunks(PORTS_PER_CALL);
     for _ in 0..services.len().max(workloads.len()).max(1) {
@@ -113,17 +119,17 @@ pub(super) async fn strict_ports(
         };
         let response = cluster.call(async |mut client| client.strict_ports(request.clone()).await);
         let response = response.await?.into_inner();
-        all.any_strict = response.any_strict;
-        all.service_ports.extend(response.service_ports);
-        all.workload_ports.extend(response.workload_ports);
+        merged.any_strict = response.any_strict;
+        merged.service_ports.extend(response.service_ports);
+        merged.workload_ports.extend(response.workload_ports);
     }
-    Ok(all)
+    Ok(merged)
 }
 
-fn judge(refused: &[String]) -> Finding {
-    Finding::about(
+fn evaluate(rejected: &[String]) -> Finding {
+    Finding::from_offenders(
         CheckId::PlainTextTaken,
-        refused,
+        rejected,
         "strict mTLS does not block the API server or clients outside the cluster",
         "strict mTLS rejects these clients because they have no sidecar, even if they use their own TLS; add an override for the port to `spec.mtls.overrides` in MeshSettings: `{namespace: NAMESPACE, ports: [PORT], mode: Permissive}` (see docs/guides/strict-mtls.md)",
     )
@@ -131,45 +137,45 @@ fn judge(refused: &[String]) -> Finding {
 }
 
 /// What the API server calls for this object: a configuration of webhooks, a kind, or an aggregated API.
-fn by_api_server(object: &Value) -> Vec<Call> {
+fn api_server_ports(object: &Value) -> Vec<CalledPort> {
     let spec = &object["spec"];
     let webhooks = object["webhooks"].as_array().into_iter().flatten();
     let webhooks = webhooks.chain([&spec["conversion"]["webhook"]]);
     let services = webhooks.map(|webhook| &webhook["clientConfig"]["service"]);
     let services = services.chain([&spec["service"]]);
     let calls = services.filter_map(|service| {
-        let port = service["port"].as_u64().unwrap_or(HTTPS);
-        Call::new(service, port, "by the API server")
+        let port = service["port"].as_u64().unwrap_or(DEFAULT_PORT);
+        CalledPort::new(service, port, "by the API server")
     });
     calls.collect()
 }
 
 /// The ports of a Service that load balancers and nodes lead to.
-fn from_outside(service: &Value) -> Vec<Call> {
+fn external_ports(service: &Value) -> Vec<CalledPort> {
     let spec = &service["spec"];
-    let is_open = matches!(spec["type"].as_str(), Some("LoadBalancer" | "NodePort"));
-    let ports = spec["ports"].as_array().filter(|_| is_open);
+    let is_exposed = matches!(spec["type"].as_str(), Some("LoadBalancer" | "NodePort"));
+    let ports = spec["ports"].as_array().filter(|_| is_exposed);
     let calls = ports.into_iter().flatten().filter_map(|port| {
         let port = port["port"].as_u64()?;
-        Call::new(&service["metadata"], port, "from outside")
+        CalledPort::new(&service["metadata"], port, "from outside")
     });
     calls.collect()
 }
 
 /// Whether a port of a pod is reached without its sidecar. The injector has read all the places where that may be said.
 pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
-    let by_node = pod["metadata"]["annotations"][REDIRECTION].as_str();
+    let cni_annotation = pod["metadata"]["annotations"][REDIRECT_ANNOTATION].as_str();
     let inits = pod["spec"]["initContainers"].as_array();
     let arguments = inits.into_iter().flatten();
     let arguments = arguments.filter_map(|one| one["args"].as_array()).flatten();
     let arguments = arguments.filter_map(Value::as_str);
-    let arguments = arguments.chain(by_node.unwrap_or_default().split(' '));
+    let arguments = arguments.chain(cni_annotation.unwrap_or_default().split(' '));
     let covers = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let ends = (first.parse::<u64>(), last.parse::<u64>());
-        matches!(ends, (Ok(first), Ok(last)) if (first..=last).contains(&port))
+        let bounds = (first.parse::<u64>(), last.parse::<u64>());
+        matches!(bounds, (Ok(first), Ok(last)) if (first..=last).contains(&port))
     };
-    let mut skipped = arguments.filter_map(|one| one.strip_prefix(SKIPPED));
+    let mut skipped = arguments.filter_map(|one| one.strip_prefix(SKIP_INBOUND_FLAG));
     skipped.any(|ranges| ranges.split(',').any(covers))
 }
 
@@ -180,8 +186,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whom_the_api_server_and_others_call_is_read_from_what_the_cluster_has() {
-        let check = |found: Vec<Call>, expected: &[(&str, u64)]| {
+    fn finds_ports_called_by_the_api_server_and_external_clients() {
+        let check = |found: Vec<CalledPort>, expected: &[(&str, u64)]| {
             let found = found.iter().map(|one| (one.service.as_str(), one.port));
             assert_eq!(found.collect::<Vec<_>>(), expected);
         };
@@ -192,31 +198,32 @@ mod tests {
         let webhooks = json!({"webhooks": [
             client(service("a")), client(other), {"clientConfig": {"url": "https://example.com"}},
         ]});
-        check(by_api_server(&webhooks), &[("a", 443), ("b", 9443)]);
+        check(api_server_ports(&webhooks), &[("a", 443), ("b", 9443)]);
         let conversion = json!({"strategy": "Webhook", "webhook": client(service("a"))});
         let kind = json!({"spec": {"conversion": conversion}});
-        check(by_api_server(&kind), &[("a", 443)]);
+        check(api_server_ports(&kind), &[("a", 443)]);
         let plain = json!({"spec": {"conversion": {"strategy": "None"}}});
-        check(by_api_server(&plain), &[]);
+        check(api_server_ports(&plain), &[]);
         let aggregated = json!({"spec": {"group": "metrics.k8s.io", "service": service("a")}});
-        check(by_api_server(&aggregated), &[("a", 443)]);
-        check(by_api_server(&json!({"spec": {"group": "apps"}})), &[]);
+        check(api_server_ports(&aggregated), &[("a", 443)]);
+        check(api_server_ports(&json!({"spec": {"group": "apps"}})), &[]);
 
-        let of = |kind: &str| json!({"metadata": service("a"), "spec": {"type": kind, "ports": [{"port": 80, "nodePort": 30080}]}});
-        check(from_outside(&of("LoadBalancer")), &[("a", 80)]);
-        check(from_outside(&of("NodePort")), &[("a", 80)]);
-        check(from_outside(&of("ClusterIP")), &[]);
+        let with_type = |kind: &str| json!({"metadata": service("a"), "spec": {"type": kind, "ports": [{"port": 80, "nodePort": 30080}]}});
+        check(external_ports(&with_type("LoadBalancer")), &[("a", 80)]);
+        check(external_ports(&with_type("NodePort")), &[("a", 80)]);
+        check(external_ports(&with_type("ClusterIP")), &[]);
     }
 
     #[test]
-    fn a_port_that_is_not_redirected_refuses_nobody() {
+    fn skipped_inbound_ports_bypass_the_sidecar() {
         let check = |skipped: &str, expected: bool| {
             let arguments = ["--mode=pod", "--proxy-uid=2740", skipped];
             let redirects =
                 json!([{"name": "maille-proxy"}, {"name": "maille-init", "args": arguments}]);
             let by_pod = json!({"spec": {"initContainers": redirects}});
-            let by_node = json!({"metadata": {"annotations": {REDIRECTION: arguments.join(" ")}}});
-            for pod in [by_pod, by_node] {
+            let cni_annotation =
+                json!({"metadata": {"annotations": {REDIRECT_ANNOTATION: arguments.join(" ")}}});
+            for pod in [by_pod, cni_annotation] {
                 assert_eq!(is_skipped(&pod, 8443), expected, "{pod}");
             }
         };
@@ -227,9 +234,9 @@ mod tests {
     }
 
     #[test]
-    fn who_refuses_is_named_with_the_way_out() {
-        assert!(!judge(&[]).is_warning());
-        let finding = judge(&["shop/web (pod port 8443, called from outside)".to_owned()]);
+    fn blocked_port_is_a_warning_with_a_remedy() {
+        assert!(!evaluate(&[]).is_warning());
+        let finding = evaluate(&["shop/web (pod port 8443, called from outside)".to_owned()]);
         assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         assert!(finding.detail.contains("mode: Permissive"), "{finding:?}");
     }

@@ -4,35 +4,35 @@ use serde_json::{Value, json};
 
 use super::{CheckId, Finding};
 use crate::failure::Outcome;
-use crate::inject::MARK;
+use crate::inject::INJECT_KEY;
 use crate::kubernetes::Kubernetes;
 
 /// What the injector adds to a pod, as far as anybody could mind: the sidecar, and what redirects traffic to it.
-const ADDED: usize = 2;
+const INJECTED_CONTAINERS: usize = 2;
 /// None of these containers ever starts.
 const IMAGE: &str = "localhost/maille-proxy";
 
 /// Tries a pod in this namespace, then with less and less of what is added, until it is let in. None is made.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
     let path = format!("/api/v1/namespaces/{namespace}/pods");
-    let mut refusals = Vec::new();
-    for added in (0..=ADDED).rev() {
-        match kubernetes.refusal(&path, &pod(added)).await? {
-            Some(refusal) => refusals.push(refusal),
+    let mut rejections = Vec::new();
+    for injected in (0..=INJECTED_CONTAINERS).rev() {
+        match kubernetes.dry_run_rejection(&path, &pod(injected)).await? {
+            Some(rejection) => rejections.push(rejection),
             None => break,
         }
     }
-    Ok(judge(namespace, &refusals))
+    Ok(evaluate(namespace, &rejections))
 }
 
-fn judge(namespace: &str, refusals: &[String]) -> Finding {
-    let (what, remedy) = match refusals.len() {
+fn evaluate(namespace: &str, rejections: &[String]) -> Finding {
+    let (subject, remedy) = match rejections.len() {
         0 => ("", ""),
         1 => (
             "pods with an init container that redirects traffic",
             "install the CNI plugin (docs/guides/cni.md), or allow NET_ADMIN and NET_RAW in this namespace (see docs/guides/install-kubernetes.md for specific platforms)",
         ),
-        ADDED => (
+        INJECTED_CONTAINERS => (
             "pods with a sidecar",
             "set the missing field for all sidecars in `injector.defaults` (docs/guides/sidecar-injection.md) if possible, or exempt Maille's images from the rule",
         ),
@@ -41,19 +41,19 @@ fn judge(namespace: &str, refusals: &[String]) -> Finding {
             "fix that first, or test another namespace with -n",
         ),
     };
-    let why = refusals.last().map(String::as_str).unwrap_or_default();
+    let reason = rejections.last().map(String::as_str).unwrap_or_default();
     Finding::new(
         CheckId::SidecarsAllowed,
-        refusals.is_empty(),
+        rejections.is_empty(),
         format!("namespace {namespace} admits pods with sidecars"),
-        format!("namespace {namespace} rejects {what}: {why}; {remedy}"),
+        format!("namespace {namespace} rejects {subject}: {reason}; {remedy}"),
     )
     .or_warning()
 }
 
 /// A pod to which nobody objects for its own sake, with so many of the containers that the injector adds.
-fn pod(added: usize) -> Value {
-    let rights = json!({
+fn pod(injected: usize) -> Value {
+    let restricted = json!({
         "allowPrivilegeEscalation": false,
         "capabilities": {"drop": ["ALL"]},
         "privileged": false,
@@ -63,28 +63,28 @@ fn pod(added: usize) -> Value {
         "seccompProfile": {"type": "RuntimeDefault"},
     });
     // The injector adds limits where a quota requires them.
-    let needs = json!({"cpu": "20m", "memory": "24Mi"});
-    let resources = json!({"requests": needs, "limits": needs});
-    let mut more = rights.clone();
-    more["capabilities"]["add"] = json!(["NET_ADMIN", "NET_RAW"]);
-    more["runAsNonRoot"] = json!(false);
-    more["runAsUser"] = json!(0);
+    let quantities = json!({"cpu": "20m", "memory": "24Mi"});
+    let resources = json!({"requests": quantities, "limits": quantities});
+    let mut privileged = restricted.clone();
+    privileged["capabilities"]["add"] = json!(["NET_ADMIN", "NET_RAW"]);
+    privileged["runAsNonRoot"] = json!(false);
+    privileged["runAsUser"] = json!(0);
     // An API server that does not know such sidecars takes no probe of an init container.
     let sidecar = json!({
-        "name": "maille-proxy", "image": IMAGE, "securityContext": rights, "resources": resources,
+        "name": "maille-proxy", "image": IMAGE, "securityContext": restricted, "resources": resources,
         "restartPolicy": "Always", "readinessProbe": {"httpGet": {"path": "/ready", "port": 4791}},
     });
-    let init = json!({"name": "maille-init", "image": IMAGE, "securityContext": more, "resources": resources});
-    let own = json!({
-        "name": "app", "image": IMAGE, "securityContext": rights, "resources": resources,
+    let init = json!({"name": "maille-init", "image": IMAGE, "securityContext": privileged, "resources": resources});
+    let app = json!({
+        "name": "app", "image": IMAGE, "securityContext": restricted, "resources": resources,
         "lifecycle": {"preStop": {"sleep": {"seconds": 6}}},
     });
-    let added: Vec<Value> = [sidecar, init].into_iter().take(added).collect();
+    let injected: Vec<Value> = [sidecar, init].into_iter().take(injected).collect();
     json!({
         "apiVersion": "v1", "kind": "Pod",
         // Where there are controllers already, they are not asked.
-        "metadata": {"generateName": "maille-check-", "annotations": {MARK: "disabled"}},
-        "spec": {"initContainers": added, "containers": [own]},
+        "metadata": {"generateName": "maille-check-", "annotations": {INJECT_KEY: "disabled"}},
+        "spec": {"initContainers": injected, "containers": [app]},
     })
 }
 
@@ -93,13 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_out_depends_on_what_is_refused() {
-        let check = |refusals: &[&str], fine: bool, words: &str| {
-            let refusals: Vec<String> = refusals.iter().map(|&one| one.to_owned()).collect();
-            let finding = judge("shop", &refusals);
-            assert_eq!(!finding.is_warning(), fine, "{finding:?}");
+    fn remedy_depends_on_which_pod_is_rejected() {
+        let check = |rejections: &[&str], is_ok: bool, expected: &str| {
+            let rejections: Vec<String> = rejections.iter().map(|&one| one.to_owned()).collect();
+            let finding = evaluate("shop", &rejections);
+            assert_eq!(!finding.is_warning(), is_ok, "{finding:?}");
             assert!(finding.passed(), "{finding:?}");
-            assert!(finding.detail.contains(words), "{finding:?}");
+            assert!(finding.detail.contains(expected), "{finding:?}");
         };
         check(&[], true, "shop admits pods with sidecars");
         check(
@@ -116,16 +116,19 @@ mod tests {
     }
 
     #[test]
-    fn less_and_less_is_tried() {
-        let names = |added: usize| -> Vec<String> {
-            let pod = pod(added);
-            let added = pod["spec"]["initContainers"]
+    fn each_attempt_drops_one_injected_container() {
+        let names = |injected: usize| -> Vec<String> {
+            let pod = pod(injected);
+            let injected = pod["spec"]["initContainers"]
                 .as_array()
                 .into_iter()
                 .flatten();
-            added.map(|one| one["name"].to_string()).collect()
+            injected.map(|one| one["name"].to_string()).collect()
         };
-        assert_eq!(names(ADDED), ["\"maille-proxy\"", "\"maille-init\""]);
+        assert_eq!(
+            names(INJECTED_CONTAINERS),
+            ["\"maille-proxy\"", "\"maille-init\""]
+        );
         assert_eq!(names(1), ["\"maille-proxy\""]);
         assert!(names(0).is_empty());
     }

@@ -4,28 +4,28 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 
 use super::control_plane::{configuration, is_ready};
-use super::{CheckId, Finding, Scope, add_unknown, admitted, line, network, scrapers};
+use super::{CheckId, Finding, Scope, add_unknown, admitted, network, one_line, scrapers};
 use crate::cluster::Cluster;
-use crate::commands::pod::{can_have_sidecar, is_injected, name, stays};
-use crate::commands::suggest::nearest;
+use crate::commands::pod::{can_have_sidecar, is_active, is_injected, name};
+use crate::commands::suggest::closest_match;
 use crate::failure::{Failure, Outcome};
-use crate::inject::MARK;
+use crate::inject::INJECT_KEY;
 use crate::kubernetes::Kubernetes;
-use crate::printer::counted;
+use crate::printer::pluralize;
 
 /// Linkerd's mark, which counts after ours where the injector understands it.
-const LINKERDS_MARK: &str = "linkerd.io/inject";
+const LINKERD_INJECT_KEY: &str = "linkerd.io/inject";
 /// What the names of marks and settings have in common. The controllers know whether Linkerd's count.
-const DOMAINS: [&str; 2] = ["maille.dev/", "linkerd.io/"];
+const KEY_DOMAINS: [&str; 2] = ["maille.dev/", "linkerd.io/"];
 /// The annotation by which a pod or its namespace chooses its sidecar's image.
-const IMAGE: &str = "config.maille.dev/proxy-image";
+const IMAGE_ANNOTATION: &str = "config.maille.dev/proxy-image";
 /// How a controller's word on an object begins in the API server's.
-pub(super) const REFUSED: &str = "denied the request: maille: ";
+pub(super) const DENIAL_PREFIX: &str = "denied the request: maille: ";
 /// Questions to the API server at a time.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// What `--proxy` checks.
-pub(super) struct Target<'a> {
+pub(super) struct ProxyCheck<'a> {
     pub(super) kubernetes: &'a Kubernetes,
     /// `None` if no controller can be reached.
     pub(super) cluster: Option<&'a Cluster>,
@@ -37,20 +37,20 @@ pub(super) struct Target<'a> {
 }
 
 /// Decides which pods should have a sidecar.
-pub(super) struct Injection<'a> {
+pub(super) struct InjectionPolicy<'a> {
     namespaces: &'a [Value],
-    marks: &'a [&'a str],
+    keys: &'a [&'a str],
     only: Option<&'a str>,
 }
 
-impl Injection<'_> {
+impl InjectionPolicy<'_> {
     /// Returns whether a pod, or a pod template, in `namespace` should have a sidecar.
-    pub(super) fn wants(&self, namespace: &Value, pod: &Value) -> bool {
-        let mut all = self.namespaces.iter();
-        let namespace = all.find(|one| one["metadata"]["name"] == *namespace);
-        let mark = marked(pod, self.marks).or_else(|| marked(namespace?, self.marks));
+    pub(super) fn should_inject(&self, namespace: &Value, pod: &Value) -> bool {
+        let mut namespaces = self.namespaces.iter();
+        let namespace = namespaces.find(|one| one["metadata"]["name"] == *namespace);
+        let mode = inject_mode(pod, self.keys).or_else(|| inject_mode(namespace?, self.keys));
         // Linkerd's `ingress` also requests a sidecar.
-        matches!(mark, Some("enabled" | "ingress")) && can_have_sidecar(pod)
+        matches!(mode, Some("enabled" | "ingress")) && can_have_sidecar(pod)
     }
 
     /// Returns the path that lists a resource in the namespaces being checked.
@@ -67,18 +67,18 @@ pub(super) fn path(group: &str, namespace: Option<&str>, resource: &str) -> Stri
     }
 }
 
-pub(super) async fn findings(target: &Target<'_>) -> Vec<Finding> {
+pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
     let (kubernetes, only) = (target.kubernetes, target.only);
     let namespaces = kubernetes.list("/api/v1/namespaces").await;
-    let known = namespaces.as_deref().ok();
+    let existing = namespaces.as_deref().ok();
     let pods = match only
-        .zip(known)
-        .and_then(|(only, known)| absent(only, known))
+        .zip(existing)
+        .and_then(|(only, existing)| namespace_error(only, existing))
     {
         Some(problem) => Err(Finding::failed(CheckId::PodsInjected, problem)),
         None => {
             let pods = kubernetes.list(&path("/api/v1", only, "pods")).await;
-            pods.map_err(|failure| Finding::of_failure(CheckId::PodsInjected, &failure))
+            pods.map_err(|failure| Finding::from_failure(CheckId::PodsInjected, &failure))
         }
     };
     let mut pods = match pods {
@@ -89,11 +89,11 @@ pub(super) async fn findings(target: &Target<'_>) -> Vec<Finding> {
             return findings;
         }
     };
-    pods.retain(|pod| pod["metadata"]["namespace"] != target.control_plane && stays(pod));
+    pods.retain(|pod| pod["metadata"]["namespace"] != target.control_plane && is_active(pod));
     let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
     let policies = path("/apis/networking.k8s.io/v1", only, "networkpolicies");
     let policies = kubernetes.list(&policies).await;
-    let closed = policies.map(|policies| network::closed(&policies, &meshed));
+    let mesh_port = policies.map(|policies| network::check_meshed(&policies, &meshed));
     let services = path("/api/v1", only, "services");
     let scraped = match target.cluster {
         Some(cluster) => scrapers::finding(kubernetes, cluster, &meshed, &services).await,
@@ -103,9 +103,9 @@ pub(super) async fn findings(target: &Target<'_>) -> Vec<Finding> {
         )),
     };
     let mut findings = vec![
-        unready(&meshed),
-        Finding::of(CheckId::MeshPortOpen, closed),
-        Finding::of(CheckId::ScrapePortsOpen, scraped),
+        unready_sidecars(&meshed),
+        Finding::from_result(CheckId::MeshPortOpen, mesh_port),
+        Finding::from_result(CheckId::ScrapePortsOpen, scraped),
     ];
     match (
         &namespaces,
@@ -116,8 +116,8 @@ pub(super) async fn findings(target: &Target<'_>) -> Vec<Finding> {
             findings.extend(injection(target, settings, namespaces, &pods).await);
         }
         (Err(failure), _) | (_, Err(failure)) => {
-            findings.push(Finding::of_failure(CheckId::PodsInjected, failure));
-            add_unknown(&mut findings, Scope::Proxy, &line(failure));
+            findings.push(Finding::from_failure(CheckId::PodsInjected, failure));
+            add_unknown(&mut findings, Scope::Proxy, &one_line(failure));
         }
     }
     findings
@@ -125,49 +125,49 @@ pub(super) async fn findings(target: &Target<'_>) -> Vec<Finding> {
 
 /// Runs the checks that need the injector's settings and the namespaces.
 async fn injection(
-    target: &Target<'_>,
+    target: &ProxyCheck<'_>,
     settings: &Value,
     namespaces: &[Value],
     pods: &[Value],
 ) -> [Finding; 4] {
     let (kubernetes, only) = (target.kubernetes, target.only);
-    let marks: &[&str] = if settings["linkerdCompat"] == true {
-        &[MARK, LINKERDS_MARK]
+    let keys: &[&str] = if settings["linkerdCompat"] == true {
+        &[INJECT_KEY, LINKERD_INJECT_KEY]
     } else {
-        &[MARK]
+        &[INJECT_KEY]
     };
-    let injection = Injection {
+    let injection = InjectionPolicy {
         namespaces,
-        marks,
+        keys,
         only,
     };
     let is_checked = |one: &&Value| only.is_none_or(|only| one["metadata"]["name"] == only);
-    let understood = understood(kubernetes, namespaces.iter().filter(is_checked)).await;
+    let validated = validate_namespaces(kubernetes, namespaces.iter().filter(is_checked)).await;
     // The API server admits every namespace while it cannot call the webhook.
     let unvalidated = (!target.webhooks_work).then_some("the webhooks may not be reachable");
     let image = settings["defaults"]["proxy-image"].as_str();
     let image = image.or_else(|| settings["proxyImage"].as_str());
     let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
-    let current = outdated(&meshed, namespaces, image.unwrap_or_default());
+    let current = outdated_sidecars(&meshed, namespaces, image.unwrap_or_default());
     let admitted = admitted::finding(kubernetes, &injection).await;
     [
-        Finding::of(CheckId::NamespacesUnderstood, understood).unless(unvalidated),
-        Finding::of(CheckId::PodsAdmitted, admitted),
-        missing(&injection, pods),
-        current.unless(image.is_none().then_some("no sidecar image is configured")),
+        Finding::from_result(CheckId::NamespacesUnderstood, validated).unknown_if(unvalidated),
+        Finding::from_result(CheckId::PodsAdmitted, admitted),
+        missing_sidecars(&injection, pods),
+        current.unknown_if(image.is_none().then_some("no sidecar image is configured")),
     ]
 }
 
 /// Returns an error message if the namespace does not exist. It would otherwise look healthy.
-pub(super) fn absent(only: &str, namespaces: &[Value]) -> Option<String> {
+pub(super) fn namespace_error(only: &str, namespaces: &[Value]) -> Option<String> {
     let names = namespaces.iter().map(|one| &one["metadata"]["name"]);
     let names: Vec<&str> = names.filter_map(Value::as_str).collect();
     if names.contains(&only) {
         return None;
     }
-    let near = nearest(only, &names).map(|near| format!("; did you mean `{near}`?"));
-    let near = near.unwrap_or_default();
-    Some(format!("namespace {only} not found{near}"))
+    let hint = closest_match(only, &names).map(|hint| format!("; did you mean `{hint}`?"));
+    let hint = hint.unwrap_or_default();
+    Some(format!("namespace {only} not found{hint}"))
 }
 
 fn names<'a>(pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
@@ -175,56 +175,61 @@ fn names<'a>(pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
 }
 
 /// What the first of these marks says that an object has.
-fn marked<'a>(object: &'a Value, marks: &[&str]) -> Option<&'a str> {
+fn inject_mode<'a>(object: &'a Value, keys: &[&str]) -> Option<&'a str> {
     let metadata = &object["metadata"];
-    marks.iter().find_map(|mark| {
-        let said = ["annotations", "labels"].map(|place| metadata[place][mark].as_str());
-        said.into_iter().flatten().next()
+    keys.iter().find_map(|key| {
+        let entries = ["annotations", "labels"].map(|field| metadata[field][key].as_str());
+        entries.into_iter().flatten().next()
     })
 }
 
 /// Namespaces whose pods would be refused, or left alone, for what is written on them: the controllers are asked about one more that says the same.
-async fn understood<'a>(
+async fn validate_namespaces<'a>(
     kubernetes: &Kubernetes,
     namespaces: impl Iterator<Item = &'a Value>,
 ) -> Outcome<Finding> {
-    let tried = namespaces.filter_map(|one| Some((one, alike(one)?)));
-    let tried = stream::iter(tried).map(async |(namespace, alike)| {
-        let refusal = kubernetes.refusal("/api/v1/namespaces", &alike).await?;
+    let probes = namespaces.filter_map(|one| Some((one, probe_namespace(one)?)));
+    let probes = stream::iter(probes).map(async |(namespace, probe)| {
+        let rejection = kubernetes
+            .dry_run_rejection("/api/v1/namespaces", &probe)
+            .await?;
         let name = namespace["metadata"]["name"].as_str().unwrap_or_default();
-        Ok::<_, Failure>(refusal.map(|text| (name, text)))
+        Ok::<_, Failure>(rejection.map(|text| (name, text)))
     });
-    let refusals: Vec<Option<(&str, String)>> = tried.buffered(AT_ONCE).try_collect().await?;
-    let (mut wrong, mut gap) = (Vec::new(), None);
-    for (name, text) in refusals.iter().flatten() {
-        match text.split_once(REFUSED) {
-            Some((_, problem)) => wrong.push(format!("{name} ({problem})")),
+    let rejections: Vec<Option<(&str, String)>> =
+        probes.buffered(CONCURRENCY).try_collect().await?;
+    let (mut failing, mut gap) = (Vec::new(), None);
+    for (name, text) in rejections.iter().flatten() {
+        match text.split_once(DENIAL_PREFIX) {
+            Some((_, problem)) => failing.push(format!("{name} ({problem})")),
             // Something else rejected the trial, perhaps before a controller saw it.
             None => gap = Some(text.as_str()),
         }
     }
-    Ok(Finding::about(
+    Ok(Finding::from_offenders(
         CheckId::NamespacesUnderstood,
-        &wrong,
+        &failing,
         "the injection annotations and labels on namespaces are valid",
         "pods in these namespaces are rejected or get no sidecar; fix this with `kubectl annotate` or `kubectl label`",
-    ).unless(gap))
+    ).unknown_if(gap))
 }
 
 /// A namespace that says of its pods what this one does; nothing where that is nothing.
-fn alike(namespace: &Value) -> Option<Value> {
-    let said = |place: &str| -> Map<String, Value> {
-        let all = namespace["metadata"][place]
+fn probe_namespace(namespace: &Value) -> Option<Value> {
+    let entries = |field: &str| -> Map<String, Value> {
+        let all = namespace["metadata"][field]
             .as_object()
             .into_iter()
             .flatten();
-        let read = all.filter(|(name, _)| DOMAINS.iter().any(|domain| name.contains(domain)));
-        read.map(|(name, value)| (name.clone(), value.clone()))
+        let relevant =
+            all.filter(|(name, _)| KEY_DOMAINS.iter().any(|domain| name.contains(domain)));
+        relevant
+            .map(|(name, value)| (name.clone(), value.clone()))
             .collect()
     };
-    let (annotations, labels) = (said("annotations"), said("labels"));
-    let says = !(annotations.is_empty() && labels.is_empty());
-    says.then(|| {
+    let (annotations, labels) = (entries("annotations"), entries("labels"));
+    let has_entries = !(annotations.is_empty() && labels.is_empty());
+    has_entries.then(|| {
         let metadata =
             json!({"generateName": "maille-check-", "annotations": annotations, "labels": labels});
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
@@ -232,19 +237,19 @@ fn alike(namespace: &Value) -> Option<Value> {
 }
 
 /// Finds pods that were created before injection was enabled, or while no injector responded.
-fn missing(injection: &Injection<'_>, pods: &[Value]) -> Finding {
-    let wrong = pods
-        .iter()
-        .filter(|pod| !is_injected(pod) && injection.wants(&pod["metadata"]["namespace"], pod));
-    Finding::about(
+fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Value]) -> Finding {
+    let failing = pods.iter().filter(|pod| {
+        !is_injected(pod) && injection.should_inject(&pod["metadata"]["namespace"], pod)
+    });
+    Finding::from_offenders(
         CheckId::PodsInjected,
-        &names(wrong),
+        &names(failing),
         "every pod with injection enabled has a sidecar",
         "injection is enabled, but the pod has no sidecar; restart it (`kubectl rollout restart`), and check its events for why the injector skipped it",
     )
 }
 
-fn unready(meshed: &[&Value]) -> Finding {
+fn unready_sidecars(meshed: &[&Value]) -> Finding {
     let lists = ["initContainerStatuses", "containerStatuses"];
     let is_proxy_ready = |pod: &Value| {
         let statuses = lists
@@ -253,48 +258,48 @@ fn unready(meshed: &[&Value]) -> Finding {
         let mut statuses = statuses.flatten();
         statuses.any(|one| one["name"] == "maille-proxy" && one["ready"] == true)
     };
-    let wrong = meshed
+    let failing = meshed
         .iter()
         .filter(|pod| !is_ready(pod) && !is_proxy_ready(pod));
-    Finding::about(
+    Finding::from_offenders(
         CheckId::SidecarsReady,
-        &names(wrong.copied()),
-        &format!("{} with sidecars", counted(meshed.len(), "pod", "pods")),
+        &names(failing.copied()),
+        &format!("{} with sidecars", pluralize(meshed.len(), "pod", "pods")),
         "the sidecar is not ready; `kubectl logs POD -c maille-proxy` shows what it is waiting for",
     )
 }
 
 /// Sidecars of another version than the injector would add now.
-fn outdated(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
+fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
     let lists = ["initContainers", "containers"];
-    let chosen = |object: &Value| {
-        let image = object["metadata"]["annotations"][IMAGE].as_str();
+    let image_override = |object: &Value| {
+        let image = object["metadata"]["annotations"][IMAGE_ANNOTATION].as_str();
         image.map(str::to_owned)
     };
-    let wanted = |pod: &Value| {
-        let own = &pod["metadata"]["namespace"];
+    let expected = |pod: &Value| {
+        let pod_namespace = &pod["metadata"]["namespace"];
         let namespace = namespaces
             .iter()
-            .find(|one| one["metadata"]["name"] == *own);
-        let chosen = chosen(pod).or_else(|| chosen(namespace?));
-        chosen.unwrap_or_else(|| image.to_owned())
+            .find(|one| one["metadata"]["name"] == *pod_namespace);
+        let image_override = image_override(pod).or_else(|| image_override(namespace?));
+        image_override.unwrap_or_else(|| image.to_owned())
     };
-    let is_other = |pod: &Value| {
+    let is_outdated = |pod: &Value| {
         let containers = lists.iter().filter_map(|list| pod["spec"][list].as_array());
         let mut proxies = containers
             .flatten()
             .filter(|one| one["name"] == "maille-proxy");
-        let wanted = wanted(pod);
-        proxies.any(|one| !has_image(one, &wanted))
+        let expected = expected(pod);
+        proxies.any(|one| !has_image(one, &expected))
     };
-    let wrong = meshed
+    let failing = meshed
         .iter()
-        .filter(|pod| !image.is_empty() && is_other(pod));
+        .filter(|pod| !image.is_empty() && is_outdated(pod));
     let remedy =
         format!("the sidecar image is not {image}; restart these pods (`kubectl rollout restart`)");
-    Finding::about(
+    Finding::from_offenders(
         CheckId::SidecarsCurrent,
-        &names(wrong.copied()),
+        &names(failing.copied()),
         "every sidecar runs the current version",
         &remedy,
     )
@@ -302,24 +307,24 @@ fn outdated(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
 }
 
 /// Whether a container's image is this one. Policies that verify images write its digest behind the tag.
-fn has_image(container: &Value, wanted: &str) -> bool {
+fn has_image(container: &Value, expected: &str) -> bool {
     let image = container["image"].as_str().unwrap_or_default();
-    let digest = image.strip_prefix(wanted);
+    let digest = image.strip_prefix(expected);
     digest.is_some_and(|digest| digest.is_empty() || digest.starts_with('@'))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::pod::INJECTED;
+    use crate::commands::pod::INJECTED_ANNOTATION;
 
-    fn missing(namespaces: &[Value], pods: &[Value], marks: &[&str]) -> Finding {
-        let injection = Injection {
+    fn missing_sidecars(namespaces: &[Value], pods: &[Value], keys: &[&str]) -> Finding {
+        let injection = InjectionPolicy {
             namespaces,
-            marks,
+            keys,
             only: None,
         };
-        super::missing(&injection, pods)
+        super::missing_sidecars(&injection, pods)
     }
 
     fn pod(name: &str, annotations: Value) -> Value {
@@ -328,31 +333,35 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_that_there_is_not_is_not_healthy() {
+    fn unknown_namespace_is_an_error() {
         let namespaces = ["bank", "shop"].map(|name| json!({"metadata": {"name": name}}));
-        assert!(absent("shop", &namespaces).is_none());
-        let told = |only: &str| absent(only, &namespaces);
-        let near = "namespace shpo not found; did you mean `shop`?";
-        assert_eq!(told("shpo").as_deref(), Some(near));
-        assert_eq!(told("x").as_deref(), Some("namespace x not found"));
+        assert!(namespace_error("shop", &namespaces).is_none());
+        let error = |only: &str| namespace_error(only, &namespaces);
+        let hint = "namespace shpo not found; did you mean `shop`?";
+        assert_eq!(error("shpo").as_deref(), Some(hint));
+        assert_eq!(error("x").as_deref(), Some("namespace x not found"));
     }
 
     #[test]
-    fn pods_without_the_sidecar_that_they_are_to_have_are_named() {
+    fn pods_that_lack_their_sidecar_are_reported() {
         let check = |namespace: Value, pod: Value, passed: bool| {
             let namespace = json!({"metadata": {"name": "shop", "annotations": namespace}});
             assert_eq!(
-                missing(&[namespace], std::slice::from_ref(&pod), &[MARK]).passed(),
+                missing_sidecars(&[namespace], std::slice::from_ref(&pod), &[INJECT_KEY]).passed(),
                 passed,
                 "{pod}"
             );
         };
-        let enabled = || json!({MARK: "enabled"});
+        let enabled = || json!({INJECT_KEY: "enabled"});
         check(Value::Null, pod("a", Value::Null), true);
         check(enabled(), pod("a", Value::Null), false);
-        check(enabled(), pod("a", json!({MARK: "disabled"})), true);
+        check(enabled(), pod("a", json!({INJECT_KEY: "disabled"})), true);
         check(Value::Null, pod("a", enabled()), false);
-        check(enabled(), pod("a", json!({INJECTED: "native"})), true);
+        check(
+            enabled(),
+            pod("a", json!({INJECTED_ANNOTATION: "native"})),
+            true,
+        );
         let mut host = pod("a", enabled());
         host["spec"]["hostNetwork"] = json!(true);
         check(enabled(), host, true);
@@ -365,69 +374,68 @@ mod tests {
     }
 
     #[test]
-    fn linkerds_mark_counts_after_ours_where_it_is_understood() {
-        let namespace = json!({"metadata": {"name": "shop", "labels": {MARK: "enabled"}}});
-        let check = |annotations: Value, marks: &[&str], passed: bool| {
+    fn linkerd_inject_key_is_a_fallback_in_compat_mode() {
+        let namespace = json!({"metadata": {"name": "shop", "labels": {INJECT_KEY: "enabled"}}});
+        let check = |annotations: Value, keys: &[&str], passed: bool| {
             let pods = [pod("a", annotations)];
-            let finding = missing(std::slice::from_ref(&namespace), &pods, marks);
+            let finding = missing_sidecars(std::slice::from_ref(&namespace), &pods, keys);
             assert_eq!(finding.passed(), passed, "{pods:?}");
         };
-        let both = [MARK, LINKERDS_MARK];
-        let out = || json!({LINKERDS_MARK: "disabled"});
-        check(out(), &[MARK], false);
+        let both = [INJECT_KEY, LINKERD_INJECT_KEY];
+        let out = || json!({LINKERD_INJECT_KEY: "disabled"});
+        check(out(), &[INJECT_KEY], false);
         check(out(), &both, true);
-        check(json!({LINKERDS_MARK: "ingress"}), &both, false);
-        let ours = json!({LINKERDS_MARK: "disabled", MARK: "enabled"});
+        check(json!({LINKERD_INJECT_KEY: "ingress"}), &both, false);
+        let ours = json!({LINKERD_INJECT_KEY: "disabled", INJECT_KEY: "enabled"});
         check(ours, &both, false);
     }
 
     #[test]
-    fn what_a_namespace_says_of_its_pods_is_tried_on_another() {
+    fn probe_namespace_copies_only_injection_keys() {
         let check = |labels: Value, expected: Option<Value>| {
             let namespace = json!({"metadata": {"name": "shop", "uid": "1", "labels": labels}});
-            let said = alike(&namespace).map(|one| one["metadata"]["labels"].clone());
-            assert_eq!(said, expected);
+            let entries = probe_namespace(&namespace).map(|one| one["metadata"]["labels"].clone());
+            assert_eq!(entries, expected);
         };
         check(json!({"kubernetes.io/metadata.name": "shop"}), None);
-        let mark = json!({MARK: "true"});
-        check(json!({MARK: "true", "team": "a"}), Some(mark));
-        let linkerds = json!({LINKERDS_MARK: "yes"});
-        check(linkerds.clone(), Some(linkerds));
+        let key = json!({INJECT_KEY: "true"});
+        check(json!({INJECT_KEY: "true", "team": "a"}), Some(key));
+        let linkerd = json!({LINKERD_INJECT_KEY: "yes"});
+        check(linkerd.clone(), Some(linkerd));
     }
 
     #[test]
     fn sidecars_of_another_version_are_a_warning() {
         let mut old = pod("a", Value::Null);
         old["spec"]["initContainers"] = json!([{"name": "maille-proxy", "image": "x:1"}]);
-        let finding = outdated(&[&old], &[], "x:2");
+        let finding = outdated_sidecars(&[&old], &[], "x:2");
         assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         assert!(
             finding
                 .detail
                 .starts_with("shop/a: the sidecar image is not x:2")
         );
-        assert!(!outdated(&[&old], &[], "x:1").is_warning());
+        assert!(!outdated_sidecars(&[&old], &[], "x:1").is_warning());
         old["spec"]["initContainers"][0]["image"] = json!("x:1@sha256:0a");
-        assert!(!outdated(&[&old], &[], "x:1").is_warning());
-        assert!(outdated(&[&old], &[], "x:2").is_warning());
+        assert!(!outdated_sidecars(&[&old], &[], "x:1").is_warning());
+        assert!(outdated_sidecars(&[&old], &[], "x:2").is_warning());
     }
 
     #[test]
-    fn a_sidecar_that_somebody_has_chosen_is_not_old() {
+    fn overridden_sidecar_image_is_not_outdated() {
         let with = |annotations: Value| {
             let mut pod = pod("a", annotations);
             pod["spec"]["containers"] = json!([{"name": "maille-proxy", "image": "x:1"}]);
             pod
         };
-        let shop =
-            |image: &str| json!({"metadata": {"name": "shop", "annotations": {IMAGE: image}}});
-        let check = |annotations: Value, namespaces: &[Value], fine: bool| {
-            let finding = outdated(&[&with(annotations)], namespaces, "x:2");
-            assert_eq!(!finding.is_warning(), fine, "{finding:?}");
+        let shop = |image: &str| json!({"metadata": {"name": "shop", "annotations": {IMAGE_ANNOTATION: image}}});
+        let check = |annotations: Value, namespaces: &[Value], is_current: bool| {
+            let finding = outdated_sidecars(&[&with(annotations)], namespaces, "x:2");
+            assert_eq!(!finding.is_warning(), is_current, "{finding:?}");
         };
-        check(json!({IMAGE: "x:1"}), &[], true);
+        check(json!({IMAGE_ANNOTATION: "x:1"}), &[], true);
         check(Value::Null, &[shop("x:1")], true);
-        check(json!({IMAGE: "x:3"}), &[shop("x:1")], false);
+        check(json!({IMAGE_ANNOTATION: "x:3"}), &[shop("x:1")], false);
     }
 
     #[test]
@@ -438,7 +446,7 @@ mod tests {
                 json!([{"name": "maille-proxy", "ready": ready}]);
             pod
         };
-        assert!(unready(&[&with(true)]).passed());
-        assert!(!unready(&[&with(false)]).passed());
+        assert!(unready_sidecars(&[&with(true)]).passed());
+        assert!(!unready_sidecars(&[&with(false)]).passed());
     }
 }

@@ -5,10 +5,10 @@ use xds_api::generated::maille::v1 as api;
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::commands::proxies::merge_streams;
-use crate::printer::counted;
+use crate::printer::pluralize;
 
 /// A proxy that has not acknowledged a change after this long is stuck, not slow.
-const BEHIND_LIMIT_SECONDS: u64 = 30;
+const MAX_LAG_SECONDS: u64 = 30;
 /// A certificate is renewed at about half its lifetime. Renewal is overdue this close to expiry,
 /// or with a quarter of a shorter lifetime left.
 const LEAF_WARNING_SECONDS: i64 = 3600;
@@ -24,12 +24,12 @@ const CHECKS: [CheckId; 6] = [
 
 /// Runs the checks. `lifetime` is that of workload certificates in seconds, if it is known.
 pub(super) async fn findings(cluster: &Cluster, lifetime: Option<i64>, now: i64) -> Vec<Finding> {
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
-    let mut findings = match answer {
-        Ok(answer) => judge(&answer, lifetime.unwrap_or_default(), now),
-        Err(status) => return CHECKS.map(|id| Finding::of_status(id, &status)).into(),
+    let mut findings = match response {
+        Ok(response) => evaluate(&response, lifetime.unwrap_or_default(), now),
+        Err(status) => return CHECKS.map(|id| Finding::from_status(id, &status)).into(),
     };
     if lifetime.is_none() {
         findings.retain(|finding| finding.id != CheckId::CertificatesRenew);
@@ -39,81 +39,81 @@ pub(super) async fn findings(cluster: &Cluster, lifetime: Option<i64>, now: i64)
     findings
 }
 
-fn judge(answer: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding> {
-    let proxies = merge_streams(answer.proxies.clone());
-    let late = now + LEAF_WARNING_SECONDS.min(lifetime / 4);
-    let described = |wrong: &dyn Fn(&api::Proxy) -> bool,
-                     describe: &dyn Fn(&api::Proxy) -> String| {
-        let wrong = proxies.iter().filter(|proxy| wrong(proxy));
-        wrong.map(describe).collect::<Vec<String>>()
+fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding> {
+    let proxies = merge_streams(response.proxies.clone());
+    let renew_deadline = now + LEAF_WARNING_SECONDS.min(lifetime / 4);
+    let describe_all = |failing: &dyn Fn(&api::Proxy) -> bool,
+                        describe: &dyn Fn(&api::Proxy) -> String| {
+        let failing = proxies.iter().filter(|proxy| failing(proxy));
+        failing.map(describe).collect::<Vec<String>>()
     };
     let name = |proxy: &api::Proxy| format!("{} ({})", proxy.node, proxy.kind);
-    let end = |proxy: &api::Proxy| proxy.certificate_not_after;
-    let unconnected = match answer.silent_controllers.join(", ") {
+    let expiry = |proxy: &api::Proxy| proxy.certificate_not_after;
+    let unconnected = match response.silent_controllers.join(", ") {
         none if none.is_empty() => {
             "registered but not connected; start it, or check its log for why it cannot reach a controller"
                 .to_owned()
         }
-        silent => format!(
-            "registered but not connected to a reachable controller; it may be connected to {silent}, which did not respond; fix that first"
+        unreachable => format!(
+            "registered but not connected to a reachable controller; it may be connected to {unreachable}, which did not respond; fix that first"
         ),
     };
-    let silent = answer.silent_controllers.join(", ");
-    let gap = format!("{silent} did not report the proxies that are connected there");
-    let gap = (!silent.is_empty()).then_some(gap.as_str());
+    let unreachable = response.silent_controllers.join(", ");
+    let gap = format!("{unreachable} did not report the proxies that are connected there");
+    let gap = (!unreachable.is_empty()).then_some(gap.as_str());
     let findings = [
-        Finding::about(
+        Finding::from_offenders(
             CheckId::ProxiesConnected,
-            &described(&|proxy| proxy.controller.is_empty(), &name),
+            &describe_all(&|proxy| proxy.controller.is_empty(), &name),
             &format!(
                 "{}; every registered workload is connected",
-                counted(proxies.len(), "proxy", "proxies")
+                pluralize(proxies.len(), "proxy", "proxies")
             ),
             &unconnected,
         ),
-        Finding::about(
+        Finding::from_offenders(
             CheckId::ProxiesCurrent,
-            &described(
-                &|proxy| proxy.behind_seconds > BEHIND_LIMIT_SECONDS && proxy.last_nack.is_empty(),
+            &describe_all(
+                &|proxy| proxy.behind_seconds > MAX_LAG_SECONDS && proxy.last_nack.is_empty(),
                 &|proxy| format!("{} for {} s", name(proxy), proxy.behind_seconds),
             ),
             "no proxy is lagging",
             "not acknowledging updates; check its process, or restart it",
         ),
-        Finding::about(
+        Finding::from_offenders(
             CheckId::ProxiesAccept,
-            &described(&|proxy| !proxy.last_nack.is_empty(), &|proxy| {
+            &describe_all(&|proxy| !proxy.last_nack.is_empty(), &|proxy| {
                 format!("{} rejected {}", name(proxy), proxy.last_nack)
             }),
             "no proxy rejected an update",
             "the proxy keeps its previous configuration; fix the object named in the error, or revert the change",
         ),
-        Finding::about(
+        Finding::from_offenders(
             CheckId::ProxiesRead,
-            &described(&|proxy| proxy.older_level != 0, &|proxy| {
+            &describe_all(&|proxy| proxy.older_level != 0, &|proxy| {
                 format!("{} at feature level {}", name(proxy), proxy.older_level)
             }),
             "all proxies support the current feature level",
             "the proxy is older than the controllers and receives configuration for its own feature level, so newer features have no effect on it; restart the workload with the current sidecar version",
         )
         .or_warning(),
-        Finding::about(
+        Finding::from_offenders(
             CheckId::CertificatesValid,
-            &described(&|proxy| end(proxy) != 0 && end(proxy) <= now, &name),
+            &describe_all(&|proxy| expiry(proxy) != 0 && expiry(proxy) <= now, &name),
             "no certificate has expired",
             "the certificate has expired; it is renewed when the proxy reaches a controller within the controllers' `renewExpiredFor` period; after that, give the workload a new join token (`maille token create`)",
         ),
-        Finding::about(
+        Finding::from_offenders(
             CheckId::CertificatesRenew,
-            &described(
-                &|proxy| end(proxy) > now && end(proxy) < late,
+            &describe_all(
+                &|proxy| expiry(proxy) > now && expiry(proxy) < renew_deadline,
                 &name,
             ),
             "no certificate is about to expire",
             "the certificate expires within the hour and has not been renewed; check the proxy's log",
         ),
     ];
-    findings.map(|finding| finding.unless(gap)).into()
+    findings.map(|finding| finding.unknown_if(gap)).into()
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
 
     const DAY: i64 = 24 * 3600;
 
-    fn answer(proxies: Vec<api::Proxy>) -> api::ProxiesResponse {
+    fn response(proxies: Vec<api::Proxy>) -> api::ProxiesResponse {
         api::ProxiesResponse {
             proxies,
             ..Default::default()
@@ -130,10 +130,10 @@ mod tests {
     }
 
     #[test]
-    fn who_lags_refuses_is_away_or_expired_is_named_with_what_to_do() {
+    fn unhealthy_proxies_are_reported_with_a_remedy() {
         const NOW: i64 = 1_900_000_000;
         let kinds = ["maille-proxy", "envoy", "gRPC C-core"];
-        let check = |wrong: &dyn Fn(&mut api::Proxy), expected: &str, words: &[&str]| {
+        let check = |failing: &dyn Fn(&mut api::Proxy), expected: &str, fragments: &[&str]| {
             let client = |kind: &&str, name: &str| api::Proxy {
                 node: format!("shop/{name}"),
                 kind: (*kind).to_owned(),
@@ -143,20 +143,20 @@ mod tests {
             };
             for kind in &kinds {
                 let mut proxies = [client(kind, "fine"), client(kind, "bad")];
-                wrong(&mut proxies[1]);
-                let findings = judge(&answer(proxies.into()), DAY, NOW);
+                failing(&mut proxies[1]);
+                let findings = evaluate(&response(proxies.into()), DAY, NOW);
                 let failed: Vec<&Finding> = findings.iter().filter(|one| !one.passed()).collect();
                 let [failed] = failed[..] else {
                     panic!("{expected}: {} findings", failed.len());
                 };
                 assert_eq!(failed.id.name(), expected);
                 let detail = &failed.detail;
-                let who = format!("shop/bad ({kind})");
+                let label = format!("shop/bad ({kind})");
                 assert!(
-                    detail.contains(&who) && !detail.contains("fine"),
+                    detail.contains(&label) && !detail.contains("fine"),
                     "{detail}"
                 );
-                for word in words {
+                for word in fragments {
                     assert!(detail.contains(word), "{detail}");
                 }
             }
@@ -171,12 +171,12 @@ mod tests {
             "proxies-current",
             &["for 31 s", "check its process"],
         );
-        let refuse = |one: &mut api::Proxy| {
+        let nack = |one: &mut api::Proxy| {
             one.last_nack = "RDS: no such thing".to_owned();
             one.behind_seconds = 40;
         };
         check(
-            &refuse,
+            &nack,
             "proxies-accept",
             &["RDS: no such thing", "fix the object"],
         );
@@ -193,27 +193,27 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_lives_for_an_hour_is_not_late_for_that() {
-        let check = |left: i64, passed: bool| {
+    fn renewal_threshold_scales_with_a_short_certificate_lifetime() {
+        let check = |remaining: i64, passed: bool| {
             let client = api::Proxy {
-                certificate_not_after: left,
+                certificate_not_after: remaining,
                 ..Default::default()
             };
-            let findings = judge(&answer(vec![client]), 3600, 0);
+            let findings = evaluate(&response(vec![client]), 3600, 0);
             let found = findings
                 .iter()
                 .find(|one| one.id == CheckId::CertificatesRenew);
-            assert_eq!(found.map(|one| one.passed()), Some(passed), "{left} s");
+            assert_eq!(found.map(|one| one.passed()), Some(passed), "{remaining} s");
         };
         check(1_500, true);
         check(800, false);
     }
 
     #[test]
-    fn who_may_be_connected_to_a_controller_that_is_silent_is_not_to_be_started() {
-        let mut answer = answer(vec![api::Proxy::default()]);
-        answer.silent_controllers = vec!["c2".to_owned()];
-        let detail = &judge(&answer, DAY, 0)[0].detail;
+    fn disconnected_proxy_remedy_names_an_unreachable_controller() {
+        let mut response = response(vec![api::Proxy::default()]);
+        response.silent_controllers = vec!["c2".to_owned()];
+        let detail = &evaluate(&response, DAY, 0)[0].detail;
         assert!(
             detail.contains("c2, which did not") && !detail.contains("start it"),
             "{detail}"
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_of_an_earlier_level_is_named_and_no_failure() {
+    fn proxy_at_an_older_feature_level_is_a_warning() {
         let older = api::Proxy {
             node: "shop/old".to_owned(),
             kind: "maille-proxy".to_owned(),
@@ -229,13 +229,13 @@ mod tests {
             older_level: 1,
             ..Default::default()
         };
-        let findings = judge(&answer(vec![older]), DAY, 0);
+        let findings = evaluate(&response(vec![older]), DAY, 0);
         assert!(findings.iter().all(|one| one.passed()));
         let warned: Vec<&Finding> = findings.iter().filter(|one| one.is_warning()).collect();
         let [warned] = warned[..] else {
             panic!("{} warnings", warned.len());
         };
-        let who = "shop/old (maille-proxy) at feature level 1: ";
-        assert!(warned.detail.starts_with(who), "{}", warned.detail);
+        let label = "shop/old (maille-proxy) at feature level 1: ";
+        assert!(warned.detail.starts_with(label), "{}", warned.detail);
     }
 }

@@ -4,17 +4,17 @@ use serde::Serialize;
 
 use super::{Finding, Verdict};
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, counted, say};
+use crate::printer::{Printer, Rows, eprint, pluralize};
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct CheckReport<'a> {
     /// Whether no check failed.
     passed: bool,
-    checks: Vec<Row<'a>>,
+    checks: Vec<CheckRow<'a>>,
 }
 
 #[derive(Serialize)]
-struct Row<'a> {
+struct CheckRow<'a> {
     name: &'static str,
     result: &'static str,
     passed: bool,
@@ -28,7 +28,7 @@ pub(super) fn print(mut findings: Vec<Finding>, printer: Printer) -> Outcome {
     findings.sort_by_key(|finding| finding.id);
     let count = |verdict: Verdict| findings.iter().filter(|one| one.verdict == verdict).count();
     let (failed, unknown) = (count(Verdict::Failed), count(Verdict::Unknown));
-    let report = Report {
+    let report = CheckReport {
         passed: failed == 0,
         checks: findings.iter().map(row).collect(),
     };
@@ -44,9 +44,9 @@ pub(super) fn print(mut findings: Vec<Finding>, printer: Printer) -> Outcome {
         }
         rows
     })?;
-    let total = counted(findings.len(), "check", "checks");
+    let total = pluralize(findings.len(), "check", "checks");
     if unknown > 0 {
-        say(&format!("warning: {unknown} of {total} not evaluated"));
+        eprint(&format!("warning: {unknown} of {total} not evaluated"));
     }
     if failed > 0 {
         return Err(Failure::failed(format!("{failed} of {total} failed")));
@@ -54,8 +54,8 @@ pub(super) fn print(mut findings: Vec<Finding>, printer: Printer) -> Outcome {
     Ok(())
 }
 
-fn row(finding: &Finding) -> Row<'_> {
-    Row {
+fn row(finding: &Finding) -> CheckRow<'_> {
+    CheckRow {
         name: finding.id.name(),
         result: match finding.verdict {
             Verdict::Ok => "ok",

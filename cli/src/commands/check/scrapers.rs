@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
-use super::network::{named, selects};
+use super::network::{named_port, selects};
 use super::plaintext::{is_skipped, strict_ports};
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
@@ -20,7 +20,7 @@ const SIDECAR_METRICS_PORT: u64 = 4791;
 
 /// The objects that declare scrape targets, besides the pods themselves.
 #[derive(Default)]
-struct Declarations {
+struct ScrapeSources {
     services: Vec<Value>,
     pod_monitors: Vec<Value>,
     service_monitors: Vec<Value>,
@@ -35,15 +35,15 @@ pub(super) async fn finding(
 ) -> Outcome<Finding> {
     match strict_ports(cluster, &[], &[]).await {
         Ok(strict) if strict.any_strict => {}
-        Ok(_) => return Ok(judge(&[])),
-        Err(status) => return Ok(Finding::of_status(ID, &status)),
+        Ok(_) => return Ok(evaluate(&[])),
+        Err(status) => return Ok(Finding::from_status(ID, &status)),
     }
     // A monitor may select targets in other namespaces, so only a cluster-wide list is complete.
     let pod_monitors = kubernetes.list(&format!("{MONITORING}/podmonitors")).await;
     let service_monitors = format!("{MONITORING}/servicemonitors");
     let service_monitors = kubernetes.list(&service_monitors).await;
     let is_partial = pod_monitors.is_err() || service_monitors.is_err();
-    let declarations = Declarations {
+    let sources = ScrapeSources {
         services: kubernetes.list(services).await?,
         pod_monitors: pod_monitors.unwrap_or_default(),
         service_monitors: service_monitors.unwrap_or_default(),
@@ -51,7 +51,7 @@ pub(super) async fn finding(
     let mut scraped = Vec::new();
     for pod in meshed {
         let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default().to_owned();
-        let ports = scraped_ports(pod, &declarations).into_iter();
+        let ports = scraped_ports(pod, &sources).into_iter();
         let ports = ports.filter(|port| *port != SIDECAR_METRICS_PORT && !is_skipped(pod, *port));
         scraped.extend(ports.map(|port| api::NamedPort {
             namespace: text("namespace"),
@@ -61,15 +61,15 @@ pub(super) async fn finding(
     }
     let gap = is_partial.then_some("cannot list PodMonitors and ServiceMonitors");
     Ok(match strict_ports(cluster, &[], &scraped).await {
-        Ok(strict) => judge(&strict.workload_ports).unless(gap),
-        Err(status) => Finding::of_status(ID, &status),
+        Ok(strict) => evaluate(&strict.workload_ports).unknown_if(gap),
+        Err(status) => Finding::from_status(ID, &status),
     })
 }
 
-fn judge(closed: &[api::NamedPort]) -> Finding {
+fn evaluate(closed: &[api::NamedPort]) -> Finding {
     let describe =
         |one: &api::NamedPort| format!("{}/{} (port {})", one.namespace, one.name, one.port);
-    Finding::about(
+    Finding::from_offenders(
         ID,
         &closed.iter().map(describe).collect::<Vec<_>>(),
         "strict mTLS closes no port that is marked for scraping",
@@ -80,23 +80,23 @@ fn judge(closed: &[api::NamedPort]) -> Finding {
     .or_warning()
 }
 
-fn scraped_ports(pod: &Value, declarations: &Declarations) -> BTreeSet<u64> {
+fn scraped_ports(pod: &Value, sources: &ScrapeSources) -> BTreeSet<u64> {
     let mut ports = BTreeSet::new();
     let container_ports = items(&pod["spec"]["containers"]).flat_map(|one| items(&one["ports"]));
     let container_ports = container_ports.filter_map(|port| port["containerPort"].as_u64());
     ports.extend(annotated_ports(pod, container_ports));
-    for monitor in monitors_of(pod, &declarations.pod_monitors) {
+    for monitor in monitors_of(pod, &sources.pod_monitors) {
         for endpoint in items(&monitor["spec"]["podMetricsEndpoints"]) {
             let fields = ["port", "portNumber", "targetPort"].into_iter();
             ports.extend(fields.filter_map(|field| resolve(pod, &endpoint[field])));
         }
     }
-    let services = declarations.services.iter();
+    let services = sources.services.iter();
     for service in services.filter(|service| is_endpoint(pod, service)) {
         let service_ports = || items(&service["spec"]["ports"]);
         let target = |port: &Value| resolve(pod, &port["targetPort"]);
         ports.extend(annotated_ports(service, service_ports().filter_map(target)));
-        for monitor in monitors_of(service, &declarations.service_monitors) {
+        for monitor in monitors_of(service, &sources.service_monitors) {
             for endpoint in items(&monitor["spec"]["endpoints"]) {
                 let name = &endpoint["port"];
                 let port = service_ports().find(|port| name.is_string() && port["name"] == *name);
@@ -142,7 +142,7 @@ fn is_endpoint(pod: &Value, service: &Value) -> bool {
 
 /// Resolves a port number, or the name of a container port.
 fn resolve(pod: &Value, port: &Value) -> Option<u64> {
-    port.as_u64().or_else(|| named(pod, port.as_str()?))
+    port.as_u64().or_else(|| named_port(pod, port.as_str()?))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -15,7 +15,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One controller's response.
 #[derive(Debug, Default)]
-pub(super) struct Controller {
+pub(super) struct ControllerHealth {
     pub(super) name: String,
     pub(super) status: api::StatusResponse,
     /// Without its `status`.
@@ -27,17 +27,17 @@ pub(super) struct Controller {
 /// The responses of all endpoints.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    pub(super) controllers: Vec<Controller>,
+    pub(super) controllers: Vec<ControllerHealth>,
     /// One error for each endpoint that did not respond.
     pub(super) errors: Vec<String>,
 }
 
 impl Survey {
-    pub(super) async fn take(cluster: &Cluster) -> Survey {
+    pub(super) async fn collect(cluster: &Cluster) -> Survey {
         let mut survey = Survey::default();
         // A controller without a quorum must still respond within `--timeout`.
         let quorum_timeout = QUORUM_TIMEOUT.min(cluster.timeout() / 2);
-        let results = status::each(cluster, async |client| {
+        let results = status::query_all(cluster, async |client| {
             let sent = Timestamp::now();
             let response = status::health(client, quorum_timeout).await?;
             let skew = date(response.metadata()).map(|date| skew(date, sent, Timestamp::now()));
@@ -47,7 +47,7 @@ impl Survey {
             match result {
                 Ok((mut health, skew_millis)) => {
                     let status = health.status.take().unwrap_or_default();
-                    survey.controllers.push(Controller {
+                    survey.controllers.push(ControllerHealth {
                         name: status.state.clone().unwrap_or_default().controller,
                         status,
                         health,

@@ -4,10 +4,10 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, data, or_dash};
+use crate::printer::{Format, Printer, Rows, or_dash, print_data};
 
 /// The most lagging proxies that a cell names.
-const NAMED: usize = 3;
+const MAX_LISTED: usize = 3;
 
 pub(super) async fn print(objects: &[api::Object], cluster: &Cluster, printer: Printer) -> Outcome {
     let proxies = proxies_if_shown(cluster, printer).await?;
@@ -16,7 +16,7 @@ pub(super) async fn print(objects: &[api::Object], cluster: &Cluster, printer: P
         .map(|objects| printer.table(&rows(objects, &proxies)))
         .collect();
     let is_list = printer.format() == Format::Name;
-    data(&tables.join(if is_list { "" } else { "\n" }))
+    print_data(&tables.join(if is_list { "" } else { "\n" }))
 }
 
 /// Lists the proxies, if the format has the column SYNC.
@@ -52,22 +52,22 @@ pub(super) fn rows(objects: &[api::Object], proxies: &[api::Proxy]) -> Rows {
     for object in objects {
         let (narrow, wide, warnings) = split(&object.cells, object);
         let names = [&object.kind, &object.namespace, &object.name];
-        let own = names.into_iter().chain(narrow).chain(wide);
+        let cells = names.into_iter().chain(narrow).chain(wide);
         let last = [
             object.changed_at.to_string(),
             or_dash(&object.author),
             sync_status(object.changed_at, proxies),
             or_dash(warnings),
         ];
-        rows.push(own.map(|cell| or_dash(cell)).chain(last));
+        rows.push(cells.map(|cell| or_dash(cell)).chain(last));
     }
     rows
 }
 
 /// Splits an object's columns or cells into the narrow ones, the wide ones and the warnings.
-fn split<'a>(all: &'a [String], object: &api::Object) -> (&'a [String], &'a [String], &'a str) {
+fn split<'a>(cells: &'a [String], object: &api::Object) -> (&'a [String], &'a [String], &'a str) {
     let wide = usize::try_from(object.wide_columns).unwrap_or(usize::MAX);
-    let (narrow, wide) = all.split_at(all.len().saturating_sub(wide));
+    let (narrow, wide) = cells.split_at(cells.len().saturating_sub(wide));
     match wide.split_last() {
         Some((warnings, wide)) => (narrow, wide, warnings),
         None => (narrow, wide, ""),
@@ -76,15 +76,15 @@ fn split<'a>(all: &'a [String], object: &api::Object) -> (&'a [String], &'a [Str
 
 /// Says whether all proxies have acknowledged the change at a mesh index.
 pub(in crate::commands) fn sync_status(changed_at: u64, proxies: &[api::Proxy]) -> String {
-    let behind = proxies.iter().filter(|one| !one.has_taken(changed_at));
-    let mut names: Vec<&str> = behind.map(|one| one.node.as_str()).collect();
+    let lagging = proxies.iter().filter(|proxy| !proxy.has_taken(changed_at));
+    let mut names: Vec<&str> = lagging.map(|proxy| proxy.node.as_str()).collect();
     names.dedup();
     match names.as_slice() {
         [] => "synced".to_owned(),
-        few if few.len() <= NAMED => format!("lagging: {}", few.join(", ")),
+        few if few.len() <= MAX_LISTED => format!("lagging: {}", few.join(", ")),
         many => {
-            let more = many.len() - NAMED;
-            format!("lagging: {} and {more} more", many[..NAMED].join(", "))
+            let more = many.len() - MAX_LISTED;
+            format!("lagging: {} and {more} more", many[..MAX_LISTED].join(", "))
         }
     }
 }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_object_does_not_have_shifts_no_column() {
+    fn empty_cell_does_not_shift_columns() {
         let columns = &["virtual ip", "ports", "warnings"];
         let headless = object("Service", columns, &["", "80", ""]);
         assert_eq!(
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_live_once_everybody_has_acknowledged_its_last_change() {
+    fn object_is_synced_once_all_proxies_ack_its_last_change() {
         let proxies = ["a/a", "a/b", "a/c", "a/d", "a/e"].map(|node| api::Proxy {
             node: node.to_owned(),
             clean_through: if node == "a/a" { 9 } else { 4 },

@@ -10,47 +10,47 @@ use xds_api::generated::maille::v1 as api;
 
 use super::{print_each, table};
 use crate::cluster::Cluster;
-use crate::commands::query::{Found, Query, key};
+use crate::commands::query::{ObjectQuery, QueryResult, key};
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, data, is_output_closed, say};
+use crate::printer::{Printer, eprint, is_output_closed, print_data};
 
 /// The pause after each query. It limits the load that a watch causes in a busy mesh.
-const PAUSE: Duration = Duration::from_millis(250);
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(
-    query: &Query,
-    mut found: Found,
+    query: &ObjectQuery,
+    mut found: QueryResult,
     cluster: &Cluster,
     printer: Printer,
 ) -> Outcome {
     let mut known = BTreeMap::new();
     let mut table = OpenTable::default();
     loop {
-        let mut gone = known;
+        let mut removed = known;
         known = found
             .objects
             .iter()
             .map(|one| (key(one), one.clone()))
             .collect();
         let mut changed = found.objects;
-        changed.retain(|object| gone.remove(&key(object)).as_ref() != Some(object));
+        changed.retain(|object| removed.remove(&key(object)).as_ref() != Some(object));
         // As in kubectl, a deleted object is printed once more, in its last state.
-        changed.extend(gone.values().cloned());
-        if printer.for_programs() {
+        changed.extend(removed.values().cloned());
+        if printer.is_structured() {
             print_each(&changed, printer)?;
         } else if !changed.is_empty() {
             let proxies = table::proxies_if_shown(cluster, printer).await?;
             for objects in changed.chunk_by(|a, b| a.kind == b.kind) {
-                data(&table.append(objects, &proxies, printer))?;
+                print_data(&table.append(objects, &proxies, printer))?;
             }
         }
-        for name in gone.keys() {
-            say(&format!("{name} was deleted, or is no longer selected"));
+        for name in removed.keys() {
+            eprint(&format!("{name} was deleted, or is no longer selected"));
         }
         if is_output_closed() {
             return Ok(());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         let failed = |status| Failure::from_status("cannot watch the objects", &status, &[]);
         let index = found.state.index;
         while cluster.await_change(index).await.map_err(failed)? == index {}

@@ -6,48 +6,51 @@ use crate::chart::Manifest;
 use crate::failure::{Exit, Failure, Outcome};
 
 /// Refuses an upgrade that asks for other volumes than the StatefulSet that is there.
-pub(super) fn check(there: &Value, manifests: &[Manifest]) -> Outcome {
-    let wanted = manifests.iter().find(|one| one.kind() == "StatefulSet");
-    wanted.map_or(Ok(()), |wanted| compare(there, &wanted.object))
+pub(super) fn check(deployed: &Value, manifests: &[Manifest]) -> Outcome {
+    let desired = manifests.iter().find(|one| one.kind() == "StatefulSet");
+    desired.map_or(Ok(()), |desired| compare(deployed, &desired.object))
 }
 
-fn compare(there: &Value, wanted: &Value) -> Outcome {
-    let (there, wanted) = (Volume::of(there), Volume::of(wanted));
-    let key = |volume: &Option<Volume<'_>>| {
+fn compare(deployed: &Value, desired: &Value) -> Outcome {
+    let (deployed, desired) = (
+        VolumeClaim::from_stateful_set(deployed),
+        VolumeClaim::from_stateful_set(desired),
+    );
+    let key = |volume: &Option<VolumeClaim<'_>>| {
         let volume = volume.as_ref()?;
-        Some((volume.class.map(str::to_owned), bytes(volume.size)))
+        Some((volume.class.map(str::to_owned), parse_quantity(volume.size)))
     };
-    if key(&there) == key(&wanted) {
+    if key(&deployed) == key(&desired) {
         return Ok(());
     }
-    let told = |volume: Option<Volume<'_>>| match volume {
+    let describe = |volume: Option<VolumeClaim<'_>>| match volume {
         None => "no volume claim template".to_owned(),
-        Some(Volume { size, class: None }) => size.to_owned(),
-        Some(Volume {
+        Some(VolumeClaim { size, class: None }) => size.to_owned(),
+        Some(VolumeClaim {
             size,
             class: Some(class),
         }) => format!("{size} of class `{class}`"),
     };
     let message = format!(
         "Kubernetes cannot change the controllers' volumes: the StatefulSet has {}, but the new values specify {}",
-        told(there),
-        told(wanted)
+        describe(deployed),
+        describe(desired)
     );
     Err(Failure::new(Exit::Refused, message)
-        .next("use --set to restore the previous `storage` values; to expand the volumes, see docs/guides/install-kubernetes.md"))
+        .hint("use --set to restore the previous `storage` values; to expand the volumes, see docs/guides/install-kubernetes.md"))
 }
 
 /// What each controller gets.
-struct Volume<'a> {
+struct VolumeClaim<'a> {
     size: &'a str,
     class: Option<&'a str>,
 }
 
-impl Volume<'_> {
+impl VolumeClaim<'_> {
     /// What a StatefulSet makes; nothing where the controllers keep their things elsewhere.
-    fn of(set: &Value) -> Option<Volume<'_>> {
+    fn from_stateful_set(set: &Value) -> Option<VolumeClaim<'_>> {
         let claim = &set["spec"]["volumeClaimTemplates"][0]["spec"];
-        Some(Volume {
+        Some(VolumeClaim {
             size: claim["resources"]["requests"]["storage"].as_str()?,
             class: claim["storageClassName"].as_str(),
         })
@@ -55,8 +58,8 @@ impl Volume<'_> {
 }
 
 /// A size, which Kubernetes may write otherwise than it was given: `2048Mi` is `2Gi`.
-fn bytes(size: &str) -> u64 {
-    let number = size.trim_end_matches(|sign: char| sign.is_ascii_alphabetic());
+fn parse_quantity(size: &str) -> u64 {
+    let number = size.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor: f64 = match &size[number.len()..] {
         "m" => 1e-3,
         "k" => 1e3,
@@ -82,18 +85,18 @@ mod tests {
     use crate::chart::Chart;
 
     #[test]
-    fn only_values_that_leave_the_volumes_as_they_are_are_taken() {
+    fn volume_changes_are_rejected() {
         let set = |storage: Value| {
             let all = Chart::control_plane().render(&json!({"storage": storage}), "x");
             let mut all = all.unwrap().into_iter().map(|one| one.object);
             all.find(|one| one["kind"] == "StatefulSet").unwrap()
         };
-        let there = set(json!({"size": "2Gi", "class": "fast"}));
+        let deployed = set(json!({"size": "2Gi", "class": "fast"}));
         let same = set(json!({"size": "2048Mi", "class": "fast"}));
-        compare(&there, &same).unwrap();
+        compare(&deployed, &same).unwrap();
         let memory = set(json!({"memory": true}));
         compare(&memory, &memory).unwrap();
-        for (storage, words) in [
+        for (storage, fragment) in [
             (
                 json!({"size": "5Gi", "class": "fast"}),
                 "2Gi of class `fast`, but the new values specify 5Gi of class `fast`",
@@ -101,8 +104,8 @@ mod tests {
             (json!({}), "the new values specify 2Gi\n"),
             (json!({"memory": true}), "specify no volume claim template"),
         ] {
-            let refused = compare(&there, &set(storage)).unwrap_err().to_string();
-            assert!(refused.contains(words), "{refused}");
+            let error = compare(&deployed, &set(storage)).unwrap_err().to_string();
+            assert!(error.contains(fragment), "{error}");
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::commands::pod;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
-use crate::printer::{counted, say};
+use crate::printer::{eprint, pluralize};
 
 /// The kinds that select pods: the API prefix, the plural, and the short name.
 const KINDS: [(&str, &str, &str); 6] = [
@@ -36,11 +36,11 @@ pub(super) async fn pod_name(
         let kinds = KINDS.map(|(_, _, short)| short).join(", ");
         let message = format!("--pod does not support the kind `{kind}`");
         return Err(Failure::new(Exit::Usage, message)
-            .next(format!("use pod, {kinds}; select the namespace with -n")));
+            .hint(format!("use pod, {kinds}; select the namespace with -n")));
     };
     let not_found = |message: &str, next: &str| {
         let message = format!("{target} in namespace {namespace} {message}");
-        Failure::new(Exit::NotFound, message).next(next)
+        Failure::new(Exit::NotFound, message).hint(next)
     };
     let path = format!("/{api}/namespaces/{namespace}/{plural}/{name}");
     let owner = kubernetes.get(&path).await?;
@@ -51,7 +51,7 @@ pub(super) async fn pod_name(
     }
     let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}");
     let mut pods = kubernetes.list(&path).await?;
-    pods.retain(|one| pod::stays(one) && pod::is_injected(one));
+    pods.retain(|one| pod::is_active(one) && pod::is_injected(one));
     let best = pods.iter().min_by_key(|one| {
         let conditions = one["status"]["conditions"].as_array();
         let mut conditions = conditions.into_iter().flatten();
@@ -65,8 +65,8 @@ pub(super) async fn pod_name(
             "`maille check --proxy` checks all pods",
         )
     })?;
-    let candidates = counted(pods.len(), "meshed pod", "meshed pods");
-    say(&format!("{target} has {candidates}; using {name}"));
+    let candidates = pluralize(pods.len(), "meshed pod", "meshed pods");
+    eprint(&format!("{target} has {candidates}; using {name}"));
     Ok(name.to_owned())
 }
 

@@ -8,14 +8,14 @@ use xds_api::generated::maille::v1 as api;
 use crate::cluster::Cluster;
 use crate::commands::get;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, say};
+use crate::printer::{Printer, eprint};
 
 /// The pause between two reads of the status. It limits the load in a busy mesh.
-const PAUSE: Duration = Duration::from_millis(250);
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
 #[serde(tag = "state", rename_all = "camelCase")]
-enum Progress {
+enum RolloutProgress {
     None,
     #[serde(rename = "inProgress")]
     Running {
@@ -35,8 +35,10 @@ pub(super) async fn run(
     printer: Printer,
 ) -> Outcome {
     let progress = match (current(cluster).await?, limit) {
-        ((_, None), _) => Progress::None,
-        ((_, Some(api::Rollout { id, share, .. })), _) if !watch => Progress::Running { id, share },
+        ((_, None), _) => RolloutProgress::None,
+        ((_, Some(api::Rollout { id, share, .. })), _) if !watch => {
+            RolloutProgress::Running { id, share }
+        }
         ((index, Some(rollout)), None | Some(Duration::ZERO)) => {
             follow(index, &rollout, cluster).await?
         }
@@ -44,14 +46,14 @@ pub(super) async fn run(
             let ended = tokio::time::timeout(limit, follow(index, &rollout, cluster)).await;
             ended.map_err(|_| {
                 Failure::failed(format!("rollout {} did not end in {limit:?}", rollout.id))
-                    .next("end it with `maille rollout finish` or `maille rollout abort`")
+                    .hint("end it with `maille rollout finish` or `maille rollout abort`")
             })??
         }
     };
     printer.text(&progress, || match progress {
-        Progress::None => "no rollout in progress\n".to_owned(),
-        Progress::Running { id, share } => format!("rollout {id} is at {share}%\n"),
-        Progress::Finished { id } => format!("rollout {id} finished\n"),
+        RolloutProgress::None => "no rollout in progress\n".to_owned(),
+        RolloutProgress::Running { id, share } => format!("rollout {id} is at {share}%\n"),
+        RolloutProgress::Finished { id } => format!("rollout {id} finished\n"),
     })
 }
 
@@ -67,19 +69,23 @@ async fn current(cluster: &Cluster) -> Outcome<(u64, Option<api::Rollout>)> {
     response.await.map_err(failed)
 }
 
-async fn follow(mut index: u64, rollout: &api::Rollout, cluster: &Cluster) -> Outcome<Progress> {
+async fn follow(
+    mut index: u64,
+    rollout: &api::Rollout,
+    cluster: &Cluster,
+) -> Outcome<RolloutProgress> {
     let id = rollout.id;
     let (mut reported, mut latest) = (None, Some(rollout.clone()));
     while let Some(api::Rollout { share, .. }) = latest.filter(|latest| latest.id == id) {
         if reported.replace(share) != Some(share) {
-            say(&format!("waiting for rollout {id}, which is at {share}%"));
+            eprint(&format!("waiting for rollout {id}, which is at {share}%"));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         cluster.await_change(index).await.map_err(failed)?;
         (index, latest) = current(cluster).await?;
     }
     if was_written(rollout, cluster).await? {
-        Ok(Progress::Finished { id })
+        Ok(RolloutProgress::Finished { id })
     } else {
         Err(Failure::failed(format!("rollout {id} was rolled back")))
     }
@@ -97,7 +103,7 @@ async fn was_written(rollout: &api::Rollout, cluster: &Cluster) -> Outcome<bool>
             name: name.to_owned(),
             ..Default::default()
         };
-        let objects = get::ask(&request, cluster).await.map_err(failed)?.objects;
+        let objects = get::fetch(&request, cluster).await.map_err(failed)?.objects;
         let is_newer = |object: &api::Object| !object.implicit && object.changed_at > rollout.id;
         if objects.iter().any(is_newer) {
             return Ok(true);

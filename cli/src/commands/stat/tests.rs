@@ -5,7 +5,7 @@ use clap::Parser;
 use super::*;
 use crate::args::{Arguments, Command};
 
-fn asked(words: &str) -> [String; 4] {
+fn request_names(words: &str) -> [String; 4] {
     let words = ["maille", "stat"]
         .into_iter()
         .chain(words.split_whitespace());
@@ -22,21 +22,24 @@ fn asked(words: &str) -> [String; 4] {
 }
 
 #[test]
-fn a_name_is_of_the_namespace_that_is_meant_unless_it_says_another() {
-    assert_eq!(asked("-n shop"), ["shop", "", "", ""]);
-    assert_eq!(asked("-A"), ["", "", "", ""]);
-    assert_eq!(asked("-n shop svc/web"), ["shop", "web", "", ""]);
-    assert_eq!(asked("-n shop --from web-1"), ["shop", "", "shop", "web-1"]);
+fn unqualified_name_uses_the_selected_namespace() {
+    assert_eq!(request_names("-n shop"), ["shop", "", "", ""]);
+    assert_eq!(request_names("-A"), ["", "", "", ""]);
+    assert_eq!(request_names("-n shop svc/web"), ["shop", "web", "", ""]);
     assert_eq!(
-        asked("-n shop --from pay/db-1"),
+        request_names("-n shop --from web-1"),
+        ["shop", "", "shop", "web-1"]
+    );
+    assert_eq!(
+        request_names("-n shop --from pay/db-1"),
         ["shop", "", "pay", "db-1"]
     );
-    assert_eq!(asked("-n shop --to pay/db"), ["pay", "db", "", ""]);
+    assert_eq!(request_names("-n shop --to pay/db"), ["pay", "db", "", ""]);
     assert_eq!(
-        asked("-n shop workload/web-1 --to pay/db"),
+        request_names("-n shop workload/web-1 --to pay/db"),
         ["pay", "db", "shop", "web-1"]
     );
-    assert_eq!(asked("-n shop workload"), ["", "", "shop", ""]);
+    assert_eq!(request_names("-n shop workload"), ["", "", "shop", ""]);
 }
 
 fn loads() -> Vec<api::Load> {
@@ -79,35 +82,35 @@ fn loads() -> Vec<api::Load> {
         pod: "shop/db-0".to_owned(),
         ..opaque.clone()
     };
-    let lone = api::Load {
+    let standalone = api::Load {
         service: "shop/job-1".to_owned(),
         pod: "shop/job-1".to_owned(),
         port: 9000,
         ..opaque.clone()
     };
-    vec![native, envoy, opaque, pod, lone]
+    vec![native, envoy, opaque, pod, standalone]
 }
 
 #[test]
-fn a_line_is_a_service_or_a_client_or_each_pair() {
-    let shown = |end, apart| table(end, apart, &loads()).render(apart);
-    insta::assert_snapshot!("services", shown(End::Service, false));
-    insta::assert_snapshot!("workloads", shown(End::Workload, false));
-    insta::assert_snapshot!("apart", shown(End::Service, true));
+fn rows_are_grouped_by_service_client_or_pair() {
+    let render = |end, by_peer| table(end, by_peer, &loads()).render(by_peer);
+    insta::assert_snapshot!("services", render(StatKind::Service, false));
+    insta::assert_snapshot!("workloads", render(StatKind::Workload, false));
+    insta::assert_snapshot!("apart", render(StatKind::Service, true));
 }
 
 #[test]
-fn only_what_never_failed_is_a_whole_success() {
+fn success_rate_is_100_percent_only_without_failures() {
     let check = |kind: &str, [succeeded, failed, dropped]: [u64; 3], expected: Option<&str>| {
-        let mut sum = Sum::default();
-        sum.add(&api::Load {
+        let mut totals = LoadTotals::default();
+        totals.add(&api::Load {
             kind: kind.to_owned(),
             succeeded,
             failed,
             dropped,
             ..api::Load::default()
         });
-        assert_eq!(sum.success().as_deref(), expected);
+        assert_eq!(totals.success().as_deref(), expected);
     };
     check("maille-proxy", [0, 0, 0], None);
     check("maille-proxy", [100_000, 0, 0], Some("100.00%"));
@@ -117,8 +120,8 @@ fn only_what_never_failed_is_a_whole_success() {
 }
 
 #[test]
-fn a_program_is_told_of_each_client_and_null_where_nothing_is_known() {
-    let answer = for_programs(api::LoadsResponse {
+fn json_output_lists_each_client_with_null_for_unknown_rates() {
+    let response = to_output(api::LoadsResponse {
         window_seconds: 60,
         loads: loads(),
         reporters: vec![api::Reporter {
@@ -128,36 +131,36 @@ fn a_program_is_told_of_each_client_and_null_where_nothing_is_known() {
         }],
         ..api::LoadsResponse::default()
     });
-    insta::assert_json_snapshot!(answer);
+    insta::assert_json_snapshot!(response);
 }
 
 #[test]
-fn it_is_said_whose_word_it_is_and_what_is_missing() {
+fn notes_list_reporters_and_missing_data() {
     let reporter = |client: &str, kind: &str, reports| api::Reporter {
         client: client.to_owned(),
         kind: kind.to_owned(),
         reports,
         age_millis: 0,
     };
-    let mut answer = api::LoadsResponse {
+    let mut response = api::LoadsResponse {
         window_seconds: 60,
         ..api::LoadsResponse::default()
     };
     assert_eq!(
-        remarks(&answer),
+        notes(&response),
         ["no proxy reported traffic in the last 60 s"]
     );
-    answer.reporters = vec![
+    response.reporters = vec![
         reporter("shop/a", "maille-proxy", true),
         reporter("shop/b", "envoy", true),
         reporter("shop/c", "maille-proxy", true),
     ];
-    let mute = (0..7).map(|number| reporter(&format!("shop/m{number}"), "gRPC", false));
-    answer.reporters.extend(mute);
-    answer.silent_controllers = vec!["c2".to_owned()];
-    answer.full_controllers = vec!["c1".to_owned()];
+    let not_reporting = (0..7).map(|number| reporter(&format!("shop/m{number}"), "gRPC", false));
+    response.reporters.extend(not_reporting);
+    response.silent_controllers = vec!["c2".to_owned()];
+    response.full_controllers = vec!["c1".to_owned()];
     assert_eq!(
-        remarks(&answer),
+        notes(&response),
         [
             "the last 60 s, as reported by 1 envoy, 2 maille-proxy",
             "connected, but not reporting: shop/m0 (gRPC), shop/m1 (gRPC), shop/m2 (gRPC), shop/m3 (gRPC), shop/m4 (gRPC) and 2 more",
@@ -170,7 +173,7 @@ fn it_is_said_whose_word_it_is_and_what_is_missing() {
 #[test]
 fn an_empty_result_waits_only_for_a_report_that_is_due() {
     let check = |loads: usize, age: Option<u64>, waited: u64, expected: bool| {
-        let answer = api::LoadsResponse {
+        let response = api::LoadsResponse {
             loads: vec![api::Load::default(); loads],
             reporters: vec![api::Reporter {
                 reports: age.is_some(),
@@ -179,8 +182,8 @@ fn an_empty_result_waits_only_for_a_report_that_is_due() {
             }],
             ..api::LoadsResponse::default()
         };
-        let is_due = is_report_due(&answer, Duration::from_secs(waited));
-        assert_eq!(is_due, expected, "{answer:?} after {waited} s");
+        let is_due = is_report_due(&response, Duration::from_secs(waited));
+        assert_eq!(is_due, expected, "{response:?} after {waited} s");
     };
     check(0, Some(4), 0, true);
     check(0, Some(9), 5, true);

@@ -13,15 +13,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 use crate::failure::{Failure, Outcome};
 
 /// The name in the applications' certificate. The mesh knows no such name.
-const NAME: &str = "application.example";
+const SERVER_NAME: &str = "application.example";
 
 /// A certificate that every application of a run serves with, and its key: written into one file, by which clients know it too.
 pub fn certificate() -> Outcome<String> {
-    let made = rcgen::generate_simple_self_signed([NAME.to_string()]);
-    let made = made.map_err(|error| {
+    let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_string()]);
+    let generated = generated.map_err(|error| {
         Failure::failed("cannot generate the demo applications' certificate").caused_by(error)
     })?;
-    Ok(made.cert.pem() + &made.signing_key.serialize_pem())
+    Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
 }
 
 /// The serving side.
@@ -30,21 +30,21 @@ pub(super) fn acceptor(file: &Path) -> Outcome<TlsAcceptor> {
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-    let config = config.map_err(|error| unusable(file, error))?;
+    let config = config.map_err(|error| cert_failure(file, error))?;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 /// What a client trusts: the one certificate.
-pub(super) fn trust(file: &Path) -> Outcome<Arc<ClientConfig>> {
+pub(super) fn client_config(file: &Path) -> Outcome<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for certificate in read_chain(file)? {
         roots
             .add(certificate)
-            .map_err(|error| unusable(file, error))?;
+            .map_err(|error| cert_failure(file, error))?;
     }
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|error| unusable(file, error))?;
+        .map_err(|error| cert_failure(file, error))?;
     Ok(Arc::new(
         config.with_root_certificates(roots).with_no_client_auth(),
     ))
@@ -55,21 +55,21 @@ pub(super) async fn connect(
     config: Arc<ClientConfig>,
     stream: TcpStream,
 ) -> std::io::Result<client::TlsStream<TcpStream>> {
-    let name = ServerName::try_from(NAME).map_err(std::io::Error::other)?;
+    let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;
     TlsConnector::from(config).connect(name, stream).await
 }
 
 fn read_chain(file: &Path) -> Outcome<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(file);
-    let chain = read.and_then(Iterator::collect);
-    chain.map_err(|error| unusable(file, error))
+    let pems = CertificateDer::pem_file_iter(file);
+    let chain = pems.and_then(Iterator::collect);
+    chain.map_err(|error| cert_failure(file, error))
 }
 
 fn read_key(file: &Path) -> Outcome<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_file(file).map_err(|error| unusable(file, error))
+    PrivateKeyDer::from_pem_file(file).map_err(|error| cert_failure(file, error))
 }
 
-fn unusable(file: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Failure {
+fn cert_failure(file: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Failure {
     let file: PathBuf = file.to_path_buf();
     Failure::failed(format!("cannot use the certificate in {}", file.display())).caused_by(error)
 }

@@ -11,7 +11,7 @@ use super::serve;
 /// What stands before a server's name in its greeting.
 pub(super) const GREETING: &str = "220 ";
 /// What a client says that was greeted and then turned away.
-pub const GREETED: &str = "closed after the greeting";
+pub const CLOSED_AFTER_GREETING: &str = "closed after the greeting";
 /// The longest line taken.
 const LINE_LIMIT: u64 = 64 << 10;
 
@@ -19,12 +19,12 @@ pub(super) async fn run(args: &Server) -> Outcome {
     let name = args.name.clone();
     serve(args, async move |stream: TcpStream| {
         // A client that went away is its own business.
-        let _gone = talk(stream, &name).await;
+        let _ignored = handle(stream, &name).await;
     })
     .await
 }
 
-async fn talk(mut stream: TcpStream, name: &str) -> std::io::Result<()> {
+async fn handle(mut stream: TcpStream, name: &str) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     stream
         .write_all(format!("{GREETING}{name}\r\n").as_bytes())

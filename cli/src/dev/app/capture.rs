@@ -11,21 +11,21 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::args::dev::Capture;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::data;
+use crate::printer::print_data;
 
-use super::released;
+use super::shutdown_requested;
 
 /// Every protocol (`ETH_P_ALL`, linux/if_ether.h).
-const EVERY_PROTOCOL: u16 = 0x0003;
+const ETH_P_ALL: u16 = 0x0003;
 /// Segments that the network card would cut later arrive whole: up to 64 KiB and headers.
-const PACKET_LIMIT: usize = 128 << 10;
+const SNAP_LEN: usize = 128 << 10;
 /// What the kernel holds while the file is written: on a busy machine this process may not run for a while, and a lost packet is a lost proof.
-const KERNEL_BUFFER: usize = 32 << 20;
+const RECV_BUFFER: usize = 32 << 20;
 /// How long the loop may be deaf to its end.
-const TURN: Duration = Duration::from_millis(100);
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// pcap's file header: microseconds, version 2.4, Ethernet.
-const HEADER: [u32; 6] = [0xa1b2_c3d4, 0x0004_0002, 0, 0, PACKET_LIMIT as u32, 1];
+const PCAP_HEADER: [u32; 6] = [0xa1b2_c3d4, 0x0004_0002, 0, 0, SNAP_LEN as u32, 1];
 
 static STOP: AtomicBool = AtomicBool::new(false);
 
@@ -33,19 +33,19 @@ pub(super) async fn run(args: &Capture) -> Outcome {
     let socket = open().map_err(|error| {
         Failure::new(Exit::Denied, "cannot open a packet socket")
             .caused_by(error)
-            .next("packet capture requires root (CAP_NET_RAW)")
+            .hint("packet capture requires root (CAP_NET_RAW)")
     })?;
     let file = args.file.clone();
-    let copying = std::thread::Builder::new()
+    let writer = std::thread::Builder::new()
         .name("capture".into())
         .spawn(move || copy(socket, &file));
-    let copying = copying
+    let writer = writer
         .map_err(|error| Failure::failed("cannot start the packet capture").caused_by(error))?;
-    data("ready\n")?;
-    released().await;
+    print_data("ready\n")?;
+    shutdown_requested().await;
     STOP.store(true, Ordering::Relaxed);
-    match copying.join() {
-        Ok(written) => written.map_err(|error| {
+    match writer.join() {
+        Ok(result) => result.map_err(|error| {
             Failure::failed(format!("cannot write {}", args.file.display())).caused_by(error)
         }),
         Err(_) => Err(Failure::failed("the packet capture thread panicked")),
@@ -53,22 +53,22 @@ pub(super) async fn run(args: &Capture) -> Outcome {
 }
 
 fn open() -> std::io::Result<Socket> {
-    let protocol = Protocol::from(i32::from(EVERY_PROTOCOL.to_be()));
+    let protocol = Protocol::from(i32::from(ETH_P_ALL.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
-    rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, KERNEL_BUFFER)?;
-    socket.set_read_timeout(Some(TURN))?;
+    rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RECV_BUFFER)?;
+    socket.set_read_timeout(Some(READ_TIMEOUT))?;
     Ok(socket)
 }
 
 fn copy(mut socket: Socket, file: &Path) -> std::io::Result<()> {
     let mut output = BufWriter::new(std::fs::File::create(file)?);
-    for word in HEADER {
+    for word in PCAP_HEADER {
         output.write_all(&word.to_ne_bytes())?;
     }
-    let mut packet = vec![0u8; PACKET_LIMIT];
+    let mut packet = vec![0u8; SNAP_LEN];
     while !STOP.load(Ordering::Relaxed) {
         match socket.read(&mut packet) {
-            Ok(length) => record(&mut output, &packet[..length])?,
+            Ok(length) => write_record(&mut output, &packet[..length])?,
             Err(error)
                 if error.kind() == std::io::ErrorKind::WouldBlock
                     || error.kind() == std::io::ErrorKind::Interrupted => {}
@@ -82,7 +82,7 @@ fn copy(mut socket: Socket, file: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn record(output: &mut impl Write, packet: &[u8]) -> std::io::Result<()> {
+fn write_record(output: &mut impl Write, packet: &[u8]) -> std::io::Result<()> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

@@ -8,117 +8,124 @@ use tokio::time::Instant;
 
 use crate::args::dev::{Client, Protocol};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::data;
+use crate::printer::print_data;
 
-use super::connection::{Call, Connection, Trouble};
-use super::tally::{Answer, Counter};
-use super::{app_tls, released};
+use super::connection::{CallError, CallSpec, DemoConnection};
+use super::tally::{CallCounter, CallResult};
+use super::{app_tls, shutdown_requested};
 
 /// A call without an answer after this long has failed.
-const CALL_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a connection that could not be made: without a pause a dead service would be called a hundred thousand times a second.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 /// How often a line of counts is printed.
-const LINE_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(args: &Client) -> Outcome {
-    let load = Load {
-        call: call_of(args)?,
+    let load = LoadGenerator {
+        call: call_spec(args)?,
         count: args.count.unwrap_or(u64::MAX),
         rate: args.rate,
         reconnect: args.reconnect || args.protocol == Protocol::Banner,
         start: Instant::now(),
-        taken: Cell::new(0),
+        issued: Cell::new(0),
         stopping: Cell::new(false),
-        counter: RefCell::new(Counter::default()),
+        counter: RefCell::new(CallCounter::default()),
     };
     let workers = (0..args.connections.max(1)).map(|_| load.work());
     let mut working = std::pin::pin!(futures_util::future::join_all(workers));
-    let mut stop = std::pin::pin!(released());
-    let mut line = tokio::time::interval(LINE_INTERVAL);
+    let mut stop = std::pin::pin!(shutdown_requested());
+    let mut ticker = tokio::time::interval(REPORT_INTERVAL);
     loop {
         tokio::select! {
             _ = &mut working => break,
             () = &mut stop, if !load.stopping.get() => load.stopping.set(true),
-            _ = line.tick(), if args.progress => load.print()?,
+            _ = ticker.tick(), if args.progress => load.print()?,
         }
     }
     load.print()
 }
 
-fn call_of(args: &Client) -> Outcome<Call> {
+fn call_spec(args: &Client) -> Outcome<CallSpec> {
     let headers = args
         .header
         .iter()
-        .map(|line| header(line))
+        .map(|line| parse_header(line))
         .collect::<Outcome<Vec<_>>>()?;
-    Ok(Call {
+    Ok(CallSpec {
         protocol: args.protocol,
         target: args.target.clone(),
         family: args.family,
-        trust: args.trust.as_deref().map(app_tls::trust).transpose()?,
+        trust: args
+            .trust
+            .as_deref()
+            .map(app_tls::client_config)
+            .transpose()?,
         path: args.path.clone(),
         headers,
         body: args.body.clone(),
     })
 }
 
-fn header(line: &str) -> Outcome<(HeaderName, HeaderValue)> {
-    let wrong = || {
+fn parse_header(line: &str) -> Outcome<(HeaderName, HeaderValue)> {
+    let invalid = || {
         Failure::new(Exit::Usage, format!("{line:?} is not a valid header"))
-            .next("write it as `name: value`")
+            .hint("write it as `name: value`")
     };
-    let (name, value) = line.split_once(':').ok_or_else(wrong)?;
-    let name = HeaderName::try_from(name.trim()).map_err(|error| wrong().caused_by(error))?;
-    let value = HeaderValue::try_from(value.trim()).map_err(|error| wrong().caused_by(error))?;
+    let (name, value) = line.split_once(':').ok_or_else(invalid)?;
+    let name = HeaderName::try_from(name.trim()).map_err(|error| invalid().caused_by(error))?;
+    let value = HeaderValue::try_from(value.trim()).map_err(|error| invalid().caused_by(error))?;
     Ok((name, value))
 }
 
-struct Load {
-    call: Call,
+struct LoadGenerator {
+    call: CallSpec,
     count: u64,
     rate: f64,
     reconnect: bool,
     start: Instant,
-    taken: Cell<u64>,
+    issued: Cell<u64>,
     stopping: Cell<bool>,
-    counter: RefCell<Counter>,
+    counter: RefCell<CallCounter>,
 }
 
-impl Load {
+impl LoadGenerator {
     async fn work(&self) {
         let mut connection = None;
-        while let Some((number, due)) = self.take() {
+        while let Some((number, due)) = self.next_call() {
             tokio::time::sleep_until(due).await;
             if self.stopping.get() {
                 return;
             }
-            let (begun, call) = (Instant::now(), self.call.numbered(number));
-            let answered = self.once(&call, &mut connection);
-            let answer = match tokio::time::timeout(CALL_LIMIT, answered).await {
-                Ok(answer) => answer,
+            let (started, call) = (Instant::now(), self.call.numbered(number));
+            let pending = self.send(&call, &mut connection);
+            let result = match tokio::time::timeout(REQUEST_TIMEOUT, pending).await {
+                Ok(result) => result,
                 Err(_) => {
                     connection = None;
-                    Answer::Failed(format!("no response within {} s", CALL_LIMIT.as_secs()))
+                    CallResult::Failed(format!(
+                        "no response within {} s",
+                        REQUEST_TIMEOUT.as_secs()
+                    ))
                 }
             };
             let lost = connection.is_none();
             self.counter
                 .borrow_mut()
-                .count(answer, self.start.elapsed(), begun.elapsed());
+                .count(result, self.start.elapsed(), started.elapsed());
             if lost && !self.reconnect {
-                tokio::time::sleep(RECONNECT_PAUSE).await;
+                tokio::time::sleep(RECONNECT_BACKOFF).await;
             }
         }
     }
 
     /// The next call's number, and when it is due; `None` when there are no more.
-    fn take(&self) -> Option<(u64, Instant)> {
-        let number = self.taken.get();
+    fn next_call(&self) -> Option<(u64, Instant)> {
+        let number = self.issued.get();
         if number >= self.count || self.stopping.get() {
             return None;
         }
-        self.taken.set(number + 1);
+        self.issued.set(number + 1);
         let due = if self.rate > 0.0 {
             Duration::from_secs_f64(number as f64 / self.rate)
         } else {
@@ -128,19 +135,23 @@ impl Load {
     }
 
     /// One call. A connection that its server had closed meanwhile is replaced, once, as any client does; a call that was sent is never sent again.
-    async fn once(&self, call: &Call, slot: &mut Option<Connection>) -> Answer {
+    async fn send(&self, call: &CallSpec, slot: &mut Option<DemoConnection>) -> CallResult {
         let reused = slot.is_some();
         match self.attempt(call, slot).await {
-            Err(Trouble::Unsent) if reused => self
+            Err(CallError::Unsent) if reused => self
                 .attempt(call, slot)
                 .await
-                .unwrap_or_else(|trouble| Answer::Failed(trouble.to_string())),
-            Err(trouble) => Answer::Failed(trouble.to_string()),
-            Ok(answer) => answer,
+                .unwrap_or_else(|error| CallResult::Failed(error.to_string())),
+            Err(error) => CallResult::Failed(error.to_string()),
+            Ok(result) => result,
         }
     }
 
-    async fn attempt(&self, call: &Call, slot: &mut Option<Connection>) -> Result<Answer, Trouble> {
+    async fn attempt(
+        &self,
+        call: &CallSpec,
+        slot: &mut Option<DemoConnection>,
+    ) -> Result<CallResult, CallError> {
         let mut connection = match slot.take() {
             Some(connection) => connection,
             None => {
@@ -148,17 +159,17 @@ impl Load {
                 call.connect().await?
             }
         };
-        let answer = call.call(&mut connection).await?;
+        let result = call.call(&mut connection).await?;
         if !self.reconnect {
             *slot = Some(connection);
         }
-        Ok(answer)
+        Ok(result)
     }
 
     fn print(&self) -> Outcome {
-        let line = self.counter.borrow_mut().line(&self.call.target);
+        let line = self.counter.borrow_mut().report(&self.call.target);
         let line = serde_json::to_string(&line)
             .map_err(|error| Failure::failed("cannot print the request counts").caused_by(error))?;
-        data(&(line + "\n"))
+        print_data(&(line + "\n"))
     }
 }

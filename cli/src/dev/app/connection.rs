@@ -18,13 +18,13 @@ use tonic_prost::ProstCodec;
 
 use crate::args::dev::{Family, Protocol};
 
-use super::reply::{self, Hello, Reply};
-use super::tally::Answer;
+use super::reply::{self, EchoReply, HelloRequest};
+use super::tally::CallResult;
 use super::{app_tls, banner, greeter, websocket};
 
 /// What is called and how.
 #[derive(Clone, Debug)]
-pub(super) struct Call {
+pub(super) struct CallSpec {
     pub(super) protocol: Protocol,
     pub(super) target: String,
     pub(super) family: Option<Family>,
@@ -37,7 +37,7 @@ pub(super) struct Call {
 
 /// An open connection.
 #[derive(Debug)]
-pub(super) enum Connection {
+pub(super) enum DemoConnection {
     Http1(hyper::client::conn::http1::SendRequest<Full<Bytes>>),
     Http2(hyper::client::conn::http2::SendRequest<Full<Bytes>>),
     Grpc(Channel),
@@ -47,7 +47,7 @@ pub(super) enum Connection {
 
 /// Why a call got nowhere.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
+pub(super) enum CallError {
     /// The connection had been closed before the request went out: any client opens another and sends again.
     #[error("the connection closed before the request was sent")]
     Unsent,
@@ -55,7 +55,7 @@ pub(super) enum Trouble {
     Failed(String),
 }
 
-impl Call {
+impl CallSpec {
     /// The same with the call's number in its target, where that has a place for it.
     pub(super) fn numbered(&self, number: u64) -> Cow<'_, Self> {
         if !self.target.contains("{}") {
@@ -68,15 +68,15 @@ impl Call {
     }
 
     /// Connects, as far as the protocol has something to say before the first request.
-    pub(super) async fn connect(&self) -> Result<Connection, Trouble> {
+    pub(super) async fn connect(&self) -> Result<DemoConnection, CallError> {
         let address = self.resolve().await?;
         if matches!(self.protocol, Protocol::Grpc | Protocol::GrpcStream) {
             let uri = Uri::try_from(format!("http://{}", self.target)).map_err(failed)?;
             let channel = Channel::builder(uri)
-                .connect_with_connector(Dial { address })
+                .connect_with_connector(FixedConnector { address })
                 .await
                 .map_err(|error| failed(format!("{error:?}")))?;
-            return Ok(Connection::Grpc(channel));
+            return Ok(DemoConnection::Grpc(channel));
         }
         let stream = TcpStream::connect(address).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
@@ -97,23 +97,23 @@ impl Call {
                 .await
                 .map_err(failed)?;
                 tokio::spawn(connection);
-                Ok(Connection::Http2(sender))
+                Ok(DemoConnection::Http2(sender))
             }
             Protocol::Websocket => self.upgrade(stream).await,
-            _ => Ok(Connection::Banner(BufReader::new(stream))),
+            _ => Ok(DemoConnection::Banner(BufReader::new(stream))),
         }
     }
 
-    async fn resolve(&self) -> Result<SocketAddr, Trouble> {
+    async fn resolve(&self) -> Result<SocketAddr, CallError> {
         let addresses = tokio::net::lookup_host(&self.target)
             .await
             .map_err(|error| failed(format!("cannot resolve {}: {error}", self.target)))?;
-        let wanted = |address: &SocketAddr| match self.family {
+        let in_family = |address: &SocketAddr| match self.family {
             Some(Family::V4) => address.is_ipv4(),
             Some(Family::V6) => address.is_ipv6(),
             None => true,
         };
-        let found = addresses.into_iter().find(wanted);
+        let found = addresses.into_iter().find(in_family);
         found.ok_or_else(|| {
             failed(format!(
                 "{} has no address in family {:?}",
@@ -122,7 +122,7 @@ impl Call {
         })
     }
 
-    async fn upgrade(&self, stream: TcpStream) -> Result<Connection, Trouble> {
+    async fn upgrade(&self, stream: TcpStream) -> Result<DemoConnection, CallError> {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(failed)?;
@@ -153,10 +153,10 @@ impl Call {
             )));
         }
         let upgraded = hyper::upgrade::on(response).await.map_err(failed)?;
-        Ok(Connection::Websocket(TokioIo::new(upgraded)))
+        Ok(DemoConnection::Websocket(TokioIo::new(upgraded)))
     }
 
-    fn request(&self, path: &str, body: Bytes) -> Result<Request<Full<Bytes>>, Trouble> {
+    fn request(&self, path: &str, body: Bytes) -> Result<Request<Full<Bytes>>, CallError> {
         let absolute = self.protocol == Protocol::Http2;
         let uri = if absolute {
             format!("http://{}{path}", self.target)
@@ -177,22 +177,25 @@ impl Call {
     }
 
     /// One call.
-    pub(super) async fn call(&self, connection: &mut Connection) -> Result<Answer, Trouble> {
+    pub(super) async fn call(
+        &self,
+        connection: &mut DemoConnection,
+    ) -> Result<CallResult, CallError> {
         match connection {
-            Connection::Http1(sender) => {
-                sender.ready().await.map_err(|_| Trouble::Unsent)?;
+            DemoConnection::Http1(sender) => {
+                sender.ready().await.map_err(|_| CallError::Unsent)?;
                 let request = self.request(&self.path, Bytes::from(self.body.clone()))?;
-                self.read(sender.send_request(request).await.map_err(unsent)?)
+                self.read_response(sender.send_request(request).await.map_err(unsent)?)
                     .await
             }
-            Connection::Http2(sender) => {
-                sender.ready().await.map_err(|_| Trouble::Unsent)?;
+            DemoConnection::Http2(sender) => {
+                sender.ready().await.map_err(|_| CallError::Unsent)?;
                 let request = self.request(&self.path, Bytes::from(self.body.clone()))?;
-                self.read(sender.send_request(request).await.map_err(unsent)?)
+                self.read_response(sender.send_request(request).await.map_err(unsent)?)
                     .await
             }
-            Connection::Grpc(channel) => self.grpc(channel.clone()).await,
-            Connection::Websocket(stream) => {
+            DemoConnection::Grpc(channel) => self.grpc(channel.clone()).await,
+            DemoConnection::Websocket(stream) => {
                 websocket::write(stream, &self.body, Some([7, 11, 13, 17]))
                     .await
                     .map_err(failed)?;
@@ -200,16 +203,16 @@ impl Call {
                     .await
                     .map_err(failed)?
                     .ok_or_else(|| failed("the server closed the connection"))?;
-                Ok(self.judge(serde_json::from_str(&text).map_err(failed)?))
+                Ok(self.verify_echo(serde_json::from_str(&text).map_err(failed)?))
             }
-            Connection::Banner(stream) => self.banner(stream).await,
+            DemoConnection::Banner(stream) => self.banner(stream).await,
         }
     }
 
-    async fn read(
+    async fn read_response(
         &self,
         response: http::Response<hyper::body::Incoming>,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<CallResult, CallError> {
         let status = response.status();
         let body = response
             .into_body()
@@ -218,9 +221,9 @@ impl Call {
             .map_err(failed)?
             .to_bytes();
         Ok(match status {
-            StatusCode::OK => self.judge(serde_json::from_slice(&body).map_err(failed)?),
-            StatusCode::FORBIDDEN => Answer::Refused("403".to_string()),
-            status => Answer::Failed(format!(
+            StatusCode::OK => self.verify_echo(serde_json::from_slice(&body).map_err(failed)?),
+            StatusCode::FORBIDDEN => CallResult::Denied("403".to_string()),
+            status => CallResult::Failed(format!(
                 "{status}: {}",
                 String::from_utf8_lossy(&body)
                     .chars()
@@ -230,10 +233,10 @@ impl Call {
         })
     }
 
-    async fn grpc(&self, channel: Channel) -> Result<Answer, Trouble> {
+    async fn grpc(&self, channel: Channel) -> Result<CallResult, CallError> {
         let mut grpc = tonic::client::Grpc::new(channel);
         grpc.ready().await.map_err(failed)?;
-        let mut request = tonic::Request::new(Hello {
+        let mut request = tonic::Request::new(HelloRequest {
             body: self.body.clone(),
         });
         for (name, value) in &self.headers {
@@ -244,33 +247,33 @@ impl Call {
                 request.metadata_mut().append(name, value);
             }
         }
-        let codec = ProstCodec::<Hello, Reply>::default();
-        let answer = if self.protocol == Protocol::Grpc {
+        let codec = ProstCodec::<HelloRequest, EchoReply>::default();
+        let result = if self.protocol == Protocol::Grpc {
             grpc.unary(
                 request,
-                http::uri::PathAndQuery::from_static(greeter::HELLO),
+                http::uri::PathAndQuery::from_static(greeter::HELLO_PATH),
                 codec,
             )
             .await
-            .map(|answer| answer.into_inner())
+            .map(|result| result.into_inner())
         } else {
-            let path = http::uri::PathAndQuery::from_static(greeter::STREAM);
+            let path = http::uri::PathAndQuery::from_static(greeter::STREAM_PATH);
             match grpc.server_streaming(request, path, codec).await {
-                Ok(answer) => whole(answer.into_inner()).await,
+                Ok(result) => drain_stream(result.into_inner()).await,
                 Err(status) => Err(status),
             }
         };
-        Ok(match answer {
-            Ok(reply) => self.judge(reply),
+        Ok(match result {
+            Ok(reply) => self.verify_echo(reply),
             Err(status) if status.code() == tonic::Code::PermissionDenied => {
-                Answer::Refused(status.message().to_string())
+                CallResult::Denied(status.message().to_string())
             }
-            Err(status) => Answer::Failed(format!("{:?}: {}", status.code(), status.message())),
+            Err(status) => CallResult::Failed(format!("{:?}: {}", status.code(), status.message())),
         })
     }
 
     /// Reads the greeting that the server sends unasked, then has one line given back.
-    async fn banner(&self, stream: &mut BufReader<TcpStream>) -> Result<Answer, Trouble> {
+    async fn banner(&self, stream: &mut BufReader<TcpStream>) -> Result<CallResult, CallError> {
         let mut line = String::new();
         stream.read_line(&mut line).await.map_err(failed)?;
         let server = line
@@ -289,9 +292,9 @@ impl Call {
             .map_err(failed)?;
         line.clear();
         if stream.read_line(&mut line).await.map_err(failed)? == 0 {
-            return Err(failed(banner::GREETED));
+            return Err(failed(banner::CLOSED_AFTER_GREETING));
         }
-        Ok(self.judge(Reply {
+        Ok(self.verify_echo(EchoReply {
             server,
             xfcc: String::new(),
             echo: line.trim_end().to_string(),
@@ -299,22 +302,22 @@ impl Call {
     }
 
     /// An answer is right only if the body came back unharmed.
-    fn judge(&self, reply: Reply) -> Answer {
+    fn verify_echo(&self, reply: EchoReply) -> CallResult {
         if reply.echo != self.body {
-            return Answer::Failed(format!(
+            return CallResult::Failed(format!(
                 "the echoed body differs: sent {} bytes, received {}",
                 self.body.len(),
                 reply.echo.len()
             ));
         }
-        Answer::Ok {
+        CallResult::Ok {
             server: reply.server,
-            identity: reply::identity(&reply.xfcc),
+            identity: reply::client_identity(&reply.xfcc),
         }
     }
 }
 
-async fn http1<S>(stream: S) -> Result<Connection, Trouble>
+async fn http1<S>(stream: S) -> Result<DemoConnection, CallError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -323,11 +326,11 @@ where
         .map_err(failed)?;
     // Its error reaches the caller through the request that it breaks.
     tokio::spawn(connection);
-    Ok(Connection::Http1(sender))
+    Ok(DemoConnection::Http1(sender))
 }
 
 /// Reads a stream to its end: every message, then the trailers.
-async fn whole(mut stream: tonic::Streaming<Reply>) -> Result<Reply, tonic::Status> {
+async fn drain_stream(mut stream: tonic::Streaming<EchoReply>) -> Result<EchoReply, tonic::Status> {
     let mut last = None;
     let mut count = 0;
     while let Some(reply) = stream.next().await {
@@ -344,24 +347,24 @@ async fn whole(mut stream: tonic::Streaming<Reply>) -> Result<Reply, tonic::Stat
     }
 }
 
-fn failed(error: impl ToString) -> Trouble {
-    Trouble::Failed(error.to_string())
+fn failed(error: impl ToString) -> CallError {
+    CallError::Failed(error.to_string())
 }
 
-fn unsent(error: hyper::Error) -> Trouble {
+fn unsent(error: hyper::Error) -> CallError {
     if error.is_canceled() {
-        Trouble::Unsent
+        CallError::Unsent
     } else {
-        Trouble::Failed(format!("{error:?}"))
+        CallError::Failed(format!("{error:?}"))
     }
 }
 
 /// Connects a gRPC channel to the one address that was resolved, so that the family asked for is the family used.
-struct Dial {
+struct FixedConnector {
     address: SocketAddr,
 }
 
-impl tower_service::Service<Uri> for Dial {
+impl tower_service::Service<Uri> for FixedConnector {
     type Response = TokioIo<TcpStream>;
     type Error = std::io::Error;
     type Future = Pin<Box<dyn Future<Output = std::io::Result<TokioIo<TcpStream>>> + Send>>;

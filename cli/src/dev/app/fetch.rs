@@ -8,16 +8,16 @@ use tokio::time::Instant;
 use crate::args::dev::Fetch;
 use crate::failure::{Failure, Outcome};
 use crate::http_client::exchange;
-use crate::printer::data;
+use crate::printer::print_data;
 
 /// Between two attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(args: &Fetch) -> Outcome {
     let deadline = Instant::now() + args.limit;
     loop {
-        let last = match exchange(&args.address, Method::GET, &args.path, String::new()).await {
-            Ok((StatusCode::OK, body)) => return data(&body),
+        let failure = match exchange(&args.address, Method::GET, &args.path, String::new()).await {
+            Ok((StatusCode::OK, body)) => return print_data(&body),
             Ok((status, body)) => Failure::failed(format!(
                 "{}{}: {status}: {}",
                 args.address,
@@ -29,8 +29,8 @@ pub(super) async fn run(args: &Fetch) -> Outcome {
             }
         };
         if Instant::now() >= deadline {
-            return Err(last);
+            return Err(failure);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

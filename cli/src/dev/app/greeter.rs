@@ -18,26 +18,26 @@ use tonic_prost::ProstCodec;
 use crate::args::dev::Server;
 use crate::failure::Outcome;
 
-use super::reply::{Hello, Reply};
+use super::reply::{EchoReply, HelloRequest};
 use super::serve;
-use super::server::seen;
+use super::server::xfcc_header;
 
 /// The unary method.
-pub(super) const HELLO: &str = "/demo.Greeter/Hello";
+pub(super) const HELLO_PATH: &str = "/demo.Greeter/Hello";
 /// The streaming method.
-pub(super) const STREAM: &str = "/demo.Greeter/Stream";
+pub(super) const STREAM_PATH: &str = "/demo.Greeter/Stream";
 /// gRPC's own question whether a server is well: <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
-const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// How many messages a stream has.
 pub(super) const STREAM_LENGTH: usize = 3;
 
 pub(super) async fn run(args: &Server) -> Outcome {
     let name = args.name.clone();
     serve(args, async move |stream: TcpStream| {
-        let service = service_fn(|request| answer(Greeter { name: name.clone() }, request));
+        let service = service_fn(|request| handle(Greeter { name: name.clone() }, request));
         if stream.set_nodelay(true).is_ok() {
             // A client that went away is its own business.
-            let _gone = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+            let _ignored = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
         }
@@ -45,40 +45,40 @@ pub(super) async fn run(args: &Server) -> Outcome {
     .await
 }
 
-async fn answer(
+async fn handle(
     mut greeter: Greeter,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Infallible> {
     let path = request.uri().path().to_string();
-    let mut grpc = Grpc::new(ProstCodec::<Reply, Hello>::default());
+    let mut grpc = Grpc::new(ProstCodec::<EchoReply, HelloRequest>::default());
     Ok(match path.as_str() {
-        HEALTH => {
-            let mut grpc = Grpc::new(ProstCodec::<Health, ()>::default());
-            grpc.unary(Well, request).await
+        HEALTH_PATH => {
+            let mut grpc = Grpc::new(ProstCodec::<HealthResponse, ()>::default());
+            grpc.unary(AlwaysServing, request).await
         }
-        HELLO => grpc.unary(&mut greeter, request).await,
-        STREAM => grpc.server_streaming(&mut greeter, request).await,
+        HELLO_PATH => grpc.unary(&mut greeter, request).await,
+        STREAM_PATH => grpc.server_streaming(&mut greeter, request).await,
         other => Status::new(Code::Unimplemented, format!("unknown method {other}")).into_http(),
     })
 }
 
 /// The answer to `HEALTH`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Health {
+struct HealthResponse {
     #[prost(int32, tag = "1")]
     status: i32,
 }
 
 /// Whoever answers is well.
-struct Well;
+struct AlwaysServing;
 
-impl UnaryService<()> for Well {
-    type Response = Health;
-    type Future = Ready<Result<tonic::Response<Health>, Status>>;
+impl UnaryService<()> for AlwaysServing {
+    type Response = HealthResponse;
+    type Future = Ready<Result<tonic::Response<HealthResponse>, Status>>;
 
-    fn call(&mut self, _whichever_service: tonic::Request<()>) -> Self::Future {
+    fn call(&mut self, _request: tonic::Request<()>) -> Self::Future {
         const SERVING: i32 = 1;
-        ready(Ok(tonic::Response::new(Health { status: SERVING })))
+        ready(Ok(tonic::Response::new(HealthResponse { status: SERVING })))
     }
 }
 
@@ -87,37 +87,37 @@ struct Greeter {
 }
 
 impl Greeter {
-    fn reply(&self, request: tonic::Request<Hello>) -> Reply {
+    fn reply(&self, request: tonic::Request<HelloRequest>) -> EchoReply {
         let (metadata, _, hello) = request.into_parts();
-        Reply {
+        EchoReply {
             server: self.name.clone(),
-            xfcc: seen(&metadata.into_headers()),
+            xfcc: xfcc_header(&metadata.into_headers()),
             echo: hello.body,
         }
     }
 }
 
-type Answer<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
-type Replies = Pin<Box<dyn Stream<Item = Result<Reply, Status>> + Send>>;
+type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
+type ReplyStream = Pin<Box<dyn Stream<Item = Result<EchoReply, Status>> + Send>>;
 
-impl UnaryService<Hello> for &mut Greeter {
-    type Response = Reply;
-    type Future = Answer<Reply>;
+impl UnaryService<HelloRequest> for &mut Greeter {
+    type Response = EchoReply;
+    type Future = ResponseFuture<EchoReply>;
 
-    fn call(&mut self, request: tonic::Request<Hello>) -> Self::Future {
+    fn call(&mut self, request: tonic::Request<HelloRequest>) -> Self::Future {
         let reply = self.reply(request);
         Box::pin(async move { Ok(tonic::Response::new(reply)) })
     }
 }
 
-impl ServerStreamingService<Hello> for &mut Greeter {
-    type Response = Reply;
-    type ResponseStream = Replies;
-    type Future = Answer<Replies>;
+impl ServerStreamingService<HelloRequest> for &mut Greeter {
+    type Response = EchoReply;
+    type ResponseStream = ReplyStream;
+    type Future = ResponseFuture<ReplyStream>;
 
-    fn call(&mut self, request: tonic::Request<Hello>) -> Self::Future {
+    fn call(&mut self, request: tonic::Request<HelloRequest>) -> Self::Future {
         let replies = vec![Ok(self.reply(request)); STREAM_LENGTH];
-        let replies: Replies = Box::pin(futures_util::stream::iter(replies));
+        let replies: ReplyStream = Box::pin(futures_util::stream::iter(replies));
         Box::pin(async move { Ok(tonic::Response::new(replies)) })
     }
 }

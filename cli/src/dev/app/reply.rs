@@ -7,7 +7,7 @@ pub(super) const XFCC: &str = "x-forwarded-client-cert";
 
 /// A server's answer.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-pub(super) struct Reply {
+pub(super) struct EchoReply {
     #[prost(string, tag = "1")]
     pub(super) server: String,
     /// The XFCC header as it arrived; empty where there was none.
@@ -20,13 +20,13 @@ pub(super) struct Reply {
 
 /// A gRPC request.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Hello {
+pub(super) struct HelloRequest {
     #[prost(string, tag = "1")]
     pub(super) body: String,
 }
 
 /// The identity that an XFCC header names last: the nearest client's `URI`. `-` where there is none.
-pub(super) fn identity(xfcc: &str) -> String {
+pub(super) fn client_identity(xfcc: &str) -> String {
     let nearest = xfcc.rsplit(',').next().unwrap_or_default();
     let uri = nearest
         .split(';')
@@ -36,12 +36,13 @@ pub(super) fn identity(xfcc: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::identity;
+    use super::client_identity;
 
     #[test]
-    fn the_nearest_client_is_named() {
-        let check =
-            |header: &str, expected: &str| assert_eq!(identity(header), expected, "{header}");
+    fn identity_is_taken_from_the_last_xfcc_element() {
+        let check = |header: &str, expected: &str| {
+            assert_eq!(client_identity(header), expected, "{header}")
+        };
         check("", "-");
         check(
             "By=spiffe://d/ns/demo/sa/api;Hash=ab;URI=spiffe://d/ns/demo/sa/web",

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use crate::args::dev::Api;
 use crate::failure::Outcome;
 
-use super::reply::{Reply, XFCC};
+use super::reply::{EchoReply, XFCC};
 use super::{app_tls, serve, websocket};
 
 /// The largest body taken.
@@ -29,41 +29,43 @@ pub(super) async fn run(args: &Api) -> Outcome {
     server.listen.extend(args.secure);
     serve(&server, async |stream: TcpStream| {
         let port = stream.local_addr().map(|address| address.port()).ok();
-        let is_secure = args.secure.is_some_and(|at| Some(at.port()) == port);
+        let is_secure = args
+            .secure
+            .is_some_and(|address| Some(address.port()) == port);
         // A client that went away, or cannot do TLS, is its own business.
         match (&acceptor, stream.set_nodelay(true)) {
             (Some(acceptor), Ok(())) if is_secure => {
                 if let Ok(stream) = acceptor.accept(stream).await {
-                    talk(name, stream).await;
+                    serve_connection(name, stream).await;
                 }
             }
-            (_, Ok(())) => talk(name, stream).await,
+            (_, Ok(())) => serve_connection(name, stream).await,
             (_, Err(_)) => {}
         }
     })
     .await
 }
 
-async fn talk<S>(name: &str, stream: S)
+async fn serve_connection<S>(name: &str, stream: S)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let name = name.to_string();
     let service = service_fn(move |request| {
         let name = name.clone();
-        async move { answer(&name, request).await }
+        async move { handle(&name, request).await }
     });
     let connection = auto::Builder::new(TokioExecutor::new());
-    let _gone = connection
+    let _ignored = connection
         .serve_connection_with_upgrades(TokioIo::new(stream), service)
         .await;
 }
 
-async fn answer(
+async fn handle(
     name: &str,
     mut request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let xfcc = seen(request.headers());
+    let xfcc = xfcc_header(request.headers());
     if let Some(key) = request
         .headers()
         .get(header::SEC_WEBSOCKET_KEY)
@@ -75,16 +77,16 @@ async fn answer(
         // The connection's task carries the upgraded bytes; the conversation on them needs one of its own.
         tokio::spawn(async move {
             if let Ok(upgraded) = upgrade.await {
-                let _gone = echo(TokioIo::new(upgraded), &name, &xfcc).await;
+                let _ignored = echo(TokioIo::new(upgraded), &name, &xfcc).await;
             }
         });
-        return Ok(switched(&accept));
+        return Ok(switching_protocols(&accept));
     }
     let response = match Limited::new(request.into_body(), BODY_LIMIT)
         .collect()
         .await
     {
-        Ok(body) => json(&Reply {
+        Ok(body) => json(&EchoReply {
             server: name.to_string(),
             xfcc,
             echo: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
@@ -95,7 +97,7 @@ async fn answer(
 }
 
 /// The client that the headers name.
-pub(super) fn seen(headers: &HeaderMap) -> String {
+pub(super) fn xfcc_header(headers: &HeaderMap) -> String {
     headers
         .get(XFCC)
         .and_then(|value| value.to_str().ok())
@@ -108,7 +110,7 @@ async fn echo(
     name: &str,
     xfcc: &str,
 ) -> std::io::Result<()> {
-    let mut reply = Reply {
+    let mut reply = EchoReply {
         server: name.to_string(),
         xfcc: xfcc.to_string(),
         echo: String::new(),
@@ -120,7 +122,7 @@ async fn echo(
     Ok(())
 }
 
-fn switched(accept: &str) -> Response<Full<Bytes>> {
+fn switching_protocols(accept: &str) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();

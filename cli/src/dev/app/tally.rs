@@ -6,13 +6,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// How many texts of errors are kept: the first are the telling ones.
-const ERRORS_KEPT: usize = 8;
+const MAX_ERRORS: usize = 8;
 /// How many servers and identities are told apart.
-const NAMES_KEPT: usize = 64;
+const MAX_NAMES: usize = 64;
 
 /// One line that an application prints about its calls to one destination.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Line {
+pub struct TallyReport {
     /// `host:port` called.
     pub to: String,
     /// Everything since the start.
@@ -53,39 +53,39 @@ pub struct Latency {
 
 /// What became of one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CallResult {
     Ok { server: String, identity: String },
-    Refused(String),
+    Denied(String),
     Failed(String),
 }
 
 /// A tally that is still being made.
 #[derive(Debug, Default)]
-pub struct Counter {
+pub struct CallCounter {
     tally: Tally,
-    all: Histogram,
-    recent: Histogram,
+    all: LatencyHistogram,
+    recent: LatencyHistogram,
 }
 
-impl Counter {
+impl CallCounter {
     /// Counts one call: its answer, when it ended, how long it took.
-    pub fn count(&mut self, answer: Answer, since_start: Duration, took: Duration) {
+    pub fn count(&mut self, result: CallResult, since_start: Duration, latency: Duration) {
         self.tally.sent += 1;
-        match answer {
-            Answer::Ok { server, identity } => {
+        match result {
+            CallResult::Ok { server, identity } => {
                 self.tally.ok += 1;
-                bump(&mut self.tally.servers, server);
-                bump(&mut self.tally.identities, identity);
-                self.all.add(took);
-                self.recent.add(took);
+                increment(&mut self.tally.servers, server);
+                increment(&mut self.tally.identities, identity);
+                self.all.add(latency);
+                self.recent.add(latency);
             }
-            Answer::Refused(text) => {
+            CallResult::Denied(text) => {
                 self.tally.refused += 1;
-                self.keep(text, since_start);
+                self.record_error(text, since_start);
             }
-            Answer::Failed(text) => {
+            CallResult::Failed(text) => {
                 self.tally.failed += 1;
-                self.keep(text, since_start);
+                self.record_error(text, since_start);
             }
         }
     }
@@ -96,9 +96,9 @@ impl Counter {
     }
 
     /// The counts so far; the recent latencies start anew.
-    pub fn line(&mut self, to: &str) -> Line {
+    pub fn report(&mut self, to: &str) -> TallyReport {
         let recent = std::mem::take(&mut self.recent).quantiles();
-        Line {
+        TallyReport {
             to: to.to_string(),
             tally: Tally {
                 latency: self.all.quantiles(),
@@ -108,8 +108,8 @@ impl Counter {
         }
     }
 
-    fn keep(&mut self, text: String, since_start: Duration) {
-        if self.tally.errors.len() < ERRORS_KEPT {
+    fn record_error(&mut self, text: String, since_start: Duration) {
+        if self.tally.errors.len() < MAX_ERRORS {
             self.tally
                 .errors
                 .push(format!("at {} ms: {text}", since_start.as_millis()));
@@ -117,8 +117,8 @@ impl Counter {
     }
 }
 
-fn bump(names: &mut BTreeMap<String, u64>, name: String) {
-    if names.len() < NAMES_KEPT || names.contains_key(&name) {
+fn increment(names: &mut BTreeMap<String, u64>, name: String) {
+    if names.len() < MAX_NAMES || names.contains_key(&name) {
         *names.entry(name).or_default() += 1;
     } else {
         *names.entry("others".to_string()).or_default() += 1;
@@ -126,22 +126,22 @@ fn bump(names: &mut BTreeMap<String, u64>, name: String) {
 }
 
 /// Steps per doubling: a quantile is told within 6 %.
-const STEPS: u32 = 16;
+const BUCKETS_PER_DOUBLING: u32 = 16;
 
 /// Latencies in logarithmic steps.
 #[derive(Debug, Default)]
-struct Histogram {
+struct LatencyHistogram {
     counts: BTreeMap<u32, u64>,
     total: u64,
     max: u64,
 }
 
-impl Histogram {
-    fn add(&mut self, took: Duration) {
-        let micros = (took.as_micros() as u64).max(1);
+impl LatencyHistogram {
+    fn add(&mut self, latency: Duration) {
+        let micros = (latency.as_micros() as u64).max(1);
         *self
             .counts
-            .entry(((micros as f64).log2() * f64::from(STEPS)) as u32)
+            .entry(((micros as f64).log2() * f64::from(BUCKETS_PER_DOUBLING)) as u32)
             .or_default() += 1;
         self.total += 1;
         self.max = self.max.max(micros);
@@ -156,13 +156,13 @@ impl Histogram {
         }
     }
 
-    fn quantile(&self, part: f64) -> u64 {
-        let wanted = (self.total as f64 * part).ceil() as u64;
-        let mut seen = 0;
-        for (step, count) in &self.counts {
-            seen += count;
-            if seen >= wanted {
-                return (f64::from(*step + 1) / f64::from(STEPS)).exp2() as u64;
+    fn quantile(&self, fraction: f64) -> u64 {
+        let rank = (self.total as f64 * fraction).ceil() as u64;
+        let mut cumulative = 0;
+        for (bucket, count) in &self.counts {
+            cumulative += count;
+            if cumulative >= rank {
+                return (f64::from(*bucket + 1) / f64::from(BUCKETS_PER_DOUBLING)).exp2() as u64;
             }
         }
         0
@@ -174,8 +174,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_within_a_step() {
-        let mut histogram = Histogram::default();
+    fn quantiles_are_accurate_to_one_bucket() {
+        let mut histogram = LatencyHistogram::default();
         (1..=1000).for_each(|micros| histogram.add(Duration::from_micros(micros)));
         let latency = histogram.quantiles();
         assert!((470..=540).contains(&latency.p50), "{latency:?}");
@@ -185,19 +185,19 @@ mod tests {
 
     #[test]
     fn every_call_is_counted_once() {
-        let mut counter = Counter::default();
+        let mut counter = CallCounter::default();
         let now = Duration::from_millis(5);
         counter.count(
-            Answer::Ok {
+            CallResult::Ok {
                 server: "v1".into(),
                 identity: "-".into(),
             },
             now,
             now,
         );
-        counter.count(Answer::Refused("403".into()), now, now);
-        counter.count(Answer::Failed("reset".into()), now, now);
-        let tally = counter.line("x").tally;
+        counter.count(CallResult::Denied("403".into()), now, now);
+        counter.count(CallResult::Failed("reset".into()), now, now);
+        let tally = counter.report("x").tally;
         assert_eq!(
             (tally.sent, tally.ok, tally.refused, tally.failed),
             (3, 1, 1, 1)
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn names_are_bounded() {
-        let mut counter = Counter::default();
+        let mut counter = CallCounter::default();
         for number in 0..1000 {
             counter.count(
-                Answer::Ok {
+                CallResult::Ok {
                     server: number.to_string(),
                     identity: "-".into(),
                 },
@@ -218,6 +218,6 @@ mod tests {
                 Duration::ZERO,
             );
         }
-        assert_eq!(counter.line("x").tally.servers.len(), NAMES_KEPT + 1);
+        assert_eq!(counter.report("x").tally.servers.len(), MAX_NAMES + 1);
     }
 }

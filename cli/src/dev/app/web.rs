@@ -16,53 +16,53 @@ use tokio::time::Instant;
 
 use crate::args::dev::{Protocol, Web};
 use crate::failure::{Failure, Outcome};
-use crate::printer::data;
+use crate::printer::print_data;
 
-use super::connection::{Call, Connection, Trouble};
-use super::reply::Reply;
+use super::connection::{CallError, CallSpec, DemoConnection};
+use super::reply::EchoReply;
 use super::serve;
-use super::server::{json, seen, text};
-use super::tally::{Answer, Counter};
+use super::server::{json, text, xfcc_header};
+use super::tally::{CallCounter, CallResult};
 
 /// A page waits this long for each of its parts.
-const PART_LIMIT: Duration = Duration::from_secs(5);
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest body taken.
 const BODY_LIMIT: usize = 1 << 20;
 /// How often the counts of the calls behind the pages are printed.
-const LINE_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How many idle connections a part keeps.
-const IDLE_LIMIT: usize = 8;
+const MAX_IDLE: usize = 8;
 
 pub(super) async fn run(args: &Web) -> Outcome {
     let start = Instant::now();
-    let parts = [
-        Part::new(Protocol::Http1, &args.api, start),
-        Part::new(Protocol::GrpcStream, &args.greeter, start),
-        Part::new(Protocol::Banner, &args.banner, start),
+    let backends = [
+        PageBackend::new(Protocol::Http1, &args.api, start),
+        PageBackend::new(Protocol::GrpcStream, &args.greeter, start),
+        PageBackend::new(Protocol::Banner, &args.banner, start),
     ];
     let name = args.server.name.clone();
     let serving = serve(&args.server, async |stream: TcpStream| {
-        let service = service_fn(|request| page(&name, &parts, request));
+        let service = service_fn(|request| page(&name, &backends, request));
         if stream.set_nodelay(true).is_ok() {
             // A visitor that went away is its own business.
-            let _gone = hyper::server::conn::http1::Builder::new()
+            let _ignored = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
         }
     });
     tokio::select! {
-        ended = serving => ended,
-        broken = print(&parts) => broken,
+        result = serving => result,
+        result = print(&backends) => result,
     }
 }
 
-async fn print(parts: &[Part]) -> Outcome {
-    let mut line = tokio::time::interval(LINE_INTERVAL);
+async fn print(backends: &[PageBackend]) -> Outcome {
+    let mut line = tokio::time::interval(REPORT_INTERVAL);
     loop {
         line.tick().await;
-        for part in parts {
-            let line = part.counter.borrow_mut().line(&part.call.target);
-            data(
+        for backend in backends {
+            let line = backend.counter.borrow_mut().report(&backend.call.target);
+            print_data(
                 &(serde_json::to_string(&line).map_err(|error| {
                     Failure::failed("cannot print the request counts").caused_by(error)
                 })? + "\n"),
@@ -74,16 +74,16 @@ async fn print(parts: &[Part]) -> Outcome {
 #[derive(Serialize)]
 struct Page {
     #[serde(flatten)]
-    reply: Reply,
+    reply: EchoReply,
     parts: Vec<String>,
 }
 
 async fn page(
     name: &str,
-    parts: &[Part],
+    parts: &[PageBackend],
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let xfcc = seen(request.headers());
+    let xfcc = xfcc_header(request.headers());
     let body = match Limited::new(request.into_body(), BODY_LIMIT)
         .collect()
         .await
@@ -91,18 +91,18 @@ async fn page(
         Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         Err(error) => return Ok(text(StatusCode::BAD_REQUEST, error.to_string())),
     };
-    let answers = futures_util::future::join_all(parts.iter().map(Part::call)).await;
-    let failed = answers
+    let results = futures_util::future::join_all(parts.iter().map(PageBackend::call)).await;
+    let failed = results
         .iter()
-        .filter(|answer| !matches!(answer, Answer::Ok { .. }))
+        .filter(|result| !matches!(result, CallResult::Ok { .. }))
         .collect::<Vec<_>>();
     if !failed.is_empty() {
         return Ok(text(StatusCode::BAD_GATEWAY, format!("{failed:?}")));
     }
-    let parts = answers
+    let parts = results
         .into_iter()
-        .filter_map(|answer| {
-            if let Answer::Ok { server, .. } = answer {
+        .filter_map(|result| {
+            if let CallResult::Ok { server, .. } = result {
                 Some(server)
             } else {
                 None
@@ -110,7 +110,7 @@ async fn page(
         })
         .collect();
     Ok(json(&Page {
-        reply: Reply {
+        reply: EchoReply {
             server: name.to_string(),
             xfcc,
             echo: body,
@@ -120,16 +120,16 @@ async fn page(
 }
 
 /// One service behind the page.
-struct Part {
-    call: Call,
-    idle: RefCell<Vec<Connection>>,
-    counter: RefCell<Counter>,
+struct PageBackend {
+    call: CallSpec,
+    idle: RefCell<Vec<DemoConnection>>,
+    counter: RefCell<CallCounter>,
     start: Instant,
 }
 
-impl Part {
-    fn new(protocol: Protocol, target: &str, start: Instant) -> Part {
-        let call = Call {
+impl PageBackend {
+    fn new(protocol: Protocol, target: &str, start: Instant) -> PageBackend {
+        let call = CallSpec {
             protocol,
             target: target.to_string(),
             family: None,
@@ -138,7 +138,7 @@ impl Part {
             headers: Vec::new(),
             body: "page".into(),
         };
-        Part {
+        PageBackend {
             call,
             idle: RefCell::default(),
             counter: RefCell::default(),
@@ -146,32 +146,35 @@ impl Part {
         }
     }
 
-    async fn call(&self) -> Answer {
-        let begun = Instant::now();
-        let answer = match tokio::time::timeout(PART_LIMIT, self.attempts()).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(trouble)) => Answer::Failed(trouble.to_string()),
-            Err(_) => Answer::Failed(format!("no response within {} s", PART_LIMIT.as_secs())),
+    async fn call(&self) -> CallResult {
+        let started = Instant::now();
+        let result = match tokio::time::timeout(BACKEND_TIMEOUT, self.call_with_retry()).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(error)) => CallResult::Failed(error.to_string()),
+            Err(_) => CallResult::Failed(format!(
+                "no response within {} s",
+                BACKEND_TIMEOUT.as_secs()
+            )),
         };
         self.counter
             .borrow_mut()
-            .count(answer.clone(), self.start.elapsed(), begun.elapsed());
-        answer
+            .count(result.clone(), self.start.elapsed(), started.elapsed());
+        result
     }
 
     /// Idle connections may have been closed by now: those that were are passed over, and the last attempt opens a new one.
-    async fn attempts(&self) -> Result<Answer, Trouble> {
+    async fn call_with_retry(&self) -> Result<CallResult, CallError> {
         loop {
             let idle = self.idle.borrow_mut().pop();
             let reused = idle.is_some();
             match self.attempt(idle).await {
-                Err(Trouble::Unsent) if reused => {}
-                answer => return answer,
+                Err(CallError::Unsent) if reused => {}
+                result => return result,
             }
         }
     }
 
-    async fn attempt(&self, idle: Option<Connection>) -> Result<Answer, Trouble> {
+    async fn attempt(&self, idle: Option<DemoConnection>) -> Result<CallResult, CallError> {
         let mut connection = match idle {
             Some(connection) => connection,
             None => {
@@ -179,10 +182,10 @@ impl Part {
                 self.call.connect().await?
             }
         };
-        let answer = self.call.call(&mut connection).await?;
-        if self.call.protocol != Protocol::Banner && self.idle.borrow().len() < IDLE_LIMIT {
+        let result = self.call.call(&mut connection).await?;
+        if self.call.protocol != Protocol::Banner && self.idle.borrow().len() < MAX_IDLE {
             self.idle.borrow_mut().push(connection);
         }
-        Ok(answer)
+        Ok(result)
     }
 }

@@ -36,7 +36,11 @@ pub(super) async fn write(
             frame.push(flag | 126);
             frame.extend((length as u16).to_be_bytes());
         }
-        length => return Err(broken(&format!("a frame of {length} bytes is too large"))),
+        length => {
+            return Err(protocol_error(&format!(
+                "a frame of {length} bytes is too large"
+            )));
+        }
     }
     let key = mask.unwrap_or_default();
     frame.extend(mask.into_iter().flatten());
@@ -56,12 +60,15 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Resu
         return Ok(None);
     }
     if head[0] != TEXT {
-        return Err(broken(&format!("unsupported opcode {:#x}", head[0])));
+        return Err(protocol_error(&format!(
+            "unsupported opcode {:#x}",
+            head[0]
+        )));
     }
     stream.read_exact(&mut head[1..]).await?;
     let length = match head[1] & !MASKED {
         126 => usize::from(stream.read_u16().await?),
-        127 => return Err(broken("a frame is larger than 64 KiB")),
+        127 => return Err(protocol_error("a frame is larger than 64 KiB")),
         length => usize::from(length),
     };
     let mut key = [0u8; 4];
@@ -75,13 +82,13 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Resu
         .for_each(|(byte, key)| *byte ^= key);
     String::from_utf8(text)
         .map(Some)
-        .map_err(|_| broken("a text frame is not valid UTF-8"))
+        .map_err(|_| protocol_error("a text frame is not valid UTF-8"))
 }
 
-fn broken(what: &str) -> std::io::Error {
+fn protocol_error(message: &str) -> std::io::Error {
     std::io::Error::new(
         std::io::ErrorKind::InvalidData,
-        format!("WebSocket: {what}"),
+        format!("WebSocket: {message}"),
     )
 }
 
@@ -91,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_of_the_rfc() {
+    fn accept_key_matches_the_rfc_example() {
         assert_eq!(
             accept_key("dGhlIHNhbXBsZSBub25jZQ=="),
             "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
@@ -99,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_is_read() {
+    async fn frames_round_trip() {
         for length in [0, 1, 125, 126, 300, 65_535] {
             for mask in [None, Some([1, 2, 3, 4])] {
                 let text = "x".repeat(length);

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::dev::mesh::Mesh;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::{Failure, Outcome};
 
-use super::Check;
+use super::DemoCheck;
 
-pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
+pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     mesh.controllers.ready().await?;
     let leader = mesh.controllers.leader().await?;
     let name = mesh.controllers.members[leader].name;
@@ -20,7 +20,7 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     let members = members.members;
     let views = mesh
         .controllers
-        .views()
+        .statuses()
         .await
         .into_iter()
         .filter_map(Result::ok)
@@ -53,5 +53,5 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
         "meshIndex": indices.iter().max(),
         "hashes": hashes,
     });
-    Ok(vec![Check::of("controllers", passed, detail)])
+    Ok(vec![DemoCheck::new("controllers", passed, detail)])
 }

@@ -3,18 +3,18 @@
 use serde_json::json;
 
 use crate::args::dev::{Family, Protocol};
-use crate::dev::demo::{self, GUEST, NO_GUESTS, PRIVATE, WEB, Workload};
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::demo::{self, GUEST, NO_GUESTS, PRIVATE_PATH, WEB, Workload};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::failure::Outcome;
 
-use super::Check;
+use super::DemoCheck;
 
 /// Requests of each kind.
 const REQUESTS: u64 = 100;
 /// The sidecar's counter of accepted connections, opaque streams included.
 pub(super) const TCP_OPENED: &str = "maille_connections_total";
 /// The sidecar's counter of decisions.
-const DECISIONS: &str = "maille_authorizations_total";
+const AUTHZ_DECISIONS: &str = "maille_authorizations_total";
 /// An Envoy's counters of the same, as expressions that its names end in: of requests, of handshakes with those whom an opaque port's rules keep out, and
 /// of connections in clear to such a port.
 const ENVOY_DENIED: [&str; 3] = [
@@ -23,29 +23,29 @@ const ENVOY_DENIED: [&str; 3] = [
     "^tcp.denied.downstream_cx_total",
 ];
 
-pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
-    let load = |target: String, path: &str| Load {
+pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
+    let load = |target: String, path: &str| LoadSpec {
         path: format!("{path}/page"),
-        ..Load::of(Protocol::Http1, target, REQUESTS)
+        ..LoadSpec::batch(Protocol::Http1, target, REQUESTS)
     };
     let (guest, web) = (
         mesh.target(&GUEST, demo::API, Family::V4),
         mesh.target(&WEB, demo::API, Family::V4),
     );
     let servers = WEB.set().api;
-    let before = denials(mesh, &servers, NO_GUESTS, &GUEST).await?;
+    let before = count_denials(mesh, &servers, NO_GUESTS, &GUEST).await?;
     let denied = mesh
-        .count(Caller::Workload(GUEST), load(guest.clone(), PRIVATE))
+        .run_load(Caller::Workload(GUEST), load(guest.clone(), PRIVATE_PATH))
         .await?;
-    let after = denials(mesh, &servers, NO_GUESTS, &GUEST).await?;
+    let after = count_denials(mesh, &servers, NO_GUESTS, &GUEST).await?;
     let counted = after.saturating_sub(before);
-    let elsewhere = mesh
-        .count(Caller::Workload(GUEST), load(guest, "/public"))
+    let public = mesh
+        .run_load(Caller::Workload(GUEST), load(guest, "/public"))
         .await?;
-    let others = mesh
-        .count(Caller::Workload(WEB), load(web, PRIVATE))
+    let other_client = mesh
+        .run_load(Caller::Workload(WEB), load(web, PRIVATE_PATH))
         .await?;
-    let allowed = [&elsewhere, &others];
+    let allowed = [&public, &other_client];
     let failed = denied.failed
         + denied.ok
         + allowed
@@ -57,12 +57,12 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
         "identity": GUEST.identity(),
         "status": 403,
         "inMetrics": counted,
-        "sameIdentityElsewhereOk": elsewhere.ok,
-        "otherIdentityOk": others.ok,
-        "errors": ([denied.errors, elsewhere.errors, others.errors].concat()),
+        "sameIdentityElsewhereOk": public.ok,
+        "otherIdentityOk": other_client.ok,
+        "errors": ([denied.errors, public.errors, other_client.errors].concat()),
     });
-    let sent = denied.sent + elsewhere.sent + others.sent;
-    Ok(vec![Check {
+    let sent = denied.sent + public.sent + other_client.sent;
+    Ok(vec![DemoCheck {
         name: "denied-identity".into(),
         passed,
         sent,
@@ -73,8 +73,8 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
 }
 
 /// How many requests and connections of a client the servers' sidecars say they have denied by a policy. An Envoy counts whatever it denies.
-pub(super) async fn denials(
-    mesh: &Mesh,
+pub(super) async fn count_denials(
+    mesh: &DemoMesh,
     servers: &[Workload],
     policy: &str,
     client: &Workload,
@@ -83,22 +83,22 @@ pub(super) async fn denials(
     let labels = [policy, "decision=\"deny\"", &identity];
     let mut count = 0;
     for server in servers {
-        let metrics = mesh.ground.metrics(server).await?;
-        count += sum(&metrics, DECISIONS, &labels);
+        let metrics = mesh.context.metrics(server).await?;
+        count += sum_series(&metrics, AUTHZ_DECISIONS, &labels);
         for counter in ENVOY_DENIED {
-            count += mesh.ground.envoy_counted(server, counter).await?;
+            count += mesh.context.envoy_counter(server, counter).await?;
         }
     }
     Ok(count)
 }
 
 /// The sum of a counter's series whose labels hold all of `labels`.
-pub(super) fn sum(metrics: &str, name: &str, labels: &[&str]) -> u64 {
+pub(super) fn sum_series(metrics: &str, name: &str, labels: &[&str]) -> u64 {
     let series = metrics
         .lines()
         .filter(|line| line.split('{').next() == Some(name));
-    let wanted = series.filter(|line| labels.iter().all(|label| line.contains(label)));
-    wanted
+    let matching = series.filter(|line| labels.iter().all(|label| line.contains(label)));
+    matching
         .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
         .map(|value| value as u64)
         .sum()
@@ -106,13 +106,13 @@ pub(super) fn sum(metrics: &str, name: &str, labels: &[&str]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::sum;
+    use super::sum_series;
 
     #[test]
-    fn only_the_series_that_are_meant_are_added_up() {
+    fn only_matching_series_are_summed() {
         let metrics = "# TYPE a counter\na_total{who=\"x\",what=\"deny\"} 3\na_total{who=\"y\",what=\"deny\"} 4\nab_total{who=\"x\",what=\"deny\"} 9\n";
-        assert_eq!(sum(metrics, "a_total", &["deny"]), 7);
-        assert_eq!(sum(metrics, "a_total", &["x", "deny"]), 3);
-        assert_eq!(sum(metrics, "a_total", &["z"]), 0);
+        assert_eq!(sum_series(metrics, "a_total", &["deny"]), 7);
+        assert_eq!(sum_series(metrics, "a_total", &["x", "deny"]), 3);
+        assert_eq!(sum_series(metrics, "a_total", &["z"]), 0);
     }
 }

@@ -10,39 +10,42 @@ use rustix::process::geteuid;
 use serde_json::json;
 
 use crate::args::dev::{Family, Protocol};
-use crate::dev::demo::{self, GUEST, Kind, Target, Workload};
-use crate::dev::layout::Use;
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::demo::{self, DataPlane, GUEST, ServicePort, Workload};
+use crate::dev::layout::PortRole;
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::dev::namespaces::HUB;
-use crate::dev::process::App;
+use crate::dev::process::AppProcess;
 use crate::failure::{Failure, Outcome};
 
-use super::packets::{self, Direction, Flow};
+use super::packets::{self, Flow, FlowKey};
 use super::server_hello::{TLS13, selected_version};
-use super::{Check, until};
+use super::{DemoCheck, poll_until};
 
 const NAME: &str = "tls13-on-the-wire";
 /// Requests of each protocol.
 const REQUESTS: u64 = 40;
 /// Until a restarted sidecar serves again.
-const RESTART_LIMIT: Duration = Duration::from_secs(20);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
+pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     if !geteuid().is_root() {
-        return Ok(vec![Check::skipped(NAME, "packet capture requires root")]);
+        return Ok(vec![DemoCheck::skipped(
+            NAME,
+            "packet capture requires root",
+        )]);
     }
-    let marker = marker();
-    let recording = Recording::start(mesh, "wire").await?;
-    let (sent, failed, errors) = talk(mesh, &marker).await?;
-    let control = mesh.ground.layout.direct();
-    let plain = Load {
+    let marker = random_marker();
+    let recording = PacketCapture::start(mesh, "wire").await?;
+    let (sent, failed, errors) = send_marker(mesh, &marker).await?;
+    let control = mesh.context.layout.direct_address();
+    let plain = LoadSpec {
         body: marker.clone(),
-        ..Load::of(Protocol::Banner, control.clone(), REQUESTS)
+        ..LoadSpec::batch(Protocol::Banner, control.clone(), REQUESTS)
     };
-    mesh.count(Caller::Workload(GUEST), plain).await?;
+    mesh.run_load(Caller::Workload(GUEST), plain).await?;
     let flows = recording.stop().await?;
     let workloads = mesh.sidecars.values().map(|sidecar| sidecar.workload);
-    let found = Findings::of(
+    let stats = WireStats::from_flows(
         &flows,
         mesh,
         &workloads.collect::<Vec<_>>(),
@@ -50,21 +53,21 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     );
     let control = flows_with(&flows, &control, marker.as_bytes());
     let passed = failed == 0
-        && found.hellos >= 3
-        && found.hellos == found.tls13
-        && found.markers == 0
+        && stats.hellos >= 3
+        && stats.hellos == stats.tls13
+        && stats.markers == 0
         && control > 0;
     let detail = json!({
         "flows": flows.len(),
-        "serverHellos": found.hellos,
-        "selectingTls13": found.tls13,
-        "flowsWithMarker": found.markers,
+        "serverHellos": stats.hellos,
+        "selectingTls13": stats.tls13,
+        "flowsWithMarker": stats.markers,
         "marker": "in every request and response body",
         "controlFlowsWithMarker": control,
         "control": "the same bytes sent to a port outside the mesh",
         "errors": errors,
     });
-    Ok(vec![Check {
+    Ok(vec![DemoCheck {
         name: NAME.into(),
         passed,
         sent,
@@ -75,24 +78,24 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
 }
 
 /// A capture of all packets between the hosts, while it runs.
-pub(super) struct Recording {
-    capture: App,
+pub(super) struct PacketCapture {
+    capture: AppProcess,
     file: PathBuf,
 }
 
-impl Recording {
+impl PacketCapture {
     /// Begins.
-    pub(super) async fn start(mesh: &Mesh, name: &str) -> Outcome<Recording> {
-        let file = mesh.ground.run.path().join(format!("{name}.pcap"));
+    pub(super) async fn start(mesh: &DemoMesh, name: &str) -> Outcome<PacketCapture> {
+        let file = mesh.context.run.path().join(format!("{name}.pcap"));
         let arguments = [
             "capture".into(),
             "--file".into(),
             file.display().to_string(),
         ];
-        let launcher = &mesh.ground.launcher;
+        let launcher = &mesh.context.launcher;
         let mut capture = launcher.app(HUB, &format!("capture-{name}"), &arguments)?;
         capture.ready().await?;
-        Ok(Recording { capture, file })
+        Ok(PacketCapture { capture, file })
     }
 
     /// Ends, and tells what went by.
@@ -102,23 +105,23 @@ impl Recording {
         let pcap = pcap.map_err(|error| {
             Failure::failed(format!("cannot read {}", self.file.display())).caused_by(error)
         })?;
-        Ok(packets::flows(&pcap))
+        Ok(packets::parse_flows(&pcap))
     }
 }
 
 /// What went by, by direction.
-pub(super) type Flows = BTreeMap<Direction, Flow>;
+pub(super) type Flows = BTreeMap<FlowKey, Flow>;
 
 /// Random, so that no earlier run's bytes are taken for it, and of letters, so that no protocol writes it differently.
-pub(super) fn marker() -> String {
+pub(super) fn random_marker() -> String {
     let mut bytes = [0u8; 16];
     rand::rng().fill_bytes(&mut bytes);
     format!("marker-{}", hex::encode(bytes))
 }
 
 /// Calls by every protocol through a sidecar that has just been restarted, so that every connection begins within the capture.
-async fn talk(mesh: &mut Mesh, marker: &str) -> Outcome<(u64, u64, Vec<String>)> {
-    restart(mesh, &GUEST, demo::API).await?;
+async fn send_marker(mesh: &mut DemoMesh, marker: &str) -> Outcome<(u64, u64, Vec<String>)> {
+    restart_sidecar(mesh, &GUEST, demo::API).await?;
     let calls = [
         (Protocol::Http1, demo::API),
         (Protocol::Http2, demo::API_H2),
@@ -130,11 +133,11 @@ async fn talk(mesh: &mut Mesh, marker: &str) -> Outcome<(u64, u64, Vec<String>)>
     for (protocol, target) in calls {
         let target = mesh.target(&GUEST, target, Family::V4);
         let tally = mesh
-            .count(
+            .run_load(
                 Caller::Workload(GUEST),
-                Load {
+                LoadSpec {
                     body: marker.to_string(),
-                    ..Load::of(protocol, target, REQUESTS)
+                    ..LoadSpec::batch(protocol, target, REQUESTS)
                 },
             )
             .await?;
@@ -146,17 +149,21 @@ async fn talk(mesh: &mut Mesh, marker: &str) -> Outcome<(u64, u64, Vec<String>)>
 }
 
 /// Kills a client's sidecar, starts it again, and waits until it serves.
-pub(super) async fn restart(mesh: &mut Mesh, client: &Workload, target: Target) -> Outcome {
-    let launcher = mesh.ground.launcher.clone();
+pub(super) async fn restart_sidecar(
+    mesh: &mut DemoMesh,
+    client: &Workload,
+    target: ServicePort,
+) -> Outcome {
+    let launcher = mesh.context.launcher.clone();
     if let Some(sidecar) = mesh.sidecars.get_mut(client.name) {
         sidecar.kill().await?;
         sidecar.start(&launcher)?;
     }
     mesh.await_ready(client).await?;
     let target = mesh.target(client, target, Family::V4);
-    until(RESTART_LIMIT, async || {
-        let load = Load::of(Protocol::Http1, target.clone(), 1);
-        let tally = mesh.count(Caller::Workload(*client), load).await?;
+    poll_until(RESTART_TIMEOUT, async || {
+        let load = LoadSpec::batch(Protocol::Http1, target.clone(), 1);
+        let tally = mesh.run_load(Caller::Workload(*client), load).await?;
         Ok((tally.failed == 0, ()))
     })
     .await
@@ -165,7 +172,7 @@ pub(super) async fn restart(mesh: &mut Mesh, client: &Workload, target: Target) 
 
 /// What was found in the flows to and from some servers.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct WireStats {
     /// Handshakes at their mesh ports, and those of them that selected TLS 1.3.
     pub(super) hellos: u64,
     pub(super) tls13: u64,
@@ -175,71 +182,78 @@ pub(super) struct Findings {
     pub(super) direct: u64,
 }
 
-impl Findings {
-    pub(super) fn of(flows: &Flows, mesh: &Mesh, servers: &[Workload], marker: &[u8]) -> Findings {
-        let layout = &mesh.ground.layout;
-        let at = |address: &SocketAddr, port: fn(&Workload) -> Vec<Use>| {
+impl WireStats {
+    pub(super) fn from_flows(
+        flows: &Flows,
+        mesh: &DemoMesh,
+        servers: &[Workload],
+        marker: &[u8],
+    ) -> WireStats {
+        let layout = &mesh.context.layout;
+        let has_port = |address: &SocketAddr, port: fn(&Workload) -> Vec<PortRole>| {
             servers.iter().any(|server| {
                 let mut ports = port(server).into_iter();
                 layout.addresses(server).contains(&address.ip())
                     && ports.any(|usage| layout.sidecar(server, usage).port() == address.port())
             })
         };
-        let mesh_port = |address: &SocketAddr| at(address, secured);
-        let own_port = |address: &SocketAddr| {
-            at(address, |server| match server.kind {
-                Kind::Grpc => Vec::new(),
-                Kind::Native | Kind::Envoy => own(server),
+        let mesh_port = |address: &SocketAddr| has_port(address, mtls_ports);
+        let app_port = |address: &SocketAddr| {
+            has_port(address, |server| match server.kind {
+                DataPlane::Grpc => Vec::new(),
+                DataPlane::Native | DataPlane::Envoy => app_ports(server),
             })
         };
         let workloads = mesh.sidecars.values().map(|sidecar| sidecar.workload);
         let mesh_ports = workloads
             .flat_map(|workload| {
-                let ports = secured(&workload).into_iter();
+                let ports = mtls_ports(&workload).into_iter();
                 ports.map(move |usage| layout.sidecar(&workload, usage).port())
             })
             .collect::<BTreeSet<_>>();
-        let direct = layout.direct();
-        let mut found = Findings::default();
+        let direct = layout.direct_address();
+        let mut stats = WireStats::default();
         for (direction, flow) in flows {
             if direct == direction.from.to_string() || direct == direction.to.to_string() {
                 continue;
             }
             if mesh_port(&direction.from) {
                 let version = selected_version(&flow.bytes());
-                found.hellos += u64::from(version.is_some());
-                found.tls13 += u64::from(version == Some(TLS13));
+                stats.hellos += u64::from(version.is_some());
+                stats.tls13 += u64::from(version == Some(TLS13));
             }
             // On loopback the capture also holds what applications say to their own sidecars, which never leaves a host.
-            let between_hosts = layout.namespaces()
+            let between_hosts = layout.has_namespaces()
                 || [direction.from.port(), direction.to.port()]
                     .iter()
                     .any(|port| mesh_ports.contains(port));
-            found.markers += u64::from(between_hosts && flow.holds(marker));
-            found.direct += u64::from(layout.namespaces() && own_port(&direction.from));
+            stats.markers += u64::from(between_hosts && flow.contains(marker));
+            stats.direct += u64::from(layout.has_namespaces() && app_port(&direction.from));
         }
-        found
+        stats
     }
 }
 
 /// Where a workload takes mutual TLS: at its sidecar's mesh port, or by itself.
-fn secured(workload: &Workload) -> Vec<Use> {
+fn mtls_ports(workload: &Workload) -> Vec<PortRole> {
     match workload.kind {
-        Kind::Native | Kind::Envoy => vec![Use::Mesh],
-        Kind::Grpc => own(workload),
+        DataPlane::Native | DataPlane::Envoy => vec![PortRole::Mesh],
+        DataPlane::Grpc => app_ports(workload),
     }
 }
 
-fn own(workload: &Workload) -> Vec<Use> {
+fn app_ports(workload: &Workload) -> Vec<PortRole> {
     let ports = workload.ports.iter();
-    ports.map(|port| Use::Application(port.number)).collect()
+    ports
+        .map(|port| PortRole::Application(port.number))
+        .collect()
 }
 
 /// How many flows to or from an address hold a marker.
 fn flows_with(flows: &Flows, address: &str, marker: &[u8]) -> u64 {
     let touching = flows.iter().filter(|(direction, flow)| {
         let ends = [direction.from, direction.to].map(|end| end.to_string());
-        ends.iter().any(|end| end == address) && flow.holds(marker)
+        ends.iter().any(|end| end == address) && flow.contains(marker)
     });
     touching.count() as u64
 }

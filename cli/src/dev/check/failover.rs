@@ -10,14 +10,14 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::{Dev, Family, Protocol};
 use crate::dev::app::tally::Tally;
-use crate::dev::demo::{self, FRESH, FRESH_TO_PROGRAMS, Kind, WEB, Workload};
-use crate::dev::mesh::{COUNT_LIMIT, Caller, Load, Mesh};
+use crate::dev::demo::{self, DataPlane, FRESH, FRESH_PROXYLESS, WEB, Workload};
+use crate::dev::mesh::{BATCH_TIMEOUT, Caller, DemoMesh, LoadSpec};
 use crate::failure::{Failure, Outcome};
 
-use super::steady::Steady;
+use super::steady::SteadyLoad;
 use super::streams;
-use super::writers::{Writers, Written};
-use super::{Check, until};
+use super::writers::{WriteStats, Writers};
+use super::{DemoCheck, poll_until};
 
 /// The checks' names.
 pub(super) const NAMES: [&str; 7] = [
@@ -31,52 +31,52 @@ pub(super) const NAMES: [&str; 7] = [
 ];
 
 /// The time within which writes are to be accepted again, in the median.
-const MEDIAN_LIMIT: Duration = Duration::from_millis(800);
+const MAX_MEDIAN: Duration = Duration::from_millis(800);
 /// When it is given up.
-const ACCEPT_LIMIT: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Calls to the new destination, and new connections.
 const CALLS: u64 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Disturbance {
+enum Disruption {
     LeaderKilled,
     FollowerKilled,
-    HandedOver,
-    RestartedInTurn,
+    LeaderTransfer,
+    RollingRestart,
 }
 
-pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
-    LocalSet::new().run_until(all(args, mesh)).await
+pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
+    LocalSet::new().run_until(run_local(args, mesh)).await
 }
 
-async fn all(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
+async fn run_local(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let writers = Writers::start(&mesh.controllers, "failover");
-    let mut steady = Steady::start(args, mesh)?;
-    steady.counting().await?;
+    let mut steady = SteadyLoad::start(args, mesh)?;
+    steady.await_first_call().await?;
     let mut checks = Vec::new();
     let mut times = Vec::new();
-    let disturbances = [
-        Disturbance::LeaderKilled,
-        Disturbance::FollowerKilled,
-        Disturbance::HandedOver,
-        Disturbance::RestartedInTurn,
+    let disruptions = [
+        Disruption::LeaderKilled,
+        Disruption::FollowerKilled,
+        Disruption::LeaderTransfer,
+        Disruption::RollingRestart,
     ];
-    for (number, disturbance) in disturbances.into_iter().enumerate() {
+    for (number, disruption) in disruptions.into_iter().enumerate() {
         let (check, next, time) =
-            disturbed(args, mesh, &writers, steady, (disturbance, number)).await?;
+            check_disruption(args, mesh, &writers, steady, (disruption, number)).await?;
         steady = next;
         checks.push(check);
-        times.extend(time.filter(|_| disturbance == Disturbance::LeaderKilled));
+        times.extend(time.filter(|_| disruption == Disruption::LeaderKilled));
     }
-    streams::settled(mesh).await?;
-    let before = streams::connected(mesh).await?;
+    streams::await_converged(mesh).await?;
+    let before = streams::connected_nodes(mesh).await?;
     // Streams tell the second in which they began: those of this one may be older.
     let since = jiff::Timestamp::now().as_second() + 1;
     while times.len() < args.kills as usize {
         times.push(kill_leader(mesh, &writers).await?);
     }
-    let (all_there, proxies) = streams::returned(mesh, &before, 1).await?;
-    let [resent, to_grpc] = streams::resent(&proxies, since);
+    let (all_reconnected, proxies) = streams::await_reconnected(mesh, &before, 1).await?;
+    let [resent, to_grpc] = streams::resent_bytes(&proxies, since);
     let switched = proxies.iter().filter(|proxy| proxy.connected_at >= since);
     let switched = switched.count();
     let detail = json!({
@@ -86,47 +86,47 @@ async fn all(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     });
     let name = "switch-without-resending";
     checks.push(match switched {
-        0 if all_there => Check::skipped(
+        0 if all_reconnected => DemoCheck::skipped(
             name,
             "no proxy lost its controller connection; kill more leaders",
         ),
-        _ => Check::of(name, all_there && resent.is_empty(), detail),
+        _ => DemoCheck::new(name, all_reconnected && resent.is_empty(), detail),
     });
     let (last, by_kind) = steady.stop().await?;
-    let written = writers.stop(&mesh.controllers).await?;
+    let summary = writers.stop(&mesh.controllers).await?;
     checks.push(failover_time(times, &last, &by_kind));
-    checks.push(no_write_lost(&written));
+    checks.push(no_write_lost(&summary));
     Ok(checks)
 }
 
 /// One disturbance, with everything that has to go well meanwhile.
-async fn disturbed(
+async fn check_disruption(
     args: &Dev,
-    mesh: &mut Mesh,
+    mesh: &mut DemoMesh,
     writers: &Writers,
-    mut before: Steady,
-    (disturbance, number): (Disturbance, usize),
-) -> Outcome<(Check, Steady, Option<Duration>)> {
+    mut before: SteadyLoad,
+    (disruption, number): (Disruption, usize),
+) -> Outcome<(DemoCheck, SteadyLoad, Option<Duration>)> {
     let since = Instant::now();
-    let victim = disturb(mesh, disturbance).await?;
+    let victim = disrupt(mesh, disruption).await?;
     // Only what is sent from here on was certainly not accepted before.
     let done = Instant::now();
     let (replaced, probes) = replace_endpoints(mesh, &mut before).await?;
-    let (fresh_calls, fresh_by_kind) = call_first(mesh, number).await?;
+    let (fresh_calls, fresh_by_kind) = call_fresh(mesh, number).await?;
     let target = mesh.target(&WEB, demo::API, Family::V4);
     let connections = mesh
-        .count(
+        .run_load(
             Caller::Workload(WEB),
-            Load {
+            LoadSpec {
                 reconnect: true,
-                ..Load::of(Protocol::Http1, target, CALLS)
+                ..LoadSpec::batch(Protocol::Http1, target, CALLS)
             },
         )
         .await?;
     let (old, by_kind) = before.stop().await?;
-    let mut restarted = Steady::start(args, mesh)?;
-    restarted.counting().await?;
-    let time = accepted(writers, since, done).await?;
+    let mut restarted = SteadyLoad::start(args, mesh)?;
+    restarted.await_first_call().await?;
+    let time = time_to_accept(writers, since, done).await?;
     let accepted = time.is_some();
     if let Some(victim) = victim {
         mesh.controllers.start(victim)?;
@@ -136,16 +136,16 @@ async fn disturbed(
         "disturbed": victim.map(|victim| mesh.controllers.members[victim].name),
         "writesAcceptedAfterMillis": time.map(|time| time.as_millis() as u64),
         "endpointsReplaced": replaced,
-        "callsMeanwhile": counts(&probes),
+        "callsMeanwhile": summarize(&probes),
         "newDestination": fresh_by_kind,
-        "newConnections": counts(&connections),
+        "newConnections": summarize(&connections),
         "steadyLoad": by_kind,
         "clientRestarted": true,
     });
     Ok((
-        Check::calls(
+        DemoCheck::from_tally(
             NAMES[number],
-            &total(&[&fresh_calls, &connections, &old, &probes]),
+            &sum_tallies(&[&fresh_calls, &connections, &old, &probes]),
             accepted,
             detail,
         ),
@@ -155,62 +155,71 @@ async fn disturbed(
 }
 
 /// Calls destinations that are new to every kind of client, those of one disturbance: all calls, and those of each kind in short.
-async fn call_first(mesh: &mut Mesh, number: usize) -> Outcome<(Tally, Value)> {
+async fn call_fresh(mesh: &mut DemoMesh, number: usize) -> Outcome<(Tally, Value)> {
     // A program takes a second to start: meanwhile the others call.
-    let program = demo::programs(mesh.sets).map(|programs| {
-        let load = Load::of(Protocol::Grpc, "", CALLS);
-        mesh.client_grpc(&programs.caller, FRESH_TO_PROGRAMS[number], &load)
+    let proxyless = demo::proxyless_apps(mesh.sets).map(|programs| {
+        let load = LoadSpec::batch(Protocol::Grpc, "", CALLS);
+        mesh.start_grpc_client(&programs.caller, FRESH_PROXYLESS[number], &load)
     });
-    let program = program.transpose()?;
+    let proxyless = proxyless.transpose()?;
     let mut tallies = Vec::new();
     for set in mesh.sets {
         let target = mesh.target(&set.web, FRESH[number], Family::V4);
-        let load = Load::of(Protocol::Http1, target, CALLS);
-        let tally = mesh.count(Caller::Workload(set.web), load).await?;
+        let load = LoadSpec::batch(Protocol::Http1, target, CALLS);
+        let tally = mesh.run_load(Caller::Workload(set.web), load).await?;
         tallies.push((set.kind, tally));
     }
-    if let Some(program) = program {
-        tallies.push((Kind::Grpc, program.done(COUNT_LIMIT).await?));
+    if let Some(proxyless) = proxyless {
+        tallies.push((DataPlane::Grpc, proxyless.wait(BATCH_TIMEOUT).await?));
     }
     let by_kind = tallies
         .iter()
-        .map(|(kind, tally)| (kind.name().to_owned(), counts(tally)));
+        .map(|(kind, tally)| (kind.name().to_owned(), summarize(tally)));
     let by_kind = Value::Object(by_kind.collect());
-    let all = tallies.iter().map(|(_, tally)| tally).collect::<Vec<_>>();
-    Ok((total(&all), by_kind))
+    let all_tallies = tallies.iter().map(|(_, tally)| tally).collect::<Vec<_>>();
+    Ok((sum_tallies(&all_tallies), by_kind))
 }
 
 /// How long after `since` a write was acknowledged that was sent after `done`, when the disturbance was complete.
-async fn accepted(writers: &Writers, since: Instant, done: Instant) -> Outcome<Option<Duration>> {
-    let look = async || Ok((writers.accepted(done).is_some(), writers.accepted(done)));
-    let (_, at) = until(ACCEPT_LIMIT, look).await?;
+async fn time_to_accept(
+    writers: &Writers,
+    since: Instant,
+    done: Instant,
+) -> Outcome<Option<Duration>> {
+    let probe = async || {
+        Ok((
+            writers.first_ack_after(done).is_some(),
+            writers.first_ack_after(done),
+        ))
+    };
+    let (_, at) = poll_until(RECOVERY_TIMEOUT, probe).await?;
     Ok(at.map(|at| at - since))
 }
 
 /// Does it, and says which controller has to be started again.
-async fn disturb(mesh: &mut Mesh, disturbance: Disturbance) -> Outcome<Option<usize>> {
+async fn disrupt(mesh: &mut DemoMesh, disruption: Disruption) -> Outcome<Option<usize>> {
     let leader = mesh.controllers.leader().await?;
-    match disturbance {
-        Disturbance::RestartedInTurn => {
+    match disruption {
+        Disruption::RollingRestart => {
             for member in 0..mesh.controllers.members.len() {
                 mesh.controllers.restart(member).await?;
             }
             Ok(None)
         }
-        Disturbance::LeaderKilled => mesh.controllers.kill(leader).await.map(|()| Some(leader)),
-        Disturbance::FollowerKilled => {
+        Disruption::LeaderKilled => mesh.controllers.kill(leader).await.map(|()| Some(leader)),
+        Disruption::FollowerKilled => {
             let follower = (leader + 1) % mesh.controllers.members.len();
             mesh.controllers
                 .kill(follower)
                 .await
                 .map(|()| Some(follower))
         }
-        Disturbance::HandedOver => {
+        Disruption::LeaderTransfer => {
             let cluster = mesh.controllers.cluster();
             let request = api::TransferLeadershipRequest {
                 member: String::new(),
             };
-            let answer = cluster
+            let response = cluster
                 .call_once(async |mut client| {
                     Ok(client
                         .transfer_leadership(request.clone())
@@ -218,12 +227,12 @@ async fn disturb(mesh: &mut Mesh, disturbance: Disturbance) -> Outcome<Option<us
                         .into_inner())
                 })
                 .await;
-            let leads = answer
+            let new_leader = response
                 .map_err(|status| Failure::from_status("cannot transfer leadership", &status, &[]))?
                 .leader;
-            if leads == mesh.controllers.members[leader].name {
+            if new_leader == mesh.controllers.members[leader].name {
                 return Err(Failure::failed(format!(
-                    "{leads} is still the leader after transferring leadership"
+                    "{new_leader} is still the leader after transferring leadership"
                 )));
             }
             Ok(None)
@@ -233,8 +242,11 @@ async fn disturb(mesh: &mut Mesh, disturbance: Disturbance) -> Outcome<Option<us
 
 /// Starts the other instance of whatever has two, and has the one that runs drain and end. Says who took whose place, and what came of the calls that were
 /// made to see it.
-async fn replace_endpoints(mesh: &mut Mesh, steady: &mut Steady) -> Outcome<(Vec<String>, Tally)> {
-    let mut pairs = demo::in_turn(mesh.sets);
+async fn replace_endpoints(
+    mesh: &mut DemoMesh,
+    steady: &mut SteadyLoad,
+) -> Outcome<(Vec<String>, Tally)> {
+    let mut pairs = demo::replaceable_pairs(mesh.sets);
     for pair in &mut pairs {
         if !mesh.apps.contains_key(pair[0].name) {
             pair.reverse();
@@ -247,12 +259,12 @@ async fn replace_endpoints(mesh: &mut Mesh, steady: &mut Steady) -> Outcome<(Vec
     for [_, new] in &pairs {
         mesh.await_ready(new).await?;
         // It takes traffic only once its callers have heard of it.
-        let (takes_part, ()) = until(ACCEPT_LIMIT, async || {
-            Ok((answers(mesh, steady, new, &mut probes).await?, ()))
+        let (has_traffic, ()) = poll_until(RECOVERY_TIMEOUT, async || {
+            Ok((has_served(mesh, steady, new, &mut probes).await?, ()))
         })
         .await?;
-        if !takes_part {
-            let waited = ACCEPT_LIMIT.as_secs();
+        if !has_traffic {
+            let waited = RECOVERY_TIMEOUT.as_secs();
             return Err(Failure::failed(format!(
                 "{} is ready but has received no traffic after {waited} s",
                 new.name
@@ -260,49 +272,49 @@ async fn replace_endpoints(mesh: &mut Mesh, steady: &mut Steady) -> Outcome<(Vec
         }
     }
     let old: Vec<Workload> = pairs.iter().map(|[old, _]| *old).collect();
-    mesh.end_workloads(&old).await?;
-    let told = pairs
+    mesh.stop_workloads(&old).await?;
+    let replaced = pairs
         .iter()
         .map(|[old, new]| format!("{} by {}", old.name, new.name));
-    Ok((told.collect(), probes))
+    Ok((replaced.collect(), probes))
 }
 
 /// Whether a new endpoint has answered a client of its kind. What is called to see it may not fail either.
-async fn answers(
-    mesh: &mut Mesh,
-    steady: &mut Steady,
+async fn has_served(
+    mesh: &mut DemoMesh,
+    steady: &mut SteadyLoad,
     new: &Workload,
     probes: &mut Tally,
 ) -> Outcome<bool> {
-    if new.kind == Kind::Grpc {
+    if new.kind == DataPlane::Grpc {
         // A program that starts asks for everything: the one that has called all the while has to hear of it.
-        let tally = steady.next_tally(Kind::Grpc).await?;
+        let tally = steady.next_tally(DataPlane::Grpc).await?;
         return Ok(tally.servers.contains_key(new.name));
     }
     let target = mesh.target(&WEB, demo::API, Family::V4);
-    let load = Load::of(Protocol::Http1, target, 20);
-    let tally = mesh.count(Caller::Workload(WEB), load).await?;
-    *probes = total(&[&*probes, &tally]);
+    let load = LoadSpec::batch(Protocol::Http1, target, 20);
+    let tally = mesh.run_load(Caller::Workload(WEB), load).await?;
+    *probes = sum_tallies(&[&*probes, &tally]);
     Ok(tally.servers.contains_key(new.name))
 }
 
 /// Kills the leader, waits until writes are accepted again, starts it again.
-async fn kill_leader(mesh: &mut Mesh, writers: &Writers) -> Outcome<Duration> {
+async fn kill_leader(mesh: &mut DemoMesh, writers: &Writers) -> Outcome<Duration> {
     let leader = mesh.controllers.leader().await?;
     let since = Instant::now();
     mesh.controllers.kill(leader).await?;
-    let time = accepted(writers, since, Instant::now()).await?;
+    let time = time_to_accept(writers, since, Instant::now()).await?;
     mesh.controllers.start(leader)?;
     mesh.controllers.ready().await?;
     time.ok_or_else(|| {
         Failure::failed(format!(
             "no write was accepted within {} s after the leader was killed",
-            ACCEPT_LIMIT.as_secs()
+            RECOVERY_TIMEOUT.as_secs()
         ))
     })
 }
 
-fn failover_time(mut times: Vec<Duration>, load: &Tally, by_kind: &Value) -> Check {
+fn failover_time(mut times: Vec<Duration>, load: &Tally, by_kind: &Value) -> DemoCheck {
     let in_order = times
         .iter()
         .map(|time| time.as_millis() as u64)
@@ -312,21 +324,21 @@ fn failover_time(mut times: Vec<Duration>, load: &Tally, by_kind: &Value) -> Che
     let detail = json!({
         "kills": in_order.len(),
         "medianMillis": median.as_millis() as u64,
-        "limitMillis": MEDIAN_LIMIT.as_millis() as u64,
+        "limitMillis": MAX_MEDIAN.as_millis() as u64,
         "millis": in_order,
         "steadyLoad": by_kind,
     });
-    Check::calls("failover-time", load, median <= MEDIAN_LIMIT, detail)
+    DemoCheck::from_tally("failover-time", load, median <= MAX_MEDIAN, detail)
 }
 
-fn no_write_lost(written: &Written) -> Check {
-    let lost = written.lost.len() as u64;
-    let detail = json!({"acknowledged": written.acknowledged, "attempts": written.attempts, "lost": written.lost.iter().take(10).collect::<Vec<_>>()});
-    let passed = lost == 0 && written.acknowledged > 0;
-    Check {
+fn no_write_lost(summary: &WriteStats) -> DemoCheck {
+    let lost = summary.lost.len() as u64;
+    let detail = json!({"acknowledged": summary.acknowledged, "attempts": summary.attempts, "lost": summary.lost.iter().take(10).collect::<Vec<_>>()});
+    let passed = lost == 0 && summary.acknowledged > 0;
+    DemoCheck {
         name: "no-write-lost".into(),
         passed,
-        sent: written.acknowledged,
+        sent: summary.acknowledged,
         failed: lost,
         refused: 0,
         detail,
@@ -334,12 +346,12 @@ fn no_write_lost(written: &Written) -> Check {
 }
 
 /// A tally in short.
-pub(super) fn counts(tally: &Tally) -> Value {
+pub(super) fn summarize(tally: &Tally) -> Value {
     json!({"sent": tally.sent, "failed": tally.failed + tally.refused, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99})
 }
 
 /// The sum of several.
-pub(super) fn total(tallies: &[&Tally]) -> Tally {
+pub(super) fn sum_tallies(tallies: &[&Tally]) -> Tally {
     let mut sum = Tally::default();
     for tally in tallies {
         sum.sent += tally.sent;

@@ -6,40 +6,45 @@ use serde_json::json;
 
 use crate::args::dev::{Family, Protocol};
 use crate::dev::demo::{self, WEB};
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::failure::Outcome;
 
-use super::Check;
+use super::DemoCheck;
 
 /// Connections of each kind.
 const CONNECTIONS: u64 = 300;
 /// What the mesh may add in the median: a few handovers between processes, and never a wait for a client that stays silent.
-const ADDED_LIMIT: Duration = Duration::from_millis(20);
+const MAX_ADDED_MEDIAN: Duration = Duration::from_millis(20);
 /// What no connection may take, even on a busy machine. A proxy that waits for the client's first bytes waits a second or ten.
-const WORST_LIMIT: Duration = Duration::from_millis(900);
+const MAX_LATENCY: Duration = Duration::from_millis(900);
 
-pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
-    let through = mesh.target(&WEB, demo::BANNER_TCP, Family::V4);
-    let load = |target: String| Load {
+pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
+    let mesh_target = mesh.target(&WEB, demo::BANNER_TCP, Family::V4);
+    let load = |target: String| LoadSpec {
         connections: 1,
-        ..Load::of(Protocol::Banner, target, CONNECTIONS)
+        ..LoadSpec::batch(Protocol::Banner, target, CONNECTIONS)
     };
     let direct = mesh
-        .count(Caller::Workload(WEB), load(mesh.ground.layout.direct()))
+        .run_load(
+            Caller::Workload(WEB),
+            load(mesh.context.layout.direct_address()),
+        )
         .await?;
-    let meshed = mesh.count(Caller::Workload(WEB), load(through)).await?;
+    let meshed = mesh
+        .run_load(Caller::Workload(WEB), load(mesh_target))
+        .await?;
     let added = meshed.latency.p50.saturating_sub(direct.latency.p50);
-    let quick = u128::from(added) <= ADDED_LIMIT.as_micros()
-        && u128::from(meshed.latency.max) <= WORST_LIMIT.as_micros();
+    let is_fast = u128::from(added) <= MAX_ADDED_MEDIAN.as_micros()
+        && u128::from(meshed.latency.max) <= MAX_LATENCY.as_micros();
     let detail = json!({
         "meshP50Micros": meshed.latency.p50, "meshP99Micros": meshed.latency.p99, "meshMaxMicros": meshed.latency.max,
         "directP50Micros": direct.latency.p50, "directP99Micros": direct.latency.p99, "directMaxMicros": direct.latency.max,
         "measured": "connect, greeting, and one echoed line",
     });
-    Ok(vec![Check::calls(
+    Ok(vec![DemoCheck::from_tally(
         "server-first-first-byte",
         &meshed,
-        quick && direct.failed == 0,
+        is_fast && direct.failed == 0,
         detail,
     )])
 }

@@ -5,18 +5,18 @@ use rustix::process::geteuid;
 use serde_json::{Value, json};
 
 use crate::args::dev::Dev;
-use crate::dev::app::GREETED;
+use crate::dev::app::CLOSED_AFTER_GREETING;
 use crate::dev::app::tally::Tally;
-use crate::dev::demo::{Kind, NO_STRANGERS, Set};
-use crate::dev::mesh::{Load, Mesh};
+use crate::dev::demo::{DataPlane, NO_STRANGERS, WorkloadSet};
+use crate::dev::mesh::{DemoMesh, LoadSpec};
 use crate::failure::Outcome;
 
-use super::denied::denials;
-use super::encryption::{Findings, Flows, Recording, marker, restart};
-use super::failover::{counts, total};
-use super::traffic::{self, Called, FAMILIES, PROTOCOLS, Spoken};
+use super::denied::count_denials;
+use super::encryption::{Flows, PacketCapture, WireStats, random_marker, restart_sidecar};
+use super::failover::{sum_tallies, summarize};
+use super::traffic::{self, CallSummary, FAMILIES, PROTOCOLS, ProtocolCase};
 use super::xfcc::forged_header;
-use super::{Check, proxyless, split, wanted};
+use super::{DemoCheck, is_selected, proxyless, split};
 
 /// What the names of all checks here begin with.
 pub(super) const PREFIX: &str = "matrix-";
@@ -25,17 +25,19 @@ pub(super) const CALLS: u64 = 40;
 /// Connections for them: an Envoy waits half a second for the client's first bytes where nobody has declared the protocol.
 pub(super) const CONNECTIONS: u32 = 8;
 /// Calls of somebody who is denied everything.
-pub(super) const DENIED: u64 = 10;
+pub(super) const DENIED_CALLS: u64 = 10;
 
-pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
+pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let mut checks = Vec::new();
     for client in mesh.sets {
         for server in mesh.sets {
-            checks.extend(pair(args, mesh, (client, server)).await?);
-            let name = name((client, server), "split-90-10");
+            checks.extend(check_pair(args, mesh, (client, server)).await?);
+            let name = check_name((client, server), "split-90-10");
             // Between native sidecars it is a check of its own.
-            let is_mixed = [client, server].iter().any(|one| one.kind == Kind::Envoy);
-            if is_mixed && wanted(args, &[&name]) {
+            let is_mixed = [client, server]
+                .iter()
+                .any(|one| one.kind == DataPlane::Envoy);
+            if is_mixed && is_selected(args, &[&name]) {
                 checks.push(split::measure(args, mesh, &name, (client, server)).await?);
             }
         }
@@ -44,81 +46,85 @@ pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     Ok(checks)
 }
 
-fn name((client, server): (&Set, &Set), what: &str) -> String {
+fn check_name((client, server): (&WorkloadSet, &WorkloadSet), suffix: &str) -> String {
     format!(
-        "{PREFIX}{}-{}-{what}",
+        "{PREFIX}{}-{}-{suffix}",
         client.kind.name(),
         server.kind.name()
     )
 }
 
 /// All protocols between two kinds, every connection of which begins within one capture.
-async fn pair(args: &Dev, mesh: &mut Mesh, pair: (&Set, &Set)) -> Outcome<Vec<Check>> {
-    let is_wanted = |spoken: &&Spoken| wanted(args, &[&name(pair, spoken.name)]);
+async fn check_pair(
+    args: &Dev,
+    mesh: &mut DemoMesh,
+    pair: (&WorkloadSet, &WorkloadSet),
+) -> Outcome<Vec<DemoCheck>> {
+    let is_wanted = |case: &&ProtocolCase| is_selected(args, &[&check_name(pair, case.name)]);
     let protocols = PROTOCOLS.iter().filter(is_wanted).collect::<Vec<_>>();
     if protocols.is_empty() {
         return Ok(Vec::new());
     }
     let recording = match geteuid().is_root() {
-        true => Some(Recording::start(mesh, &name(pair, "wire")).await?),
+        true => Some(PacketCapture::start(mesh, &check_name(pair, "wire")).await?),
         false => None,
     };
     let (client, server) = pair;
-    restart(mesh, &client.web, server.api_http()).await?;
+    restart_sidecar(mesh, &client.web, server.api_http()).await?;
     let mut cells = Vec::new();
-    for spoken in protocols {
-        cells.push(Cell::fill(mesh, pair, spoken).await?);
+    for case in protocols {
+        cells.push(MatrixCell::measure(mesh, pair, case).await?);
     }
     let flows = match recording {
         Some(recording) => Some(recording.stop().await?),
         None => None,
     };
-    let judged = cells.into_iter().map(|cell| {
-        let check = name(pair, cell.spoken.name);
-        cell.judge(check, mesh, server, flows.as_ref())
+    let checks = cells.into_iter().map(|cell| {
+        let check = check_name(pair, cell.case.name);
+        cell.evaluate(check, mesh, server, flows.as_ref())
     });
-    Ok(judged.collect())
+    Ok(checks.collect())
 }
 
 /// One protocol between two kinds.
-struct Cell<'a> {
-    spoken: &'a Spoken,
+struct MatrixCell<'a> {
+    case: &'a ProtocolCase,
     marker: String,
     /// By family.
-    calls: Vec<Called>,
+    calls: Vec<CallSummary>,
     /// The calls of somebody who is denied.
     denied: Tally,
     /// How many the server's side says it has denied meanwhile.
     denials: u64,
 }
 
-impl<'a> Cell<'a> {
-    async fn fill(
-        mesh: &mut Mesh,
-        (client, server): (&Set, &Set),
-        spoken: &'a Spoken,
-    ) -> Outcome<Cell<'a>> {
-        let marker = marker();
-        let load = |count| Load {
+impl<'a> MatrixCell<'a> {
+    async fn measure(
+        mesh: &mut DemoMesh,
+        (client, server): (&WorkloadSet, &WorkloadSet),
+        case: &'a ProtocolCase,
+    ) -> Outcome<MatrixCell<'a>> {
+        let marker = random_marker();
+        let load = |count| LoadSpec {
             body: marker.clone(),
             headers: vec![forged_header()],
             connections: CONNECTIONS,
-            ..Load::of(spoken.protocol, "", count)
+            ..LoadSpec::batch(case.protocol, "", count)
         };
         let mut calls = Vec::new();
         for (_, family) in FAMILIES {
-            let load = Load {
+            let load = LoadSpec {
                 family: Some(family),
                 ..load(CALLS)
             };
-            calls.push(traffic::call(mesh, &client.web, server, spoken, load).await?);
+            calls.push(traffic::call(mesh, &client.web, server, case, load).await?);
         }
-        let (servers, stranger) = ((spoken.servers)(server), client.stranger);
-        let before = denials(mesh, &servers, NO_STRANGERS, &stranger).await?;
-        let denied = traffic::call(mesh, &stranger, server, spoken, load(DENIED)).await?;
-        let after = denials(mesh, &servers, NO_STRANGERS, &stranger).await?;
-        Ok(Cell {
-            spoken,
+        let (servers, denied_client) = ((case.servers)(server), client.denied_client);
+        let before = count_denials(mesh, &servers, NO_STRANGERS, &denied_client).await?;
+        let denied = traffic::call(mesh, &denied_client, server, case, load(DENIED_CALLS)).await?;
+        let after = count_denials(mesh, &servers, NO_STRANGERS, &denied_client).await?;
+        Ok(MatrixCell {
+            case,
             marker,
             calls,
             denied: denied.tally,
@@ -126,15 +132,21 @@ impl<'a> Cell<'a> {
         })
     }
 
-    fn judge(self, name: String, mesh: &Mesh, server: &Set, flows: Option<&Flows>) -> Check {
-        let tallies = self.calls.iter().map(|called| &called.tally);
-        let tally = total(&tallies.collect::<Vec<_>>());
-        let seen = self.calls.iter().all(|called| called.seen);
+    fn evaluate(
+        self,
+        name: String,
+        mesh: &DemoMesh,
+        server: &WorkloadSet,
+        flows: Option<&Flows>,
+    ) -> DemoCheck {
+        let tallies = self.calls.iter().map(|result| &result.tally);
+        let tally = sum_tallies(&tallies.collect::<Vec<_>>());
+        let identity_ok = self.calls.iter().all(|result| result.identity_ok);
         let families = FAMILIES.iter().map(|(family, _)| family.to_string());
-        let by_family = families.zip(self.calls.iter().map(|called| called.detail.clone()));
+        let by_family = families.zip(self.calls.iter().map(|result| result.detail.clone()));
         let mut detail = json!({
             "calls": by_family.collect::<serde_json::Map<_, Value>>(),
-            "denied": counts(&self.denied),
+            "denied": summarize(&self.denied),
             "deniedByServer": self.denials,
             "asTheDeniedSawIt": self.denied.errors.first(),
         });
@@ -142,25 +154,25 @@ impl<'a> Cell<'a> {
             .denied
             .errors
             .iter()
-            .any(|text| text.ends_with(GREETED));
+            .any(|text| text.ends_with(CLOSED_AFTER_GREETING));
         detail["deniedWasGreeted"] = json!(greeted);
-        let none_answered = self.denied.ok == 0 && self.denied.sent == DENIED;
-        let denied = none_answered && !greeted && self.denials >= DENIED;
-        let wire = flows.is_none_or(|flows| {
-            let servers = (self.spoken.servers)(server);
-            let found = Findings::of(flows, mesh, &servers, self.marker.as_bytes());
-            detail["serverHellos"] = json!(found.hellos);
-            detail["selectingTls13"] = json!(found.tls13);
-            detail["flowsWithMarker"] = json!(found.markers);
-            detail["flowsPastTheMesh"] = json!(found.direct);
-            found.hellos > 0
-                && found.hellos == found.tls13
-                && found.markers == 0
-                && found.direct == 0
+        let none_succeeded = self.denied.ok == 0 && self.denied.sent == DENIED_CALLS;
+        let denied = none_succeeded && !greeted && self.denials >= DENIED_CALLS;
+        let wire_ok = flows.is_none_or(|flows| {
+            let servers = (self.case.servers)(server);
+            let stats = WireStats::from_flows(flows, mesh, &servers, self.marker.as_bytes());
+            detail["serverHellos"] = json!(stats.hellos);
+            detail["selectingTls13"] = json!(stats.tls13);
+            detail["flowsWithMarker"] = json!(stats.markers);
+            detail["flowsPastTheMesh"] = json!(stats.direct);
+            stats.hellos > 0
+                && stats.hellos == stats.tls13
+                && stats.markers == 0
+                && stats.direct == 0
         });
         let refused = self.denied.failed + self.denied.refused;
-        let check = Check::calls(&name, &tally, seen && denied && wire, detail);
-        Check {
+        let check = DemoCheck::from_tally(&name, &tally, identity_ok && denied && wire_ok, detail);
+        DemoCheck {
             sent: check.sent + self.denied.sent,
             failed: check.failed + self.denied.ok,
             refused,

@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep_until};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::{Dev, Family, Protocol};
-use crate::dev::demo::{self, GUEST, IDLE, Kind, WEB};
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::demo::{self, DataPlane, GUEST, IDLE, WEB};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::failure::{Failure, Outcome};
 
-use super::Check;
-use super::failover::{counts, total};
-use super::steady::Steady;
-use super::streams::{connected, resent, returned, settled};
+use super::DemoCheck;
+use super::failover::{sum_tallies, summarize};
+use super::steady::SteadyLoad;
+use super::streams::{await_converged, await_reconnected, connected_nodes, resent_bytes};
 
 /// The checks' names.
 pub(super) const NAMES: [&str; 2] = ["all-controllers-dead", "reconnect-without-resending"];
@@ -27,79 +27,85 @@ const CALLS: u64 = 60;
 const GUEST_RATE: u32 = 50;
 
 /// What was so before and must be so afterwards.
-struct Before {
-    issued: Issued,
+struct Baseline {
+    issued: IssuedCounts,
     /// Who had a stream.
     clients: BTreeSet<String>,
 }
 
-pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
+pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     mesh.controllers.ready().await?;
     // With `--only` nobody has called it yet.
     let idle = mesh.target(&WEB, IDLE, Family::V4);
-    mesh.count(Caller::Workload(WEB), Load::of(Protocol::Http1, idle, 4))
-        .await?;
+    mesh.run_load(
+        Caller::Workload(WEB),
+        LoadSpec::batch(Protocol::Http1, idle, 4),
+    )
+    .await?;
     let guest = mesh.target(&GUEST, demo::API, Family::V4);
-    mesh.count(Caller::Workload(GUEST), Load::of(Protocol::Http1, guest, 4))
-        .await?;
-    settled(mesh).await?;
-    let before = Before {
-        issued: issued(mesh).await?,
-        clients: connected(mesh).await?,
+    mesh.run_load(
+        Caller::Workload(GUEST),
+        LoadSpec::batch(Protocol::Http1, guest, 4),
+    )
+    .await?;
+    await_converged(mesh).await?;
+    let baseline = Baseline {
+        issued: count_issued(mesh).await?,
+        clients: connected_nodes(mesh).await?,
     };
     let outage = outage(args, mesh).await?;
-    let after = reconnected(mesh, &before).await?;
+    let after = check_reconnect(mesh, &baseline).await?;
     Ok(vec![outage, after])
 }
 
-async fn outage(args: &Dev, mesh: &mut Mesh) -> Outcome<Check> {
+async fn outage(args: &Dev, mesh: &mut DemoMesh) -> Outcome<DemoCheck> {
     let api = mesh.target(&WEB, demo::API, Family::V4);
-    let mut steady = Steady::start(args, mesh)?;
-    steady.counting().await?;
+    let mut steady = SteadyLoad::start(args, mesh)?;
+    steady.await_first_call().await?;
     let guest_target = mesh.target(&GUEST, demo::API, Family::V4);
-    let guest_load = Load::steady(Protocol::Http1, guest_target, GUEST_RATE);
-    let guest = mesh.client(Caller::Workload(GUEST), &guest_load)?;
+    let guest_load = LoadSpec::steady(Protocol::Http1, guest_target, GUEST_RATE);
+    let guest = mesh.start_client(Caller::Workload(GUEST), &guest_load)?;
     for index in 0..mesh.controllers.members.len() {
         mesh.controllers.kill(index).await?;
     }
-    let end = Instant::now() + Duration::from_secs(args.outage.into());
+    let deadline = Instant::now() + Duration::from_secs(args.outage.into());
     let idle_target = mesh.target(&WEB, IDLE, Family::V4);
     let idle = mesh
-        .count(
+        .run_load(
             Caller::Workload(WEB),
-            Load::of(Protocol::Http1, idle_target, CALLS),
+            LoadSpec::batch(Protocol::Http1, idle_target, CALLS),
         )
         .await?;
     let connections = mesh
-        .count(
+        .run_load(
             Caller::Workload(WEB),
-            Load {
+            LoadSpec {
                 reconnect: true,
-                ..Load::of(Protocol::Http1, api, CALLS)
+                ..LoadSpec::batch(Protocol::Http1, api, CALLS)
             },
         )
         .await?;
     let guest = guest.stop().await?;
     let agents = restart_agents(mesh).await?;
-    let (apart, ready_after) = restart_sidecar(mesh, &guest_load).await?;
-    let restarted = mesh.client(Caller::Workload(GUEST), &guest_load)?;
-    sleep_until(end).await;
+    let (during_restart, ready_after) = restart_sidecar(mesh, &guest_load).await?;
+    let restarted = mesh.start_client(Caller::Workload(GUEST), &guest_load)?;
+    sleep_until(deadline).await;
     let restarted = restarted.stop().await?;
     let (steady, by_kind) = steady.stop().await?;
     let detail = json!({
         "outageSeconds": args.outage,
         "steadyLoad": by_kind,
-        "idleDestination": counts(&idle),
-        "newConnections": counts(&connections),
-        "throughTheSidecarBefore": counts(&guest),
-        "throughTheSidecarAfter": counts(&restarted),
+        "idleDestination": summarize(&idle),
+        "newConnections": summarize(&connections),
+        "throughTheSidecarBefore": summarize(&guest),
+        "throughTheSidecarAfter": summarize(&restarted),
         "agentsReadyAfterMillis": agents,
         "sidecarReadyAfterMillis": ready_after.as_millis() as u64,
-        "apart": {"sent": apart.sent, "failed": apart.failed, "why": "requests through the killed sidecar until it was ready again"},
+        "apart": {"sent": during_restart.sent, "failed": during_restart.failed, "why": "requests through the killed sidecar until it was ready again"},
     });
-    Ok(Check::calls(
+    Ok(DemoCheck::from_tally(
         "all-controllers-dead",
-        &total(&[&steady, &idle, &connections, &guest, &restarted]),
+        &sum_tallies(&[&steady, &idle, &connections, &guest, &restarted]),
         true,
         detail,
     ))
@@ -107,70 +113,71 @@ async fn outage(args: &Dev, mesh: &mut Mesh) -> Outcome<Check> {
 
 /// Kills the agents beside the fronts' Envoys, which go on with what they have, and starts them again: they have their certificates on disk. An Envoy
 /// itself keeps nothing of its configuration: it cannot be restarted without a controller.
-async fn restart_agents(mesh: &mut Mesh) -> Outcome<Vec<u64>> {
+async fn restart_agents(mesh: &mut DemoMesh) -> Outcome<Vec<u64>> {
     let mut times = Vec::new();
-    for set in mesh.sets.iter().filter(|set| set.kind == Kind::Envoy) {
-        let launcher = mesh.ground.launcher.clone();
-        let begun = Instant::now();
+    for set in mesh.sets.iter().filter(|set| set.kind == DataPlane::Envoy) {
+        let launcher = mesh.context.launcher.clone();
+        let started = Instant::now();
         if let Some(sidecar) = mesh.sidecars.get_mut(set.web.name) {
-            sidecar.kill_own().await?;
+            sidecar.kill_proxy().await?;
             sidecar.start(&launcher)?;
         }
         mesh.await_ready(&set.web).await?;
-        times.push(begun.elapsed().as_millis() as u64);
+        times.push(started.elapsed().as_millis() as u64);
     }
     Ok(times)
 }
 
 /// Kills the guest's sidecar under load and starts it again. What fails until it is ready is counted apart.
 async fn restart_sidecar(
-    mesh: &mut Mesh,
-    load: &Load,
+    mesh: &mut DemoMesh,
+    load: &LoadSpec,
 ) -> Outcome<(crate::dev::app::tally::Tally, Duration)> {
-    let during = mesh.client(Caller::Workload(GUEST), load)?;
-    let launcher = mesh.ground.launcher.clone();
-    let begun = Instant::now();
+    let during = mesh.start_client(Caller::Workload(GUEST), load)?;
+    let launcher = mesh.context.launcher.clone();
+    let started = Instant::now();
     if let Some(sidecar) = mesh.sidecars.get_mut(GUEST.name) {
         sidecar.kill().await?;
         sidecar.start(&launcher)?;
     }
     mesh.await_ready(&GUEST).await?;
-    let ready_after = begun.elapsed();
+    let ready_after = started.elapsed();
     Ok((during.stop().await?, ready_after))
 }
 
-async fn reconnected(mesh: &mut Mesh, before: &Before) -> Outcome<Check> {
-    let revived = jiff::Timestamp::now().as_second();
+async fn check_reconnect(mesh: &mut DemoMesh, baseline: &Baseline) -> Outcome<DemoCheck> {
+    let restarted_at = jiff::Timestamp::now().as_second();
     for index in 0..mesh.controllers.members.len() {
         mesh.controllers.start(index)?;
     }
     mesh.controllers.ready().await?;
-    let begun = Instant::now();
-    let (all_back, proxies) = returned(mesh, &before.clients, revived).await?;
-    let [resent, again] = resent(&proxies, revived);
-    let now = issued(mesh).await?;
-    let certificates = now.workloads.saturating_sub(before.issued.workloads);
+    let started = Instant::now();
+    let (all_reconnected, proxies) =
+        await_reconnected(mesh, &baseline.clients, restarted_at).await?;
+    let [resent, to_grpc] = resent_bytes(&proxies, restarted_at);
+    let now = count_issued(mesh).await?;
+    let certificates = now.workloads.saturating_sub(baseline.issued.workloads);
     let detail = json!({
-        "sidecars": before.clients.len(),
-        "allBackAfterMillis": begun.elapsed().as_millis() as u64,
+        "sidecars": baseline.clients.len(),
+        "allBackAfterMillis": started.elapsed().as_millis() as u64,
         "resourceBytesResent": resent,
-        "resourceBytesToGrpc": again,
+        "resourceBytesToGrpc": to_grpc,
         "newLeafCertificates": certificates,
-        "newControllerCertificates": now.controllers.saturating_sub(before.issued.controllers),
+        "newControllerCertificates": now.controllers.saturating_sub(baseline.issued.controllers),
         "streams": proxies.iter().map(|proxy| (proxy.node.clone(), Value::from(proxy.controller.clone()))).collect::<serde_json::Map<_, _>>(),
     });
-    let passed = all_back && resent.is_empty() && certificates == 0;
-    let sent = before.clients.len() as u64;
-    let failed = before
+    let passed = all_reconnected && resent.is_empty() && certificates == 0;
+    let sent = baseline.clients.len() as u64;
+    let failed = baseline
         .clients
         .iter()
         .filter(|node| {
             !proxies
                 .iter()
-                .any(|proxy| proxy.node == **node && proxy.connected_at >= revived)
+                .any(|proxy| proxy.node == **node && proxy.connected_at >= restarted_at)
         })
         .count() as u64;
-    Ok(Check {
+    Ok(DemoCheck {
         name: "reconnect-without-resending".into(),
         passed,
         sent,
@@ -182,20 +189,20 @@ async fn reconnected(mesh: &mut Mesh, before: &Before) -> Outcome<Check> {
 
 /// Certificates on the record, by whose they are.
 #[derive(Clone, Copy, Debug, Default)]
-struct Issued {
+struct IssuedCounts {
     workloads: u64,
     /// A controller makes itself a new server certificate at each start: its key is in memory only.
     controllers: u64,
 }
 
-async fn issued(mesh: &Mesh) -> Outcome<Issued> {
+async fn count_issued(mesh: &DemoMesh) -> Outcome<IssuedCounts> {
     let cluster = mesh.controllers.cluster();
-    let answer = cluster.call(async |mut client| {
+    let call = cluster.call(async |mut client| {
         let mut records = client
             .issuance_log(api::IssuanceLogRequest::default())
             .await?
             .into_inner();
-        let mut issued = Issued::default();
+        let mut issued = IssuedCounts::default();
         while let Some(record) = records.message().await? {
             match record.spiffe_id.contains("/ns/maille-system/") {
                 true => issued.controllers += 1,
@@ -204,7 +211,6 @@ async fn issued(mesh: &Mesh) -> Outcome<Issued> {
         }
         Ok(issued)
     });
-    answer
-        .await
+    call.await
         .map_err(|status| Failure::from_status("cannot read the issuance log", &status, &[]))
 }

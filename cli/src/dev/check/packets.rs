@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 const PCAP_HEADER: usize = 24;
 const RECORD_HEADER: usize = 16;
-const ETHERNET: usize = 14;
+const ETHERNET_HEADER: usize = 14;
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
 const TCP: u8 = 6;
@@ -13,7 +13,7 @@ const SYN: u8 = 0x02;
 
 /// One direction of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Direction {
+pub(super) struct FlowKey {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
 }
@@ -39,27 +39,27 @@ impl Flow {
             .map(|(sequence, bytes)| (sequence.wrapping_sub(start) as usize, bytes))
             .collect::<Vec<_>>();
         ordered.sort();
-        let mut whole = Vec::new();
+        let mut stream = Vec::new();
         for (offset, bytes) in ordered {
-            if offset > whole.len() {
+            if offset > stream.len() {
                 break;
             }
             // A segment that was sent again, or captured on several interfaces, adds only what is new.
-            whole.extend(bytes.iter().skip(whole.len() - offset));
+            stream.extend(bytes.iter().skip(stream.len() - offset));
         }
-        whole
+        stream
     }
 
     /// Whether any captured segment, or what they are put together, holds these bytes.
-    pub(super) fn holds(&self, wanted: &[u8]) -> bool {
-        let within = |bytes: &[u8]| bytes.windows(wanted.len()).any(|window| window == wanted);
+    pub(super) fn contains(&self, needle: &[u8]) -> bool {
+        let within = |bytes: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
         self.segments.values().any(|segment| within(segment)) || within(&self.bytes())
     }
 }
 
 /// All flows of a capture file.
-pub(super) fn flows(pcap: &[u8]) -> BTreeMap<Direction, Flow> {
-    let mut flows = BTreeMap::<Direction, Flow>::new();
+pub(super) fn parse_flows(pcap: &[u8]) -> BTreeMap<FlowKey, Flow> {
+    let mut flows = BTreeMap::<FlowKey, Flow>::new();
     let mut rest = pcap.get(PCAP_HEADER..).unwrap_or_default();
     while let Some(record) = rest.get(..RECORD_HEADER) {
         let length = u32::from_ne_bytes([record[8], record[9], record[10], record[11]]) as usize;
@@ -67,14 +67,14 @@ pub(super) fn flows(pcap: &[u8]) -> BTreeMap<Direction, Flow> {
             break;
         };
         rest = &rest[RECORD_HEADER + length..];
-        if let Some(segment) = tcp(packet) {
-            let flow = flows.entry(segment.direction).or_default();
+        if let Some(segment) = parse_tcp(packet) {
+            let flow = flows.entry(segment.key).or_default();
             if segment.flags & SYN != 0 {
                 flow.start = Some(segment.sequence.wrapping_add(1));
             } else if !segment.payload.is_empty() {
-                let known = flow.segments.entry(segment.sequence).or_default();
-                if known.len() < segment.payload.len() {
-                    *known = segment.payload.to_vec();
+                let stored = flow.segments.entry(segment.sequence).or_default();
+                if stored.len() < segment.payload.len() {
+                    *stored = segment.payload.to_vec();
                 }
             }
         }
@@ -82,61 +82,61 @@ pub(super) fn flows(pcap: &[u8]) -> BTreeMap<Direction, Flow> {
     flows
 }
 
-struct Segment<'a> {
-    direction: Direction,
+struct TcpSegment<'a> {
+    key: FlowKey,
     sequence: u32,
     flags: u8,
     payload: &'a [u8],
 }
 
-fn tcp(packet: &[u8]) -> Option<Segment<'_>> {
-    let kind = u16::from_be_bytes([*packet.get(12)?, *packet.get(13)?]);
-    let packet = packet.get(ETHERNET..)?;
-    let (from, to, segment) = match kind {
-        IPV4 => ipv4(packet)?,
-        IPV6 => ipv6(packet)?,
+fn parse_tcp(packet: &[u8]) -> Option<TcpSegment<'_>> {
+    let ether_type = u16::from_be_bytes([*packet.get(12)?, *packet.get(13)?]);
+    let packet = packet.get(ETHERNET_HEADER..)?;
+    let (from, to, segment) = match ether_type {
+        IPV4 => parse_ipv4(packet)?,
+        IPV6 => parse_ipv6(packet)?,
         _ => return None,
     };
-    let port = |at: usize| {
+    let port = |offset: usize| {
         Some(u16::from_be_bytes([
-            *segment.get(at)?,
-            *segment.get(at + 1)?,
+            *segment.get(offset)?,
+            *segment.get(offset + 1)?,
         ]))
     };
-    let direction = Direction {
+    let key = FlowKey {
         from: SocketAddr::new(from, port(0)?),
         to: SocketAddr::new(to, port(2)?),
     };
     let sequence = u32::from_be_bytes(segment.get(4..8)?.try_into().ok()?);
     let header = usize::from(*segment.get(12)? >> 4) * 4;
-    Some(Segment {
-        direction,
+    Some(TcpSegment {
+        key,
         sequence,
         flags: *segment.get(13)?,
         payload: segment.get(header..)?,
     })
 }
 
-fn ipv4(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
+fn parse_ipv4(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
     let header = usize::from(packet.first()? & 0x0f) * 4;
     // What the frame was padded with is not the packet's.
     let total = usize::from(u16::from_be_bytes([*packet.get(2)?, *packet.get(3)?]));
     let total = if total == 0 { packet.len() } else { total };
-    let address = |at: usize| {
+    let address = |offset: usize| {
         Some(IpAddr::V4(Ipv4Addr::from(
-            <[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?,
+            <[u8; 4]>::try_from(packet.get(offset..offset + 4)?).ok()?,
         )))
     };
     (packet.get(9) == Some(&TCP)).then_some(())?;
     Some((address(12)?, address(16)?, packet.get(header..total)?))
 }
 
-fn ipv6(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
+fn parse_ipv6(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
     /// RFC 8200 §3. The demo's packets have no extension headers.
     const HEADER: usize = 40;
-    let address = |at: usize| {
+    let address = |offset: usize| {
         Some(IpAddr::V6(Ipv6Addr::from(
-            <[u8; 16]>::try_from(packet.get(at..at + 16)?).ok()?,
+            <[u8; 16]>::try_from(packet.get(offset..offset + 16)?).ok()?,
         )))
     };
     (packet.get(6) == Some(&TCP)).then_some(())?;
@@ -172,14 +172,14 @@ mod tests {
     }
 
     fn check(packets: &[Vec<u8>], expected: &[u8]) {
-        let flows = flows(&capture(packets));
+        let flows = parse_flows(&capture(packets));
         assert_eq!(flows.len(), 1);
         let flow = flows.values().next().map(Flow::bytes).unwrap_or_default();
         assert_eq!(flow, expected);
     }
 
     #[test]
-    fn segments_are_put_in_order_and_copies_are_dropped() {
+    fn segments_are_reordered_and_deduplicated() {
         let syn = packet(u32::MAX - 2, SYN, b"");
         let parts = [
             packet(u32::MAX - 1, 0x10, b"ab"),
@@ -210,9 +210,9 @@ mod tests {
             packet(10, 0x10, b"mar"),
             packet(13, 0x10, b"ker"),
         ];
-        let flows = flows(&capture(&packets));
+        let flows = parse_flows(&capture(&packets));
         let flow = flows.values().next().cloned().unwrap_or_default();
-        assert!(flow.holds(b"marker"));
-        assert!(!flow.holds(b"other"));
+        assert!(flow.contains(b"marker"));
+        assert!(!flow.contains(b"other"));
     }
 }

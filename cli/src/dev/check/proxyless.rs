@@ -7,91 +7,102 @@ use serde_json::json;
 
 use crate::args::dev::{Dev, Family, Protocol};
 use crate::dev::app::tally::Tally;
-use crate::dev::demo::{self, Kind, NO_STRANGERS, Programs, SPLIT, Set, Target, Workload};
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::demo::{
+    self, DataPlane, NO_STRANGERS, ProxylessApps, SPLIT, ServicePort, Workload, WorkloadSet,
+};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::failure::Outcome;
 
-use super::denied::denials;
-use super::encryption::{Findings, Recording, marker, restart};
-use super::failover::counts;
-use super::matrix::{CALLS, CONNECTIONS, DENIED, PREFIX};
+use super::denied::count_denials;
+use super::encryption::{PacketCapture, WireStats, random_marker, restart_sidecar};
+use super::failover::summarize;
+use super::matrix::{CALLS, CONNECTIONS, DENIED_CALLS, PREFIX};
 use super::xfcc::forged_header;
-use super::{Check, split, until, wanted};
+use super::{DemoCheck, is_selected, poll_until, split};
 
 /// Until a program has its configuration, or a sidecar knows of a program.
-const REACHABLE_LIMIT: Duration = Duration::from_secs(30);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Who calls and who is called, of one kind.
 #[derive(Clone, Copy)]
-struct End {
-    kind: Kind,
+struct MatrixSide {
+    kind: DataPlane,
     caller: Workload,
-    stranger: Workload,
+    denied_client: Workload,
     greeter: Workload,
-    target: Target,
+    target: ServicePort,
 }
 
-impl End {
-    fn of_set(set: &Set) -> End {
-        End {
+impl MatrixSide {
+    fn from_set(set: &WorkloadSet) -> MatrixSide {
+        MatrixSide {
             kind: set.kind,
             caller: set.web,
-            stranger: set.stranger,
+            denied_client: set.denied_client,
             greeter: set.greeter,
             target: set.greeter_grpc(),
         }
     }
 
-    fn of_programs(programs: &Programs) -> End {
-        End {
-            kind: Kind::Grpc,
-            caller: programs.caller,
-            stranger: programs.stranger,
-            greeter: programs.greeter,
-            target: programs.greeter_grpc(),
+    fn from_proxyless(apps: &ProxylessApps) -> MatrixSide {
+        MatrixSide {
+            kind: DataPlane::Grpc,
+            caller: apps.caller,
+            denied_client: apps.denied_client,
+            greeter: apps.greeter,
+            target: apps.greeter_grpc(),
         }
     }
 }
 
-pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
-    let Some(programs) = demo::programs(mesh.sets) else {
+pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
+    let Some(apps) = demo::proxyless_apps(mesh.sets) else {
         return Ok(Vec::new());
     };
-    let own = End::of_programs(programs);
-    let mut ends = mesh.sets.iter().map(End::of_set).collect::<Vec<_>>();
-    ends.push(own);
-    let mut checks = Vec::new();
-    let pairs = ends
+    let proxyless = MatrixSide::from_proxyless(apps);
+    let mut sides = mesh
+        .sets
         .iter()
-        .flat_map(|client| ends.iter().map(move |server| (client, server)));
-    for (client, server) in
-        pairs.filter(|(client, server)| client.kind == Kind::Grpc || server.kind == Kind::Grpc)
+        .map(MatrixSide::from_set)
+        .collect::<Vec<_>>();
+    sides.push(proxyless);
+    let mut checks = Vec::new();
+    let pairs = sides
+        .iter()
+        .flat_map(|client| sides.iter().map(move |server| (client, server)));
+    for (client, server) in pairs
+        .filter(|(client, server)| client.kind == DataPlane::Grpc || server.kind == DataPlane::Grpc)
     {
         let name = format!("{PREFIX}{}-{}-grpc", client.kind.name(), server.kind.name());
-        if wanted(args, &[&name]) {
-            checks.push(cell(mesh, &name, (client, server)).await?);
+        if is_selected(args, &[&name]) {
+            checks.push(check_pair(mesh, &name, (client, server)).await?);
         }
     }
     let name = format!("{PREFIX}grpc-split-90-10");
-    if wanted(args, &[&name]) {
-        checks.push(weights(args, mesh, &name, (&own, programs)).await?);
+    if is_selected(args, &[&name]) {
+        checks.push(check_weights(args, mesh, &name, (&proxyless, apps)).await?);
     }
     Ok(checks)
 }
 
 /// Calls as any application calls, or as a program does.
-async fn call(mesh: &mut Mesh, client: &Workload, target: Target, load: Load) -> Outcome<Tally> {
-    if client.kind == Kind::Grpc {
-        return mesh.count_grpc(client, target, load).await;
+async fn call(
+    mesh: &mut DemoMesh,
+    client: &Workload,
+    target: ServicePort,
+    load: LoadSpec,
+) -> Outcome<Tally> {
+    if client.kind == DataPlane::Grpc {
+        return mesh.run_grpc_load(client, target, load).await;
     }
     let target = mesh.target(client, target, Family::V4);
-    mesh.count(Caller::Workload(*client), Load { target, ..load })
+    mesh.run_load(Caller::Workload(*client), LoadSpec { target, ..load })
         .await
 }
 
-async fn reachable(mesh: &mut Mesh, client: &Workload, target: Target) -> Outcome {
-    until(REACHABLE_LIMIT, async || {
-        let tally = call(mesh, client, target, Load::of(Protocol::Grpc, "", 1)).await?;
+async fn await_reachable(mesh: &mut DemoMesh, client: &Workload, target: ServicePort) -> Outcome {
+    poll_until(REACHABLE_TIMEOUT, async || {
+        let tally = call(mesh, client, target, LoadSpec::batch(Protocol::Grpc, "", 1)).await?;
         Ok((tally.ok == 1, ()))
     })
     .await
@@ -99,53 +110,57 @@ async fn reachable(mesh: &mut Mesh, client: &Workload, target: Target) -> Outcom
 }
 
 /// One client with one server, every connection of which begins within the capture.
-async fn cell(mesh: &mut Mesh, name: &str, (client, server): (&End, &End)) -> Outcome<Check> {
-    reachable(mesh, &client.caller, server.target).await?;
+async fn check_pair(
+    mesh: &mut DemoMesh,
+    name: &str,
+    (client, server): (&MatrixSide, &MatrixSide),
+) -> Outcome<DemoCheck> {
+    await_reachable(mesh, &client.caller, server.target).await?;
     let recording = match geteuid().is_root() {
-        true => Some(Recording::start(mesh, name).await?),
+        true => Some(PacketCapture::start(mesh, name).await?),
         false => None,
     };
-    if client.kind != Kind::Grpc {
-        restart(mesh, &client.caller, demo::API).await?;
+    if client.kind != DataPlane::Grpc {
+        restart_sidecar(mesh, &client.caller, demo::API).await?;
     }
-    let marker = marker();
-    let load = |count| Load {
+    let marker = random_marker();
+    let load = |count| LoadSpec {
         body: marker.clone(),
         headers: vec![forged_header()],
         connections: CONNECTIONS,
-        ..Load::of(Protocol::Grpc, "", count)
+        ..LoadSpec::batch(Protocol::Grpc, "", count)
     };
     let tally = call(mesh, &client.caller, server.target, load(CALLS)).await?;
-    let (servers, stranger) = ([server.greeter], &client.stranger);
-    let before = denials(mesh, &servers, NO_STRANGERS, stranger).await?;
-    let denied = call(mesh, stranger, server.target, load(DENIED)).await?;
-    let after = denials(mesh, &servers, NO_STRANGERS, stranger).await?;
+    let (servers, denied_client) = ([server.greeter], &client.denied_client);
+    let before = count_denials(mesh, &servers, NO_STRANGERS, denied_client).await?;
+    let denied = call(mesh, denied_client, server.target, load(DENIED_CALLS)).await?;
+    let after = count_denials(mesh, &servers, NO_STRANGERS, denied_client).await?;
     let counted = after.saturating_sub(before);
     let identity = client.caller.identity();
-    let seen = tally.identities.keys().eq([&identity]);
+    let identity_ok = tally.identities.keys().eq([&identity]);
     let mut detail = json!({
         "servers": tally.servers,
-        "identity": if seen { json!(identity) } else { json!(tally.identities) },
-        "denied": counts(&denied),
+        "identity": if identity_ok { json!(identity) } else { json!(tally.identities) },
+        "denied": summarize(&denied),
         "deniedByServer": counted,
         "asTheDeniedSawIt": denied.errors.first(),
     });
-    let mut wire = true;
+    let mut wire_ok = true;
     if let Some(recording) = recording {
         let flows = recording.stop().await?;
-        let found = Findings::of(&flows, mesh, &servers, marker.as_bytes());
-        detail["serverHellos"] = json!(found.hellos);
-        detail["selectingTls13"] = json!(found.tls13);
-        detail["flowsWithMarker"] = json!(found.markers);
-        detail["flowsPastTheMesh"] = json!(found.direct);
-        let secret = found.markers == 0 && found.direct == 0;
-        wire = secret && found.hellos > 0 && found.hellos == found.tls13;
+        let stats = WireStats::from_flows(&flows, mesh, &servers, marker.as_bytes());
+        detail["serverHellos"] = json!(stats.hellos);
+        detail["selectingTls13"] = json!(stats.tls13);
+        detail["flowsWithMarker"] = json!(stats.markers);
+        detail["flowsPastTheMesh"] = json!(stats.direct);
+        let encrypted = stats.markers == 0 && stats.direct == 0;
+        wire_ok = encrypted && stats.hellos > 0 && stats.hellos == stats.tls13;
     }
     // A program counts nothing; that PERMISSION_DENIED came is its word.
-    let by_server = server.kind == Kind::Grpc || counted >= DENIED;
-    let kept_out = denied.refused == DENIED && denied.ok == 0 && by_server;
-    let check = Check::calls(name, &tally, seen && kept_out && wire, detail);
-    Ok(Check {
+    let by_server = server.kind == DataPlane::Grpc || counted >= DENIED_CALLS;
+    let denied_ok = denied.refused == DENIED_CALLS && denied.ok == 0 && by_server;
+    let check = DemoCheck::from_tally(name, &tally, identity_ok && denied_ok && wire_ok, detail);
+    Ok(DemoCheck {
         sent: check.sent + denied.sent,
         failed: check.failed + denied.ok + denied.failed,
         refused: denied.refused,
@@ -154,17 +169,17 @@ async fn cell(mesh: &mut Mesh, name: &str, (client, server): (&End, &End)) -> Ou
 }
 
 /// The share of the program's answers where it is to have a tenth.
-async fn weights(
+async fn check_weights(
     args: &Dev,
-    mesh: &mut Mesh,
+    mesh: &mut DemoMesh,
     name: &str,
-    (client, programs): (&End, &Programs),
-) -> Outcome<Check> {
-    reachable(mesh, &client.caller, SPLIT).await?;
-    let load = Load {
+    (client, apps): (&MatrixSide, &ProxylessApps),
+) -> Outcome<DemoCheck> {
+    await_reachable(mesh, &client.caller, SPLIT).await?;
+    let load = LoadSpec {
         connections: CONNECTIONS,
-        ..Load::of(Protocol::Grpc, "", args.split_requests)
+        ..LoadSpec::batch(Protocol::Grpc, "", args.split_requests)
     };
     let tally = call(mesh, &client.caller, SPLIT, load).await?;
-    Ok(split::judge(name, &tally, programs.greeter.name))
+    Ok(split::evaluate(name, &tally, apps.greeter.name))
 }

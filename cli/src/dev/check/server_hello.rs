@@ -9,10 +9,10 @@ const SUPPORTED_VERSIONS: u16 = 43;
 
 /// The version that the ServerHello at the start of these bytes selects; `None` where there is no ServerHello.
 pub(super) fn selected_version(bytes: &[u8]) -> Option<u16> {
-    let mut reader = Reader(&messages(bytes)?[..]);
+    let mut reader = ByteReader(&handshake_bytes(bytes)?[..]);
     (reader.byte()? == SERVER_HELLO).then_some(())?;
     let length = reader.number(3)?;
-    let mut hello = Reader(reader.take(length)?);
+    let mut hello = ByteReader(reader.take(length)?);
     let legacy_version = hello.number(2)? as u16;
     hello.take(32)?;
     let session = hello.byte()?;
@@ -20,10 +20,10 @@ pub(super) fn selected_version(bytes: &[u8]) -> Option<u16> {
     // Cipher suite and compression method.
     hello.take(3)?;
     let length = hello.number(2)?;
-    let mut extensions = Reader(hello.take(length)?);
+    let mut extensions = ByteReader(hello.take(length)?);
     while let Some(kind) = extensions.number(2) {
         let length = extensions.number(2)?;
-        let mut value = Reader(extensions.take(length)?);
+        let mut value = ByteReader(extensions.take(length)?);
         if kind as u16 == SUPPORTED_VERSIONS {
             return value.number(2).map(|version| version as u16);
         }
@@ -33,8 +33,8 @@ pub(super) fn selected_version(bytes: &[u8]) -> Option<u16> {
 }
 
 /// The handshake bytes of the first records: a ServerHello with a post-quantum key share may fill more than one.
-fn messages(bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut reader = Reader(bytes);
+fn handshake_bytes(bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut reader = ByteReader(bytes);
     let mut messages = Vec::new();
     while reader.0.first() == Some(&HANDSHAKE) {
         reader.take(3)?;
@@ -47,9 +47,9 @@ fn messages(bytes: &[u8]) -> Option<Vec<u8>> {
     (!messages.is_empty()).then_some(messages)
 }
 
-struct Reader<'a>(&'a [u8]);
+struct ByteReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_is_the_extension_s_where_there_is_one() {
+    fn supported_versions_overrides_the_legacy_version() {
         let check =
             |bytes: &[u8], expected: Option<u16>| assert_eq!(selected_version(bytes), expected);
         let key_share = [0, 51, 0, 2, 9, 9];

@@ -4,46 +4,49 @@ use serde_json::{Map, Value};
 
 use crate::args::dev::{Dev, Family, Protocol};
 use crate::dev::app::tally::Tally;
-use crate::dev::demo::{self, Kind, SPLIT, Set};
-use crate::dev::mesh::{Caller, Load, Mesh};
-use crate::dev::process::App;
+use crate::dev::demo::{self, DataPlane, SPLIT, WorkloadSet};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::process::AppProcess;
 use crate::failure::{Failure, Outcome};
 
-use super::failover::{counts, total};
+use super::failover::{sum_tallies, summarize};
 
 /// Enough that the rate is kept while single calls are slow.
 const CONNECTIONS: u32 = 16;
 
 /// Clients that call the API until they are stopped.
-pub(super) struct Steady(Vec<(Kind, App)>);
+pub(super) struct SteadyLoad(Vec<(DataPlane, AppProcess)>);
 
-impl Steady {
+impl SteadyLoad {
     /// One through each kind, each at the whole rate.
-    pub(super) fn start(args: &Dev, mesh: &mut Mesh) -> Outcome<Steady> {
+    pub(super) fn start(args: &Dev, mesh: &mut DemoMesh) -> Outcome<SteadyLoad> {
         let sets = mesh.sets;
-        let one = |set: &Set| {
+        let start_client = |set: &WorkloadSet| {
             let target = mesh.target(&set.web, demo::API, Family::V4);
-            let load = Load {
+            let load = LoadSpec {
                 connections: CONNECTIONS,
-                ..Load::steady(Protocol::Http1, target, args.rate)
+                ..LoadSpec::steady(Protocol::Http1, target, args.rate)
             };
-            Ok((set.kind, mesh.client(Caller::Workload(set.web), &load)?))
+            Ok((
+                set.kind,
+                mesh.start_client(Caller::Workload(set.web), &load)?,
+            ))
         };
-        let mut clients = sets.iter().map(one).collect::<Outcome<Vec<_>>>()?;
-        if let Some(programs) = demo::programs(sets) {
-            let load = Load {
+        let mut clients = sets.iter().map(start_client).collect::<Outcome<Vec<_>>>()?;
+        if let Some(apps) = demo::proxyless_apps(sets) {
+            let load = LoadSpec {
                 connections: CONNECTIONS,
-                ..Load::steady(Protocol::Grpc, "", args.rate)
+                ..LoadSpec::steady(Protocol::Grpc, "", args.rate)
             };
             // Its servers are a sidecar's and a program's.
-            let client = mesh.client_grpc(&programs.caller, SPLIT, &load)?;
-            clients.push((Kind::Grpc, client));
+            let client = mesh.start_grpc_client(&apps.caller, SPLIT, &load)?;
+            clients.push((DataPlane::Grpc, client));
         }
-        Ok(Steady(clients))
+        Ok(SteadyLoad(clients))
     }
 
     /// Waits until each has counted a call: a program that starts asks a controller first.
-    pub(super) async fn counting(&mut self) -> Outcome {
+    pub(super) async fn await_first_call(&mut self) -> Outcome {
         for (_, app) in &mut self.0 {
             // A call without an answer is counted, too, when its time is up.
             while app.next_tally().await?.sent == 0 {}
@@ -52,8 +55,12 @@ impl Steady {
     }
 
     /// The next counts of the calls through one kind.
-    pub(super) async fn next_tally(&mut self, kind: Kind) -> Outcome<Tally> {
-        match self.0.iter_mut().find(|(own, _)| *own == kind) {
+    pub(super) async fn next_tally(&mut self, kind: DataPlane) -> Outcome<Tally> {
+        match self
+            .0
+            .iter_mut()
+            .find(|(client_kind, _)| *client_kind == kind)
+        {
             Some((_, app)) => app.next_tally().await,
             None => Err(Failure::failed(format!(
                 "no client of type {} is running",
@@ -67,10 +74,10 @@ impl Steady {
         let (mut tallies, mut detail) = (Vec::new(), Map::new());
         for (kind, app) in self.0 {
             let tally = app.stop().await?;
-            detail.insert(kind.name().to_owned(), counts(&tally));
+            detail.insert(kind.name().to_owned(), summarize(&tally));
             tallies.push(tally);
         }
-        let sum = total(&tallies.iter().collect::<Vec<_>>());
+        let sum = sum_tallies(&tallies.iter().collect::<Vec<_>>());
         Ok((sum, Value::Object(detail)))
     }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use xds_api::generated::maille::v1 as api;
 use xds_api::node::GRPC_AGENTS;
 
-use crate::dev::mesh::Mesh;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::{Failure, Outcome};
 
-use super::until;
+use super::poll_until;
 
 /// Sidecars back off before they try again; then all must be back.
-const RECONNECT_LIMIT: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The clients that have a stream now.
-pub(super) async fn connected(mesh: &Mesh) -> Outcome<BTreeSet<String>> {
+pub(super) async fn connected_nodes(mesh: &DemoMesh) -> Outcome<BTreeSet<String>> {
     let connected = proxies(mesh)
         .await?
         .into_iter()
@@ -24,8 +24,8 @@ pub(super) async fn connected(mesh: &Mesh) -> Outcome<BTreeSet<String>> {
 }
 
 /// Waits until every sidecar has acknowledged everything: what was on its way when the controllers died would rightly be sent again.
-pub(super) async fn settled(mesh: &Mesh) -> Outcome {
-    let (clean, seen) = until(RECONNECT_LIMIT, async || {
+pub(super) async fn await_converged(mesh: &DemoMesh) -> Outcome {
+    let (converged, last) = poll_until(RECONNECT_TIMEOUT, async || {
         let proxies = proxies(mesh).await?;
         Ok((
             proxies.iter().all(|proxy| proxy.behind_seconds == 0),
@@ -33,39 +33,39 @@ pub(super) async fn settled(mesh: &Mesh) -> Outcome {
         ))
     })
     .await?;
-    if clean {
+    if converged {
         Ok(())
     } else {
         Err(Failure::failed(format!(
-            "sidecars have not converged: {seen:?}"
+            "sidecars have not converged: {last:?}"
         )))
     }
 }
 
 /// Waits until each of these clients has a stream that began at `since` or later, and is not behind; tells of all clients.
-pub(super) async fn returned(
-    mesh: &Mesh,
+pub(super) async fn await_reconnected(
+    mesh: &DemoMesh,
     clients: &BTreeSet<String>,
     since: i64,
 ) -> Outcome<(bool, Vec<api::Proxy>)> {
-    until(RECONNECT_LIMIT, async || {
+    poll_until(RECONNECT_TIMEOUT, async || {
         let proxies = proxies(mesh).await?;
-        let back = |node: &String| {
+        let is_reconnected = |node: &String| {
             proxies.iter().any(|proxy| {
                 proxy.node == *node && proxy.connected_at >= since && proxy.behind_seconds == 0
             })
         };
-        Ok((clients.iter().all(back), proxies.clone()))
+        Ok((clients.iter().all(is_reconnected), proxies.clone()))
     })
     .await
 }
 
 /// Bytes of resources on the streams that began at `since` or later, by client: of those that say what they hold, and of gRPC programs. These speak the state
 /// of the world, in which a new stream begins with everything.
-pub(super) fn resent(proxies: &[api::Proxy], since: i64) -> [BTreeMap<String, u64>; 2] {
-    let bytes = |of_grpc: bool| {
+pub(super) fn resent_bytes(proxies: &[api::Proxy], since: i64) -> [BTreeMap<String, u64>; 2] {
+    let bytes = |is_grpc: bool| {
         let new = proxies.iter().filter(|proxy| proxy.connected_at >= since);
-        let new = new.filter(|proxy| proxy.kind.starts_with(GRPC_AGENTS) == of_grpc);
+        let new = new.filter(|proxy| proxy.kind.starts_with(GRPC_AGENTS) == is_grpc);
         new.filter(|proxy| proxy.resource_bytes > 0)
             .map(|proxy| (proxy.node.clone(), proxy.resource_bytes))
             .collect()
@@ -73,9 +73,9 @@ pub(super) fn resent(proxies: &[api::Proxy], since: i64) -> [BTreeMap<String, u6
     [bytes(false), bytes(true)]
 }
 
-async fn proxies(mesh: &Mesh) -> Outcome<Vec<api::Proxy>> {
+async fn proxies(mesh: &DemoMesh) -> Outcome<Vec<api::Proxy>> {
     let cluster = mesh.controllers.cluster();
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| {
             Ok(client
                 .proxies(api::ProxiesRequest {})
@@ -84,5 +84,5 @@ async fn proxies(mesh: &Mesh) -> Outcome<Vec<api::Proxy>> {
                 .proxies)
         })
         .await;
-    answer.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))
+    response.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))
 }

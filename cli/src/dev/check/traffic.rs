@@ -6,15 +6,15 @@ use serde_json::{Value, json};
 
 use crate::args::dev::{Dev, Family, Protocol};
 use crate::dev::app::tally::Tally;
-use crate::dev::demo::{self, Kind, Set, Target, WEB, Workload};
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::demo::{self, DataPlane, ServicePort, WEB, Workload, WorkloadSet};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::failure::Outcome;
 
-use super::denied::{TCP_OPENED, sum};
-use super::{Check, until};
+use super::denied::{TCP_OPENED, sum_series};
+use super::{DemoCheck, poll_until};
 
 /// From the end of an opaque connection until its server's side has told of it. An Envoy writes a line, ten times a second.
-const TOLD_LIMIT: Duration = Duration::from_secs(10);
+const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The checks' names.
 pub(super) const NAMES: [&str; 14] = [
@@ -39,14 +39,14 @@ pub(super) const FAMILIES: [(&str, Family); 2] = [("v4", Family::V4), ("v6", Fam
 
 /// A protocol, and who speaks it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Spoken {
+pub(super) struct ProtocolCase {
     pub(super) name: &'static str,
     pub(super) protocol: Protocol,
-    pub(super) target: fn(&Set) -> Target,
-    pub(super) servers: fn(&Set) -> Vec<Workload>,
+    pub(super) target: fn(&WorkloadSet) -> ServicePort,
+    pub(super) servers: fn(&WorkloadSet) -> Vec<Workload>,
 }
 
-impl Spoken {
+impl ProtocolCase {
     /// Whether the mesh carries bytes and sees no requests.
     pub(super) fn is_opaque(&self) -> bool {
         matches!(self.protocol, Protocol::Banner | Protocol::Tls)
@@ -54,33 +54,33 @@ impl Spoken {
 }
 
 /// All that the demo's applications speak.
-pub(super) const PROTOCOLS: [Spoken; 7] = [
-    spoken("http1", Protocol::Http1, Set::api_http, api),
-    spoken("http2", Protocol::Http2, Set::api_http2, api),
-    spoken("grpc", Protocol::Grpc, Set::greeter_grpc, greeter),
-    spoken(
+pub(super) const PROTOCOLS: [ProtocolCase; 7] = [
+    protocol_case("http1", Protocol::Http1, WorkloadSet::api_http, api),
+    protocol_case("http2", Protocol::Http2, WorkloadSet::api_http2, api),
+    protocol_case("grpc", Protocol::Grpc, WorkloadSet::greeter_grpc, greeter),
+    protocol_case(
         "grpc-stream",
         Protocol::GrpcStream,
-        Set::greeter_grpc,
+        WorkloadSet::greeter_grpc,
         greeter,
     ),
-    spoken("websocket", Protocol::Websocket, Set::api_http, api),
-    spoken(
+    protocol_case("websocket", Protocol::Websocket, WorkloadSet::api_http, api),
+    protocol_case(
         "server-first-tcp",
         Protocol::Banner,
-        Set::banner_tcp,
+        WorkloadSet::banner_tcp,
         banner,
     ),
-    spoken("application-tls", Protocol::Tls, Set::api_secure, api),
+    protocol_case("application-tls", Protocol::Tls, WorkloadSet::api_tls, api),
 ];
 
-const fn spoken(
+const fn protocol_case(
     name: &'static str,
     protocol: Protocol,
-    target: fn(&Set) -> Target,
-    servers: fn(&Set) -> Vec<Workload>,
-) -> Spoken {
-    Spoken {
+    target: fn(&WorkloadSet) -> ServicePort,
+    servers: fn(&WorkloadSet) -> Vec<Workload>,
+) -> ProtocolCase {
+    ProtocolCase {
         name,
         protocol,
         target,
@@ -88,108 +88,120 @@ const fn spoken(
     }
 }
 
-fn api(set: &Set) -> Vec<Workload> {
+fn api(set: &WorkloadSet) -> Vec<Workload> {
     set.api.to_vec()
 }
 
-fn greeter(set: &Set) -> Vec<Workload> {
+fn greeter(set: &WorkloadSet) -> Vec<Workload> {
     vec![set.greeter]
 }
 
-fn banner(set: &Set) -> Vec<Workload> {
+fn banner(set: &WorkloadSet) -> Vec<Workload> {
     vec![set.banner]
 }
 
-pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
+pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let mut checks = Vec::new();
-    for spoken in &PROTOCOLS {
+    for case in &PROTOCOLS {
         for (suffix, family) in FAMILIES {
-            let name = format!("{}-{suffix}", spoken.name);
-            let load = Load {
+            let name = format!("{}-{suffix}", case.name);
+            let load = LoadSpec {
                 family: Some(family),
-                ..Load::of(spoken.protocol, "", args.requests)
+                ..LoadSpec::batch(case.protocol, "", args.requests)
             };
-            let called = call(mesh, &WEB, WEB.set(), spoken, load).await?;
-            let Called {
+            let summary = call(mesh, &WEB, WEB.set(), case, load).await?;
+            let CallSummary {
                 tally,
-                seen,
+                identity_ok,
                 detail,
-            } = called;
-            checks.push(Check::calls(&name, &tally, seen, detail));
+            } = summary;
+            checks.push(DemoCheck::from_tally(&name, &tally, identity_ok, detail));
         }
     }
     // From here on nobody calls it until the outage.
     let target = mesh.target(&WEB, demo::IDLE, Family::V4);
-    mesh.count(Caller::Workload(WEB), Load::of(Protocol::Http1, target, 4))
-        .await?;
+    mesh.run_load(
+        Caller::Workload(WEB),
+        LoadSpec::batch(Protocol::Http1, target, 4),
+    )
+    .await?;
     Ok(checks)
 }
 
 /// What became of calls.
-pub(super) struct Called {
+pub(super) struct CallSummary {
     pub(super) tally: Tally,
     /// Whether the server's side saw the client as who it is.
-    pub(super) seen: bool,
+    pub(super) identity_ok: bool,
     pub(super) detail: Value,
 }
 
 /// Calls a set's server; `load` says how, but for its target.
 pub(super) async fn call(
-    mesh: &mut Mesh,
+    mesh: &mut DemoMesh,
     client: &Workload,
-    server: &Set,
-    spoken: &Spoken,
-    load: Load,
-) -> Outcome<Called> {
-    let servers = (spoken.servers)(server);
-    let before = match spoken.is_opaque() {
-        true => opened(mesh, &servers, client).await?,
+    server: &WorkloadSet,
+    case: &ProtocolCase,
+    load: LoadSpec,
+) -> Outcome<CallSummary> {
+    let servers = (case.servers)(server);
+    let before = match case.is_opaque() {
+        true => count_connections(mesh, &servers, client).await?,
         false => 0,
     };
     let family = load.family.unwrap_or(Family::V4);
-    let target = mesh.target(client, (spoken.target)(server), family);
+    let target = mesh.target(client, (case.target)(server), family);
     let tally = mesh
-        .count(Caller::Workload(*client), Load { target, ..load })
+        .run_load(Caller::Workload(*client), LoadSpec { target, ..load })
         .await?;
     let mut detail = json!({"servers": tally.servers, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99});
     let identity = client.identity();
-    let seen = if spoken.is_opaque() {
+    let verified = if case.is_opaque() {
         // Raw TCP has no header: the server's sidecar tells whom it has verified.
-        let all = |counted: u64| tally.connections > 0 && counted >= tally.connections;
-        let (_, counted) = until(TOLD_LIMIT, async || {
-            let counted = opened(mesh, &servers, client).await?.saturating_sub(before);
+        let all_counted = |counted: u64| tally.connections > 0 && counted >= tally.connections;
+        let (_, counted) = poll_until(LOG_TIMEOUT, async || {
+            let counted = count_connections(mesh, &servers, client)
+                .await?
+                .saturating_sub(before);
             // Whoever is denied is not let in, and so not told of.
-            Ok((tally.ok == 0 || all(counted), counted))
+            Ok((tally.ok == 0 || all_counted(counted), counted))
         })
         .await?;
         detail["seenBy"] = json!("the server's sidecar");
         detail["connectionsOfIdentity"] = json!(counted);
-        all(counted)
+        all_counted(counted)
     } else {
         detail["seenBy"] = json!("the application, by XFCC");
-        tally.identities.keys().all(|seen| *seen == identity)
+        tally
+            .identities
+            .keys()
+            .all(|verified| *verified == identity)
     };
-    detail["identity"] = if seen {
+    detail["identity"] = if verified {
         json!(identity)
     } else {
         Value::from(format!("{:?}", tally.identities))
     };
-    Ok(Called {
+    Ok(CallSummary {
         tally,
-        seen,
+        identity_ok: verified,
         detail,
     })
 }
 
 /// How many connections from a client the servers' sidecars have counted, or written down.
-async fn opened(mesh: &Mesh, servers: &[Workload], client: &Workload) -> Outcome<u64> {
+async fn count_connections(
+    mesh: &DemoMesh,
+    servers: &[Workload],
+    client: &Workload,
+) -> Outcome<u64> {
     let identity = client.identity();
     let labels = ["direction=\"inbound\"", "tls=\"mesh\"", &identity];
     let mut count = 0;
     for server in servers {
         count += match mesh.sidecars.get(server.name) {
-            Some(sidecar) if server.kind == Kind::Envoy => sidecar.envoy_logged(&identity),
-            _ => sum(&mesh.ground.metrics(server).await?, TCP_OPENED, &labels),
+            Some(sidecar) if server.kind == DataPlane::Envoy => sidecar.envoy_logged(&identity),
+            _ => sum_series(&mesh.context.metrics(server).await?, TCP_OPENED, &labels),
         };
     }
     Ok(count)

@@ -12,45 +12,45 @@ use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 
 use crate::cluster::Cluster;
-use crate::dev::controllers::Controllers;
+use crate::dev::controllers::DemoCluster;
 use crate::dev::demo::{self, NAMESPACE};
 use crate::failure::{Failure, Outcome};
 
 /// How long one attempt may take; the write is tried again under the same number.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two attempts of one write: what is measured is the time until writes are accepted, so it must not be rounded up much.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// After a write: a few dozen a second are enough to notice any loss.
-const REST: Duration = Duration::from_millis(15);
+const WRITE_INTERVAL: Duration = Duration::from_millis(15);
 
 /// One acknowledged write.
 #[derive(Clone, Debug)]
-struct Acknowledged {
+struct AckedWrite {
     name: String,
     /// When the attempt that was acknowledged began.
-    begun: Instant,
-    done: Instant,
+    started: Instant,
+    acked_at: Instant,
 }
 
 /// What the writers have done.
 #[derive(Debug, Default)]
-struct Record {
-    acknowledged: RefCell<Vec<Acknowledged>>,
+struct WriterState {
+    acknowledged: RefCell<Vec<AckedWrite>>,
     attempts: Cell<u64>,
     stopping: Cell<bool>,
-    broken: RefCell<Option<Status>>,
+    fatal_error: RefCell<Option<Status>>,
 }
 
 /// The running writers: one at each controller.
 #[derive(Debug)]
 pub(super) struct Writers {
-    record: Rc<Record>,
+    state: Rc<WriterState>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 /// What became of the writes.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriteStats {
     pub(super) acknowledged: u64,
     pub(super) attempts: u64,
     /// Acknowledged and not there afterwards, at some controller.
@@ -59,33 +59,33 @@ pub(super) struct Written {
 
 impl Writers {
     /// Starts them. Must run within a `LocalSet`.
-    pub(super) fn start(controllers: &Controllers, label: &str) -> Writers {
-        let record = Rc::new(Record::default());
+    pub(super) fn start(controllers: &DemoCluster, label: &str) -> Writers {
+        let state = Rc::new(WriterState::default());
         let tasks = (0..controllers.members.len())
             .map(|index| {
-                let cluster = controllers.only(index, ATTEMPT);
+                let cluster = controllers.single(index, ATTEMPT_TIMEOUT);
                 let prefix = format!("{label}-{index}");
-                tokio::task::spawn_local(write(cluster, prefix, Rc::clone(&record)))
+                tokio::task::spawn_local(write(cluster, prefix, Rc::clone(&state)))
             })
             .collect();
-        Writers { record, tasks }
+        Writers { state, tasks }
     }
 
     /// When the first write was acknowledged that was sent after `since`; `None` while none was.
-    pub(super) fn accepted(&self, since: Instant) -> Option<Instant> {
-        let acknowledged = self.record.acknowledged.borrow();
-        let later = acknowledged.iter().filter(|write| write.begun >= since);
-        later.map(|write| write.done).min()
+    pub(super) fn first_ack_after(&self, since: Instant) -> Option<Instant> {
+        let acknowledged = self.state.acknowledged.borrow();
+        let later = acknowledged.iter().filter(|write| write.started >= since);
+        later.map(|write| write.acked_at).min()
     }
 
     /// Stops them and looks for every acknowledged write at every controller.
-    pub(super) async fn stop(self, controllers: &Controllers) -> Outcome<Written> {
-        self.record.stopping.set(true);
+    pub(super) async fn stop(self, controllers: &DemoCluster) -> Outcome<WriteStats> {
+        self.state.stopping.set(true);
         for task in self.tasks {
             task.await
                 .map_err(|error| Failure::failed("a writer task failed").caused_by(error))?;
         }
-        if let Some(status) = self.record.broken.borrow_mut().take() {
+        if let Some(status) = self.state.fatal_error.borrow_mut().take() {
             return Err(Failure::from_status(
                 "a test write was rejected",
                 &status,
@@ -93,7 +93,7 @@ impl Writers {
             ));
         }
         let names = self
-            .record
+            .state
             .acknowledged
             .borrow()
             .iter()
@@ -101,63 +101,63 @@ impl Writers {
             .collect::<BTreeSet<_>>();
         let mut lost = BTreeSet::new();
         for index in 0..controllers.members.len() {
-            let there = present(&controllers.only(index, Duration::from_secs(20))).await?;
-            lost.extend(names.difference(&there).cloned());
+            let stored = stored_names(&controllers.single(index, Duration::from_secs(20))).await?;
+            lost.extend(names.difference(&stored).cloned());
         }
-        Ok(Written {
+        Ok(WriteStats {
             acknowledged: names.len() as u64,
-            attempts: self.record.attempts.get(),
+            attempts: self.state.attempts.get(),
             lost: lost.into_iter().collect(),
         })
     }
 }
 
-async fn write(cluster: Cluster, prefix: String, record: Rc<Record>) {
+async fn write(cluster: Cluster, prefix: String, state: Rc<WriterState>) {
     let mut sequence = 0;
-    while !record.stopping.get() {
+    while !state.stopping.get() {
         sequence += 1;
         let name = format!("{prefix}-{sequence}");
         let documents = vec![api::Document {
             file: name.clone(),
-            text: json!(demo::written(&name)).to_string(),
+            text: json!(demo::test_object(&name)).to_string(),
         }];
         let request = api::ApplyRequest {
             documents,
             dry_run: false,
-            client: cluster.writer().to_string(),
+            client: cluster.client_id().to_string(),
             sequence,
             ..Default::default()
         };
         loop {
-            let begun = Instant::now();
-            record.attempts.set(record.attempts.get() + 1);
+            let started = Instant::now();
+            state.attempts.set(state.attempts.get() + 1);
             let attempt = cluster
                 .call_once(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))
                 .await;
             match attempt {
                 Ok(_) => {
-                    record.acknowledged.borrow_mut().push(Acknowledged {
+                    state.acknowledged.borrow_mut().push(AckedWrite {
                         name,
-                        begun,
-                        done: Instant::now(),
+                        started,
+                        acked_at: Instant::now(),
                     });
                     break;
                 }
-                Err(status) if !passing(&status) => {
-                    record.broken.borrow_mut().get_or_insert(status);
+                Err(status) if !is_transient(&status) => {
+                    state.fatal_error.borrow_mut().get_or_insert(status);
                     return;
                 }
                 // Not acknowledged: whether it is there or not, nothing was promised.
-                Err(_) if record.stopping.get() => return,
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) if state.stopping.get() => return,
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }
 
 /// Whether a refusal comes from the state of the cluster and not from the write.
-fn passing(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable
@@ -169,7 +169,7 @@ fn passing(status: &Status) -> bool {
 }
 
 /// The names of all written objects that one controller has.
-async fn present(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
+async fn stored_names(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
     let request = api::GetRequest {
         kind: "Workload".into(),
         namespace: NAMESPACE.into(),
@@ -177,12 +177,12 @@ async fn present(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
         name: String::new(),
         consistency: api::Consistency::Consistent.into(),
     };
-    let answer = cluster
+    let response = cluster
         .call(async |mut client| Ok(client.get(request.clone()).await?.into_inner()))
         .await;
-    let answer = answer
+    let response = response
         .map_err(|status| Failure::from_status("cannot read back the test writes", &status, &[]))?;
-    Ok(answer
+    Ok(response
         .objects
         .into_iter()
         .map(|object| object.name)

@@ -4,49 +4,49 @@ use serde_json::json;
 
 use crate::args::dev::{Family, Protocol};
 use crate::dev::demo::{self, API_V1, TRUST_DOMAIN, WEB};
-use crate::dev::mesh::{Caller, Load, Mesh};
+use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
 use crate::failure::Outcome;
 
-use super::Check;
+use super::DemoCheck;
 
 /// Requests of each kind.
 const REQUESTS: u64 = 100;
 
-fn forged() -> String {
+fn forged_identity() -> String {
     format!("spiffe://{TRUST_DOMAIN}/ns/demo/sa/forged")
 }
 
 /// The header by which a client claims to be somebody else.
 pub(super) fn forged_header() -> String {
-    let forged = forged();
+    let forged = forged_identity();
     format!("x-forwarded-client-cert: By=spiffe://x/y;Hash=00;URI={forged}")
 }
 
-pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
-    let (forged, header) = (forged(), forged_header());
-    let load = |target: String| Load {
+pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
+    let (forged, header) = (forged_identity(), forged_header());
+    let load = |target: String| LoadSpec {
         headers: vec![header.clone()],
-        ..Load::of(Protocol::Http1, target, REQUESTS)
+        ..LoadSpec::batch(Protocol::Http1, target, REQUESTS)
     };
     let meshed = mesh
-        .count(
+        .run_load(
             Caller::Workload(WEB),
             load(mesh.target(&WEB, demo::API, Family::V4)),
         )
         .await?;
-    let right = meshed
+    let is_genuine = meshed
         .identities
         .keys()
         .all(|identity| *identity == WEB.identity());
     let mut detail = json!({"forged": forged, "seenFromMesh": meshed.identities});
     let mut sum = meshed.clone();
-    let mut stripped = right;
+    let mut stripped = is_genuine;
     // Without redirection nobody outside the mesh gets past its own side to an application.
-    if mesh.ground.layout.namespaces() {
+    if mesh.context.layout.has_namespaces() {
         let plain = mesh
-            .count(
-                Caller::Outsider,
-                load(mesh.ground.layout.outside(&API_V1, 8080)),
+            .run_load(
+                Caller::External,
+                load(mesh.context.layout.external_address(&API_V1, 8080)),
             )
             .await?;
         stripped &= plain.identities.keys().all(|identity| identity == "-");
@@ -56,5 +56,10 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
         sum.refused += plain.refused;
         sum.errors.extend(plain.errors);
     }
-    Ok(vec![Check::calls("forged-xfcc", &sum, stripped, detail)])
+    Ok(vec![DemoCheck::from_tally(
+        "forged-xfcc",
+        &sum,
+        stripped,
+        detail,
+    )])
 }

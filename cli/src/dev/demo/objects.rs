@@ -3,55 +3,52 @@
 use serde_json::{Value, json};
 
 use super::{
-    FRESH, FRESH_TO_PROGRAMS, GREETER, GUEST, HTTP, HTTP2, IDLE, Kind, NAMESPACE, Programs, SECURE,
-    SETS, SPLIT, Set, Workload, programs,
+    DataPlane, FRESH, FRESH_PROXYLESS, GREETER, GUEST, HTTP, HTTP2, IDLE, NAMESPACE, ProxylessApps,
+    SECURE, SETS, SPLIT, Workload, WorkloadSet, proxyless_apps,
 };
 
 /// The objects that the demo applies, without what depends on where it runs.
-pub(crate) fn objects(sets: &[Set]) -> Vec<Value> {
+pub(crate) fn objects(sets: &[WorkloadSet]) -> Vec<Value> {
     let http = [("http", HTTP.number, Some("http"))];
-    let of_the_api = IDLE.service;
-    let alike = FRESH
-        .iter()
-        .map(|target| target.service)
-        .chain([of_the_api]);
-    let mut objects = sets.iter().flat_map(of_set).collect::<Vec<_>>();
-    objects.extend(alike.map(|name| service(name, &[("app", "api")], &http)));
-    objects.extend(programs(sets).into_iter().flat_map(of_programs));
-    objects.extend([private_part(), strangers(sets)]);
+    let idle = IDLE.service;
+    let aliases = FRESH.iter().map(|target| target.service).chain([idle]);
+    let mut objects = sets.iter().flat_map(set_objects).collect::<Vec<_>>();
+    objects.extend(aliases.map(|name| service(name, &[("app", "api")], &http)));
+    objects.extend(proxyless_apps(sets).into_iter().flat_map(proxyless_objects));
+    objects.extend([guest_policy(), deny_all_policy(sets)]);
     objects
 }
 
-fn of_set(set: &Set) -> Vec<Value> {
+fn set_objects(set: &WorkloadSet) -> Vec<Value> {
     let http = [("http", HTTP.number, Some("http"))];
     let api = [
         ("http", HTTP.number, Some("http")),
         ("http2", HTTP2.number, Some("kubernetes.io/h2c")),
         ("secure", SECURE.number, Some("tls")),
     ];
-    let whole = |workload: &Workload, ports: &[_]| {
+    let app_service = |workload: &Workload, ports: &[_]| {
         service(workload.account, &[("app", workload.account)], ports)
     };
     let [first, second] = &set.api;
     vec![
-        whole(&set.web, &http),
-        whole(first, &api),
+        app_service(&set.web, &http),
+        app_service(first, &api),
         service(first.name, first.labels, &http),
         service(second.name, second.labels, &http),
-        whole(&set.greeter, &[("grpc", 9000, Some("grpc"))]),
-        whole(&set.banner, &[("banner", 7100, None)]),
+        app_service(&set.greeter, &[("grpc", 9000, Some("grpc"))]),
+        app_service(&set.banner, &[("banner", 7100, None)]),
         route(set),
     ]
 }
 
 /// The program's own service, more of its kind, and one of which it has a tenth.
-fn of_programs(programs: &Programs) -> Vec<Value> {
-    let (native, program, port) = (GREETER, programs.greeter, SPLIT.port);
-    let own = |name: &str| {
-        let mut own = service(name, program.labels, &[("grpc", port, Some("grpc"))]);
+fn proxyless_objects(programs: &ProxylessApps) -> Vec<Value> {
+    let (native, proxyless, port) = (GREETER, programs.greeter, SPLIT.port);
+    let grpc_service = |name: &str| {
+        let mut grpc_service = service(name, proxyless.labels, &[("grpc", port, Some("grpc"))]);
         // On loopback the program has a port of its own, and nothing before it that would translate.
-        own["spec"]["ports"][0]["targetPort"] = json!("grpc");
-        own
+        grpc_service["spec"]["ports"][0]["targetPort"] = json!("grpc");
+        grpc_service
     };
     let split = service(
         SPLIT.service,
@@ -61,15 +58,15 @@ fn of_programs(programs: &Programs) -> Vec<Value> {
     let backend =
         |account: &str, weight: u32| json!({"name": account, "port": port, "weight": weight});
     let parents = json!([{"group": "", "kind": "Service", "name": SPLIT.service, "port": port}]);
-    let backends = json!([backend(native.account, 90), backend(program.account, 10)]);
+    let backends = json!([backend(native.account, 90), backend(proxyless.account, 10)]);
     let route = object(
         "gateway.networking.k8s.io/v1",
         "HTTPRoute",
         SPLIT.service,
         json!({"parentRefs": parents, "rules": [{"backendRefs": backends}]}),
     );
-    let mut objects = vec![own(program.account), split, route];
-    objects.extend(FRESH_TO_PROGRAMS.map(|target| own(target.service)));
+    let mut objects = vec![grpc_service(proxyless.account), split, route];
+    objects.extend(FRESH_PROXYLESS.map(|target| grpc_service(target.service)));
     objects
 }
 
@@ -97,7 +94,7 @@ fn service(name: &str, selector: &[(&str, &str)], ports: &[(&str, u16, Option<&s
     )
 }
 
-fn route(set: &Set) -> Value {
+fn route(set: &WorkloadSet) -> Value {
     let port = HTTP.number;
     let [first, second] = &set.api;
     let backend = |version: &Workload, weight: u32| json!({"name": version.name, "port": port, "weight": weight});
@@ -112,13 +109,13 @@ fn route(set: &Set) -> Value {
 }
 
 /// The path that guests are denied.
-pub(crate) const PRIVATE: &str = "/private";
+pub(crate) const PRIVATE_PATH: &str = "/private";
 /// The policy that denies it to them.
 pub(crate) const NO_GUESTS: &str = "no-guests";
 
-fn private_part() -> Value {
+fn guest_policy() -> Value {
     let from = json!([{"identities": [GUEST.identity()]}]);
-    let rules = json!([{"from": from, "to": [{"paths": [format!("{PRIVATE}*")]}]}]);
+    let rules = json!([{"from": from, "to": [{"paths": [format!("{PRIVATE_PATH}*")]}]}]);
     let spec =
         json!({"selector": {"matchLabels": {"app": "api"}}, "action": "Deny", "rules": rules});
     object(
@@ -133,11 +130,11 @@ fn private_part() -> Value {
 pub(crate) const NO_STRANGERS: &str = "no-strangers";
 
 /// Whose connections and requests are refused wherever they go: a denied identity for every protocol.
-fn strangers(sets: &[Set]) -> Value {
-    let barred = sets.iter().map(|set| set.stranger);
-    let barred = barred.chain(programs(sets).map(|programs| programs.stranger));
-    let barred = barred.map(|stranger| stranger.identity());
-    let rules = json!([{"from": [{"identities": barred.collect::<Vec<_>>()}]}]);
+fn deny_all_policy(sets: &[WorkloadSet]) -> Value {
+    let denied = sets.iter().map(|set| set.denied_client);
+    let denied = denied.chain(proxyless_apps(sets).map(|programs| programs.denied_client));
+    let denied = denied.map(|stranger| stranger.identity());
+    let rules = json!([{"from": [{"identities": denied.collect::<Vec<_>>()}]}]);
     object(
         "maille.dev/v1alpha1",
         "AuthorizationPolicy",
@@ -151,7 +148,9 @@ fn strangers(sets: &[Set]) -> Value {
 pub(crate) fn settings(strict: bool, logged: bool) -> Value {
     let mode = if strict { "Strict" } else { "Permissive" };
     let overrides = json!([{"namespace": NAMESPACE, "matchLabels": {"app": "api"}, "mode": mode}]);
-    let envoys = SETS.iter().filter(|set| logged && set.kind == Kind::Envoy);
+    let envoys = SETS
+        .iter()
+        .filter(|set| logged && set.kind == DataPlane::Envoy);
     let servers = envoys.flat_map(|set| [set.api[0], set.banner]);
     let logs = servers.map(|server| json!({"namespace": NAMESPACE, "matchLabels": {"app": server.account}, "format": "json"}));
     json!({
@@ -165,7 +164,7 @@ pub(crate) fn settings(strict: bool, logged: bool) -> Value {
 }
 
 /// Explicit listeners for a client without redirection: `(listen, target)` each.
-pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::Target)]) -> Value {
+pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::ServicePort)]) -> Value {
     let upstreams =
         listeners.iter().map(|(listen, target)| json!({"listen": listen, "service": {"name": target.service, "port": target.port}})).collect::<Vec<_>>();
     object(
@@ -177,7 +176,7 @@ pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::Target
 }
 
 /// A small object that the checks write again and again, each under a name of its own.
-pub(crate) fn written(name: &str) -> Value {
+pub(crate) fn test_object(name: &str) -> Value {
     object(
         "maille.dev/v1alpha1",
         "Workload",
@@ -187,7 +186,7 @@ pub(crate) fn written(name: &str) -> Value {
 }
 
 /// Objects as a document for `apply`.
-pub(crate) fn document(objects: &[Value]) -> String {
+pub(crate) fn to_yaml(objects: &[Value]) -> String {
     objects
         .iter()
         .map(|object| format!("---\n{object}\n"))

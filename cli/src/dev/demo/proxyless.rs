@@ -1,11 +1,11 @@
 //! Programs with gRPC's xDS in them, which are in the mesh without a sidecar.
 
-use super::{GREETER, GRPC, Kind, STRANGER, Set, Target, Workload};
+use super::{DataPlane, GREETER, GRPC, STRANGER, ServicePort, Workload, WorkloadSet};
 use crate::dev::namespaces::Host;
 
 /// What there is of them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Programs {
+pub(crate) struct ProxylessApps {
     /// Calls. Serves nothing.
     pub(crate) caller: Workload,
     /// The gRPC service.
@@ -13,39 +13,39 @@ pub(crate) struct Programs {
     /// Takes its place while the checks replace an endpoint.
     pub(crate) greeter_spare: Workload,
     /// Calls, and may call nothing.
-    pub(crate) stranger: Workload,
+    pub(crate) denied_client: Workload,
 }
 
-static PROGRAMS: Programs = Programs {
-    caller: program(STRANGER, "caller-grpc", &[("app", "caller-grpc")], 41),
-    greeter: program(GREETER, "greeter-grpc", &[("app", "greeter-grpc")], 42),
+static PROXYLESS_APPS: ProxylessApps = ProxylessApps {
+    caller: proxyless_app(STRANGER, "caller-grpc", &[("app", "caller-grpc")], 41),
+    greeter: proxyless_app(GREETER, "greeter-grpc", &[("app", "greeter-grpc")], 42),
     greeter_spare: Workload {
         account: "greeter-grpc",
-        ..program(GREETER, "greeter-grpc-b", &[("app", "greeter-grpc")], 44)
+        ..proxyless_app(GREETER, "greeter-grpc-b", &[("app", "greeter-grpc")], 44)
     },
-    stranger: program(STRANGER, "stranger-grpc", &[("app", "stranger-grpc")], 43),
+    denied_client: proxyless_app(STRANGER, "stranger-grpc", &[("app", "stranger-grpc")], 43),
 };
 
 /// The service whose calls are split between the native greeter and the program, 90 to 10.
-pub(crate) const SPLIT: Target = like_the_greeter("greeting");
+pub(crate) const SPLIT: ServicePort = greeter_alias("greeting");
 
 /// Destinations that no program calls before the failover check does: one for each disturbance.
-pub(crate) const FRESH_TO_PROGRAMS: [Target; 4] = [
-    like_the_greeter("fresh-grpc-0"),
-    like_the_greeter("fresh-grpc-1"),
-    like_the_greeter("fresh-grpc-2"),
-    like_the_greeter("fresh-grpc-3"),
+pub(crate) const FRESH_PROXYLESS: [ServicePort; 4] = [
+    greeter_alias("fresh-grpc-0"),
+    greeter_alias("fresh-grpc-1"),
+    greeter_alias("fresh-grpc-2"),
+    greeter_alias("fresh-grpc-3"),
 ];
 
-const fn like_the_greeter(service: &'static str) -> Target {
-    Target {
+const fn greeter_alias(service: &'static str) -> ServicePort {
+    ServicePort {
         service,
         port: GRPC.number,
     }
 }
 
-const fn program(
-    like: Workload,
+const fn proxyless_app(
+    template: Workload,
     name: &'static str,
     labels: &'static [(&'static str, &'static str)],
     host: u8,
@@ -53,27 +53,32 @@ const fn program(
     Workload {
         name,
         account: name,
-        kind: Kind::Grpc,
+        kind: DataPlane::Grpc,
         labels,
         host: Host(host),
-        spare: true,
-        ..like
+        check_only: true,
+        ..template
     }
 }
 
 /// They are there where more than native sidecars are.
-pub(crate) fn programs(sets: &[Set]) -> Option<&'static Programs> {
-    (sets.len() > 1).then_some(&PROGRAMS)
+pub(crate) fn proxyless_apps(sets: &[WorkloadSet]) -> Option<&'static ProxylessApps> {
+    (sets.len() > 1).then_some(&PROXYLESS_APPS)
 }
 
-impl Programs {
+impl ProxylessApps {
     /// All of them.
     pub(crate) fn workloads(&self) -> [Workload; 4] {
-        [self.caller, self.greeter, self.greeter_spare, self.stranger]
+        [
+            self.caller,
+            self.greeter,
+            self.greeter_spare,
+            self.denied_client,
+        ]
     }
 
     /// The gRPC service.
-    pub(crate) fn greeter_grpc(&self) -> Target {
-        Target::of(&self.greeter, GRPC)
+    pub(crate) fn greeter_grpc(&self) -> ServicePort {
+        ServicePort::new(&self.greeter, GRPC)
     }
 }

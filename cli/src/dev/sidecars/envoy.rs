@@ -4,28 +4,28 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::agent::settings::{self, Settings};
-use crate::dev::demo::{Kind, Workload};
-use crate::dev::process::{Launch, Launcher, Process};
+use crate::agent::settings::{self, AgentSettings};
+use crate::dev::demo::{DataPlane, Workload};
+use crate::dev::process::{LaunchSpec, Launcher, Process};
 use crate::envoy::arguments::arguments;
 use crate::envoy::bootstrap::bootstrap;
 use crate::failure::{Exit, Failure, Outcome};
 
-use super::{Ground, PROXY_UID, Sidecar};
+use super::{DemoContext, PROXY_UID, Sidecar};
 
 /// How long a connection lives on after what it rests on has changed.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 /// Worker threads: a machine's few cores are shared by a dozen sidecars.
 const CONCURRENCY: u32 = 1;
 /// Milliseconds that lines of the access log wait to be written: the checks wait for them.
-const FLUSH: &str = "100";
+const FLUSH_MILLIS: &str = "100";
 /// It ends in milliseconds once it is told to.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An Envoy, running or not.
 #[derive(Debug)]
-pub(super) struct Envoy {
-    launch: Launch,
+pub(super) struct EnvoyProcess {
+    launch: LaunchSpec,
     process: Option<Process>,
 }
 
@@ -33,73 +33,77 @@ pub(super) struct Envoy {
 ///
 /// # Errors
 /// It is not there.
-pub(crate) fn program(given: Option<&Path>) -> Outcome<PathBuf> {
-    let places = match given {
-        Some(given) => vec![given.to_path_buf()],
-        None => fetched().into_iter().chain(on_search_path()).collect(),
+pub(crate) fn find_binary(explicit: Option<&Path>) -> Outcome<PathBuf> {
+    let candidates = match explicit {
+        Some(explicit) => vec![explicit.to_path_buf()],
+        None => downloaded().into_iter().chain(on_search_path()).collect(),
     };
-    let found = places.iter().find(|place| place.is_file());
+    let found = candidates.iter().find(|path| path.is_file());
     let found = found.map(std::path::absolute);
     match found {
         Some(Ok(program)) => Ok(program),
         _ => {
-            let message = match given {
-                Some(given) => format!("Envoy was not found at {}", given.display()),
+            let message = match explicit {
+                Some(explicit) => format!("Envoy was not found at {}", explicit.display()),
                 None => "Envoy was not found in target/peers or in PATH".into(),
             };
             Err(Failure::new(Exit::NotFound, message)
-                .next("run `tests/peers/fetch envoy` in a source checkout to download it"))
+                .hint("run `tests/peers/fetch envoy` in a source checkout to download it"))
         }
     }
 }
 
-pub(super) fn fetched() -> Option<PathBuf> {
-    let own = std::env::current_exe().ok()?;
-    let mut above = own.ancestors();
-    let target = above.find(|folder| folder.file_name().is_some_and(|name| name == "target"))?;
+pub(super) fn downloaded() -> Option<PathBuf> {
+    let exe = std::env::current_exe().ok()?;
+    let mut ancestors = exe.ancestors();
+    let target = ancestors.find(|dir| dir.file_name().is_some_and(|name| name == "target"))?;
     Some(target.join("peers/envoy"))
 }
 
 fn on_search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path);
-    folders.map(|folder| folder.join("envoy")).collect()
+    let dirs = std::env::split_paths(&path);
+    dirs.map(|dir| dir.join("envoy")).collect()
 }
 
-impl Ground {
+impl DemoContext {
     /// The Envoy that stands beside a workload's agent.
-    pub(super) async fn beside(&self, workload: &Workload, config: &Path) -> Outcome<Envoy> {
+    pub(super) async fn prepare_envoy(
+        &self,
+        workload: &Workload,
+        config: &Path,
+    ) -> Outcome<EnvoyProcess> {
         let program = self.envoy.clone().ok_or_else(|| {
             Failure::failed(format!(
                 "cannot start {}: no Envoy binary is configured",
                 workload.name
             ))
         })?;
-        let settings = Settings::load(config, settings::Kind::Envoy).await?;
+        let settings = AgentSettings::load(config, settings::AgentKind::Envoy).await?;
         let admin = self.layout.envoy_admin(workload).port();
         let bootstrap = bootstrap(&settings, workload.account, admin).to_string();
-        let given = ["--file-flush-interval-msec", FLUSH].map(OsString::from);
-        let launch = Launch {
+        let extra_args = ["--file-flush-interval-msec", FLUSH_MILLIS].map(OsString::from);
+        let launch = LaunchSpec {
             name: format!("{}-envoy", workload.name),
             host: workload.name.into(),
-            uid: self.layout.namespaces().then_some(PROXY_UID),
+            uid: self.layout.has_namespaces().then_some(PROXY_UID),
             program,
-            arguments: arguments(&bootstrap, DRAIN_TIME, CONCURRENCY, &given),
+            arguments: arguments(&bootstrap, DRAIN_TIME, CONCURRENCY, &extra_args),
         };
-        Ok(Envoy {
+        Ok(EnvoyProcess {
             launch,
             process: None,
         })
     }
 
     /// The sum of those counters of an Envoy whose names end so, an expression. Zero where the sidecar is none.
-    pub(crate) async fn envoy_counted(&self, workload: &Workload, ending: &str) -> Outcome<u64> {
-        if workload.kind != Kind::Envoy {
+    pub(crate) async fn envoy_counter(&self, workload: &Workload, suffix: &str) -> Outcome<u64> {
+        if workload.kind != DataPlane::Envoy {
             return Ok(0);
         }
         let address = self.layout.envoy_admin(workload);
-        let path = format!("/stats?filter={ending}$");
-        let stats = self.page(workload.name, address, &path, Duration::ZERO);
+        let path = format!("/stats?filter={suffix}$");
+        let stats = self.fetch(workload.name, address, &path, Duration::ZERO);
         Ok(sum(&stats.await?))
     }
 }
@@ -109,12 +113,12 @@ impl Sidecar {
     pub(crate) fn envoy_logged(&self, identity: &str) -> u64 {
         let envoy = self.envoy.as_ref();
         let process = envoy.and_then(|envoy| envoy.process.as_ref());
-        process.map_or(0, |process| opaque(&process.log(), identity))
+        process.map_or(0, |process| count_opaque(&process.log(), identity))
     }
 }
 
 /// The lines of an access log that tell of opaque connections of an identity.
-fn opaque(log: &str, identity: &str) -> u64 {
+fn count_opaque(log: &str, identity: &str) -> u64 {
     let peer = format!("\"peer\":\"{identity}\"");
     let lines = log
         .lines()
@@ -130,11 +134,11 @@ fn sum(stats: &str) -> u64 {
         .sum()
 }
 
-impl Envoy {
+impl EnvoyProcess {
     /// Starts it where it does not run.
     pub(super) fn start(&mut self, launcher: &Launcher) -> Outcome {
         if self.process.is_none() {
-            self.process = Some(launcher.daemon(&self.launch)?);
+            self.process = Some(launcher.spawn_daemon(&self.launch)?);
         }
         Ok(())
     }
@@ -150,15 +154,16 @@ impl Envoy {
     /// Has it end.
     pub(super) async fn stop(&mut self) -> Outcome {
         match self.process.take() {
-            Some(mut process) => process.stop(STOP_LIMIT).await,
+            Some(mut process) => process.stop(STOP_TIMEOUT).await,
             None => Ok(()),
         }
     }
 
-    pub(super) fn failure(&self, what: &str) -> Failure {
-        self.process
-            .as_ref()
-            .map_or_else(|| Failure::failed(what), |process| process.failure(what))
+    pub(super) fn failure(&self, problem: &str) -> Failure {
+        self.process.as_ref().map_or_else(
+            || Failure::failed(problem),
+            |process| process.failure(problem),
+        )
     }
 }
 
@@ -168,13 +173,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_added_up() {
+    fn counters_are_summed() {
         assert_eq!(sum("a.rbac.denied: 3\nb.rbac.denied: 4\n"), 7);
         assert_eq!(sum(""), 0);
     }
 
     #[test]
-    fn opaque_connections_are_told_by_whose_they_are() {
+    fn opaque_connections_are_counted_by_identity() {
         let line = |peer: &str, protocol: &str| {
             format!(
                 "{{\"bytes_in\":2,\"peer\":\"{peer}\",\"protocol\":\"{protocol}\",\"tls\":\"mesh\"}}\n"
@@ -185,12 +190,12 @@ mod tests {
             line("spiffe://x/web-b", "tcp"),
             line("spiffe://x/web", "HTTP/1.1"),
         ];
-        assert_eq!(opaque(&log.concat(), "spiffe://x/web"), 1);
+        assert_eq!(count_opaque(&log.concat(), "spiffe://x/web"), 1);
     }
 
     #[test]
-    fn a_missing_envoy_is_told_with_the_way_to_it() {
-        let missing = program(Some(Path::new("/no/envoy"))).unwrap_err();
+    fn missing_envoy_error_explains_how_to_get_it() {
+        let missing = find_binary(Some(Path::new("/no/envoy"))).unwrap_err();
         let text = missing.to_string();
         assert!(
             text.starts_with("Envoy was not found at /no/envoy"),
@@ -198,7 +203,7 @@ mod tests {
         );
         assert!(text.contains("tests/peers/fetch envoy"), "{text}");
         assert_eq!(missing.exit(), Exit::NotFound);
-        let own = std::env::current_exe().unwrap();
-        assert_eq!(program(Some(&own)).unwrap(), own);
+        let exe = std::env::current_exe().unwrap();
+        assert_eq!(find_binary(Some(&exe)).unwrap(), exe);
     }
 }

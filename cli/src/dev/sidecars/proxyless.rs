@@ -3,30 +3,30 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use crate::agent::settings::{self, Settings};
-use crate::dev::demo::{Target, Workload};
-use crate::dev::mesh::Load;
-use crate::dev::process::{App, Launch};
+use crate::agent::settings::{self, AgentSettings};
+use crate::dev::demo::{ServicePort, Workload};
+use crate::dev::mesh::LoadSpec;
+use crate::dev::process::{AppProcess, LaunchSpec};
 use crate::dev::run_directory::RunDirectory;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::grpc::bootstrap::bootstrap;
 
-use super::{Ground, NAMESPACE, envoy};
+use super::{DemoContext, NAMESPACE, envoy};
 
 /// What it does.
 const SOURCE: &str = include_str!("../../../../tests/peers/grpc/peer.py");
 
 /// A Python with gRPC, and what it is to run.
 #[derive(Clone, Debug)]
-pub(crate) struct Program {
+pub(crate) struct GrpcPeer {
     python: PathBuf,
     source: PathBuf,
 }
 
-impl Program {
+impl GrpcPeer {
     /// Puts the source into the run's directory.
-    pub(super) fn place(python: &Path, run: &RunDirectory) -> Outcome<Program> {
-        Ok(Program {
+    pub(super) fn install(python: &Path, run: &RunDirectory) -> Outcome<GrpcPeer> {
+        Ok(GrpcPeer {
             python: python.to_owned(),
             source: run.write("program.py", SOURCE)?,
         })
@@ -37,52 +37,49 @@ impl Program {
 ///
 /// # Errors
 /// It is not there.
-pub(crate) fn python(given: Option<&Path>) -> Outcome<PathBuf> {
-    let fetched = || Some(envoy::fetched()?.with_file_name("grpc-venv/bin/python"));
-    let place = given.map(Path::to_owned).or_else(fetched);
-    match place {
-        Some(place) if place.is_file() => std::path::absolute(&place).map_err(|error| {
-            Failure::failed(format!("cannot resolve the path {}", place.display())).caused_by(error)
+pub(crate) fn find_python(explicit: Option<&Path>) -> Outcome<PathBuf> {
+    let downloaded = || Some(envoy::downloaded()?.with_file_name("grpc-venv/bin/python"));
+    let path = explicit.map(Path::to_owned).or_else(downloaded);
+    match path {
+        Some(path) if path.is_file() => std::path::absolute(&path).map_err(|error| {
+            Failure::failed(format!("cannot resolve the path {}", path.display())).caused_by(error)
         }),
-        place => {
-            let place = place.map(|place| format!(" at {}", place.display()));
-            let message = format!(
-                "Python with gRPC was not found{}",
-                place.unwrap_or_default()
-            );
-            Err(Failure::new(Exit::NotFound, message).next(
+        path => {
+            let path = path.map(|path| format!(" at {}", path.display()));
+            let message = format!("Python with gRPC was not found{}", path.unwrap_or_default());
+            Err(Failure::new(Exit::NotFound, message).hint(
                 "run `tests/peers/fetch grpc` in a source checkout to download it, or pass --grpc=PATH",
             ))
         }
     }
 }
 
-impl Ground {
-    fn grpc_bootstrap(&self, workload: &Workload) -> String {
+impl DemoContext {
+    fn bootstrap_path(&self, workload: &Workload) -> String {
         format!("{}/grpc.json", workload.name)
     }
 
     /// Writes what the programs of a workload are told.
-    pub(super) async fn tell(&self, workload: &Workload, config: &Path) -> Outcome {
-        let settings = Settings::load(config, settings::Kind::Grpc).await?;
+    pub(super) async fn write_bootstrap(&self, workload: &Workload, config: &Path) -> Outcome {
+        let settings = AgentSettings::load(config, settings::AgentKind::Grpc).await?;
         let files = settings.agent.files.clone();
         let files = files
             .ok_or_else(|| Failure::failed("agent.files is missing from the configuration"))?;
         let text = format!("{:#}\n", bootstrap(&settings, &files, workload.account));
         self.run
-            .write(&self.grpc_bootstrap(workload), &text)
+            .write(&self.bootstrap_path(workload), &text)
             .map(drop)
     }
 
     /// The program that serves a workload's port.
-    pub(super) async fn serve_grpc(&self, workload: &Workload) -> Outcome<Option<App>> {
+    pub(super) async fn serve_grpc(&self, workload: &Workload) -> Outcome<Option<AppProcess>> {
         let Some(port) = workload.ports.first() else {
             return Ok(None);
         };
         let listen = self.layout.application(workload, port.number).to_string();
-        let role = ["serve", "--listen", &listen, "--name", workload.name];
-        let role = role.map(OsString::from).to_vec();
-        let mut app = self.program(workload, workload.name, role)?;
+        let role_args = ["serve", "--listen", &listen, "--name", workload.name];
+        let role_args = role_args.map(OsString::from).to_vec();
+        let mut app = self.spawn_peer(workload, workload.name, role_args)?;
         app.ready().await?;
         Ok(Some(app))
     }
@@ -91,12 +88,12 @@ impl Ground {
     pub(crate) fn call_grpc(
         &self,
         workload: &Workload,
-        target: Target,
-        (name, load): (&str, &Load),
-    ) -> Outcome<App> {
+        target: ServicePort,
+        (name, load): (&str, &LoadSpec),
+    ) -> Outcome<AppProcess> {
         let target = format!("xds:///{}.{NAMESPACE}.mesh:{}", target.service, target.port);
-        let mut role = vec!["call".to_owned(), "--target".into(), target];
-        let mut flag = |name: &str, value: String| role.extend([format!("--{name}"), value]);
+        let mut role_args = vec!["call".to_owned(), "--target".into(), target];
+        let mut flag = |name: &str, value: String| role_args.extend([format!("--{name}"), value]);
         match load.count {
             Some(count) => flag("count", count.to_string()),
             None => flag("rate", load.rate.to_string()),
@@ -106,30 +103,35 @@ impl Ground {
         load.headers
             .iter()
             .for_each(|header| flag("header", header.clone()));
-        let role = role.into_iter().map(OsString::from).collect();
-        self.program(workload, name, role)
+        let role_args = role_args.into_iter().map(OsString::from).collect();
+        self.spawn_peer(workload, name, role_args)
     }
 
-    fn program(&self, workload: &Workload, name: &str, role: Vec<OsString>) -> Outcome<App> {
-        let program = self.program.as_ref();
-        let program = program.ok_or_else(|| {
+    fn spawn_peer(
+        &self,
+        workload: &Workload,
+        name: &str,
+        role_args: Vec<OsString>,
+    ) -> Outcome<AppProcess> {
+        let peer = self.proxyless.as_ref();
+        let peer = peer.ok_or_else(|| {
             Failure::failed(format!(
                 "cannot start {}: no Python interpreter is configured",
                 workload.name
             ))
         })?;
-        let bootstrap = self.run.path().join(self.grpc_bootstrap(workload));
+        let bootstrap = self.run.path().join(self.bootstrap_path(workload));
         let mut arguments = vec![
-            program.source.clone().into(),
+            peer.source.clone().into(),
             "--bootstrap".into(),
             bootstrap.into(),
         ];
-        arguments.extend(role);
-        self.launcher.talking(&Launch {
+        arguments.extend(role_args);
+        self.launcher.spawn_app(&LaunchSpec {
             name: name.to_owned(),
             host: workload.name.into(),
             uid: None,
-            program: program.python.clone(),
+            program: peer.python.clone(),
             arguments,
         })
     }
@@ -141,8 +143,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_python_is_told_with_the_way_to_it() {
-        let missing = python(Some(Path::new("/no/python"))).unwrap_err();
+    fn missing_python_error_explains_how_to_get_it() {
+        let missing = find_python(Some(Path::new("/no/python"))).unwrap_err();
         let text = missing.to_string();
         assert!(text.contains("at /no/python"), "{text}");
         assert!(text.contains("tests/peers/fetch grpc"), "{text}");

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
-use super::{Node, Operand, Operator, Step, Template};
+use super::{JsonPathTemplate, Operand, Operator, PathNode, PathStep};
 
 /// The deepest nesting of ranges and filters. It bounds the recursion of parsing and rendering.
 const MAX_DEPTH: usize = 32;
@@ -20,27 +20,27 @@ const OPERATORS: [(&str, Operator); 6] = [
     (">", &[Some(Greater)]),
 ];
 
-impl FromStr for Template {
+impl FromStr for JsonPathTemplate {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Template, String> {
+    fn from_str(text: &str) -> Result<JsonPathTemplate, String> {
         if text.is_empty() {
             return Err("the template is empty; try jsonpath='{.metadata.name}'".to_owned());
         }
-        Parser { rest: text }.nodes(0).map(Template)
+        PathParser { rest: text }.nodes(0).map(JsonPathTemplate)
     }
 }
 
-struct Parser<'a> {
+struct PathParser<'a> {
     rest: &'a str,
 }
 
-impl Parser<'_> {
+impl PathParser<'_> {
     /// Parses up to the `{end}` of the enclosing range, or to the end of the template.
-    fn nodes(&mut self, depth: usize) -> Result<Vec<Node>, String> {
+    fn nodes(&mut self, depth: usize) -> Result<Vec<PathNode>, String> {
         let mut nodes = Vec::new();
         while let Some((text, rest)) = self.rest.split_once('{') {
-            nodes.push(Node::Text(text.to_owned()));
+            nodes.push(PathNode::Text(text.to_owned()));
             self.rest = rest;
             if self.eat("end") {
                 self.expect("}")?;
@@ -52,22 +52,22 @@ impl Parser<'_> {
             let is_range = self.eat("range");
             if !is_range && let Some(text) = self.string()? {
                 self.expect("}")?;
-                nodes.push(Node::Text(text));
+                nodes.push(PathNode::Text(text));
                 continue;
             }
             let path = self.path(depth)?;
             self.expect("}")?;
             nodes.push(if is_range {
-                Node::Range(path, self.nodes(depth + 1)?)
+                PathNode::Range(path, self.nodes(depth + 1)?)
             } else {
-                Node::Path(path)
+                PathNode::Path(path)
             });
         }
-        nodes.push(Node::Text(std::mem::take(&mut self.rest).to_owned()));
+        nodes.push(PathNode::Text(std::mem::take(&mut self.rest).to_owned()));
         Ok(nodes)
     }
 
-    fn path(&mut self, depth: usize) -> Result<Vec<Step>, String> {
+    fn path(&mut self, depth: usize) -> Result<Vec<PathStep>, String> {
         if depth > MAX_DEPTH {
             return Err(format!("the template nests more than {MAX_DEPTH} levels"));
         }
@@ -78,7 +78,7 @@ impl Parser<'_> {
         let mut steps = Vec::new();
         loop {
             if self.eat("..") {
-                steps.push(Step::Descendants);
+                steps.push(PathStep::Descendants);
                 steps.extend(self.field());
             } else if self.eat(".") {
                 steps.extend(self.field());
@@ -92,10 +92,10 @@ impl Parser<'_> {
     }
 
     /// Parses the name after a dot, if there is one.
-    fn field(&mut self) -> Option<Step> {
+    fn field(&mut self) -> Option<PathStep> {
         if let Some(rest) = self.rest.strip_prefix('*') {
             self.rest = rest;
-            return Some(Step::Wildcard);
+            return Some(PathStep::Wildcard);
         }
         let mut name = String::new();
         let mut chars = self.rest.chars();
@@ -107,10 +107,10 @@ impl Parser<'_> {
             }
             self.rest = chars.as_str();
         }
-        (!name.is_empty()).then_some(Step::Field(name))
+        (!name.is_empty()).then_some(PathStep::Field(name))
     }
 
-    fn bracket(&mut self, depth: usize) -> Result<Step, String> {
+    fn bracket(&mut self, depth: usize) -> Result<PathStep, String> {
         if self.eat("?(") {
             let path = self.path(depth + 1)?;
             let comparison = match OPERATORS.into_iter().find(|(sign, _)| self.eat(sign)) {
@@ -118,33 +118,33 @@ impl Parser<'_> {
                 None => None,
             };
             self.expect(")")?;
-            return Ok(Step::Filter(path, comparison));
+            return Ok(PathStep::Filter(path, comparison));
         }
         let mut steps = vec![self.subscript()?];
         while self.eat(",") {
             steps.push(self.subscript()?);
         }
-        Ok(Step::Union(steps))
+        Ok(PathStep::Union(steps))
     }
 
-    fn subscript(&mut self) -> Result<Step, String> {
+    fn subscript(&mut self) -> Result<PathStep, String> {
         if self.eat("*") {
-            return Ok(Step::Wildcard);
+            return Ok(PathStep::Wildcard);
         }
         if let Some(name) = self.string()? {
-            return Ok(Step::Field(name));
+            return Ok(PathStep::Field(name));
         }
         let start = self.word();
         if !self.eat(":") {
             // As in kubectl, `[]` is the first item.
-            return Ok(Step::Index(start.unwrap_or(0)));
+            return Ok(PathStep::Index(start.unwrap_or(0)));
         }
         let end = self.word();
         let step = if self.eat(":") { self.word() } else { None };
         if step == Some(0) {
             return Err("the step of a slice must be positive".to_owned());
         }
-        Ok(Step::Slice(start, end, step.unwrap_or(1)))
+        Ok(PathStep::Slice(start, end, step.unwrap_or(1)))
     }
 
     fn operand(&mut self, depth: usize) -> Result<Operand, String> {

@@ -12,7 +12,7 @@ fn evaluate(template: &str) -> Result<String, String> {
         item("db", json!([{"port": 5432}])),
         item("web", json!([])),
     ]});
-    template.parse::<Template>()?.render(&list)
+    template.parse::<JsonPathTemplate>()?.render(&list)
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn templates_select_as_in_kubectl() {
 }
 
 #[test]
-fn errors_say_what_is_wrong() {
+fn errors_describe_the_problem() {
     let deep = "{range .a}".repeat(100_000);
     for (template, expected) in [
         ("", "the template is empty"),

@@ -7,7 +7,7 @@ use xds_api::generated::google::rpc;
 
 use super::*;
 use crate::{
-    consensus::alone::Alone,
+    consensus::alone::FakeConsensus,
     model::{
         Command, Proposal,
         tests::{instance, route, service},
@@ -15,32 +15,36 @@ use crate::{
 };
 
 #[derive(Debug)]
-struct Fresh(Arc<Alone>);
+struct FakeReader(Arc<FakeConsensus>);
 
-impl Reads for Fresh {
-    fn read(&self, _: api::Consistency) -> BoxFuture<'static, Result<ReadView, AgreementError>> {
+impl StateReader for FakeReader {
+    fn read(&self, _: api::Consistency) -> BoxFuture<'static, Result<ReadView, ConsensusError>> {
         let view = ReadView {
-            state: self.0.now(),
+            state: self.0.current(),
             age: Duration::from_millis(3),
         };
         Box::pin(async move { Ok(view) })
     }
 }
 
-struct Bench {
-    alone: Arc<Alone>,
+struct Fixture {
+    consensus: Arc<FakeConsensus>,
     objects: MeshObjects,
-    author: Author,
+    principal: Principal,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        let alone = Alone::new();
-        let objects = MeshObjects::new(alone.clone(), Arc::new(Fresh(alone.clone())), "c1");
+        let consensus = FakeConsensus::new();
+        let objects = MeshObjects::new(
+            consensus.clone(),
+            Arc::new(FakeReader(consensus.clone())),
+            "c1",
+        );
         Self {
-            alone,
+            consensus,
             objects,
-            author: Author::named("spiffe://mesh.local/admin/ann"),
+            principal: Principal::named("spiffe://mesh.local/admin/ann"),
         }
     }
 
@@ -66,7 +70,7 @@ impl Bench {
             sequence,
             ..Default::default()
         };
-        self.objects.apply(&self.author, request).await
+        self.objects.apply(&self.principal, request).await
     }
 
     async fn delete(&self, kind: &str, name: &str) -> Result<api::DeleteResponse, Status> {
@@ -75,7 +79,7 @@ impl Bench {
             name: name.to_owned(),
             ..api::DeleteRequest::default()
         };
-        self.objects.delete(&self.author, request).await
+        self.objects.delete(&self.principal, request).await
     }
 
     async fn get(&self, kind: &str, name: &str) -> Result<api::GetResponse, Status> {
@@ -89,24 +93,24 @@ impl Bench {
 }
 
 fn outcomes(results: &[api::ObjectResult]) -> Vec<String> {
-    let shown = |result: &api::ObjectResult| {
+    let render = |result: &api::ObjectResult| {
         format!("{}/{} {:?}", result.kind, result.name, result.outcome())
     };
-    results.iter().map(shown).collect()
+    results.iter().map(render).collect()
 }
 
-fn told(status: &Status) -> String {
+fn error_text(status: &Status) -> String {
     let details = rpc::Status::decode(status.details()).unwrap();
     let problems = api::Problems::decode(details.details[0].value.clone())
         .unwrap()
         .problems;
-    let shown = |problem: &api::Problem| {
+    let render = |problem: &api::Problem| {
         format!(
             "{}:{}:{}: {}: {}",
             problem.file, problem.line, problem.column, problem.path, problem.message
         )
     };
-    let lines = problems.iter().map(shown);
+    let lines = problems.iter().map(render);
     std::iter::once(status.message().to_owned())
         .chain(lines)
         .collect::<Vec<_>>()
@@ -114,146 +118,152 @@ fn told(status: &Status) -> String {
 }
 
 #[tokio::test]
-async fn nobody_writes_in_the_place_of_anothers_program() {
-    let mut bench = Bench::new();
-    let first = bench.request(&service("web"), "cli", 1, false).await;
+async fn idempotency_keys_are_scoped_to_the_principal() {
+    let mut fixture = Fixture::new();
+    let first = fixture.request(&service("web"), "cli", 1, false).await;
     first.unwrap();
-    let ann = std::mem::replace(&mut bench.author, Author::named("ben"));
-    let last = bench.request(&service("api"), "cli", u64::MAX, false).await;
+    let ann = std::mem::replace(&mut fixture.principal, Principal::named("ben"));
+    let last = fixture
+        .request(&service("api"), "cli", u64::MAX, false)
+        .await;
     last.unwrap();
-    bench.author = ann;
-    let second = bench.request(&service("db"), "cli", 2, false).await;
+    fixture.principal = ann;
+    let second = fixture.request(&service("db"), "cli", 2, false).await;
     second.unwrap();
 }
 
 #[tokio::test]
-async fn documents_are_applied_all_or_none_at_one_index() {
-    let bench = Bench::new();
+async fn documents_are_applied_atomically_at_one_index() {
+    let fixture = Fixture::new();
     let text = service("web") + &service("api") + &route("split", "web", "api", 80);
-    let answer = bench.apply(&text).await.unwrap();
+    let response = fixture.apply(&text).await.unwrap();
     assert_eq!(
-        outcomes(&answer.results),
+        outcomes(&response.results),
         [
             "Service/web Created",
             "Service/api Created",
             "HTTPRoute/split Created"
         ]
     );
-    assert_eq!(answer.index, bench.alone.now().mesh().index());
+    assert_eq!(response.index, fixture.consensus.current().mesh().index());
 
-    let refused = bench
+    let error = fixture
         .apply(&(service("more") + &route("wrong", "web", "apo", 81)))
         .await
         .unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
-    let told = told(&refused);
-    insta::assert_snapshot!(told);
+    assert_eq!(error.code(), Code::InvalidArgument);
+    let message = error_text(&error);
+    insta::assert_snapshot!(message);
     assert_eq!(
-        bench.alone.now().mesh().services().len(),
+        fixture.consensus.current().mesh().services().len(),
         2,
         "a refused apply writes nothing"
     );
 }
 
 #[tokio::test]
-async fn wrong_documents_come_back_with_every_place() {
-    let bench = Bench::new();
-    let writes = bench.alone.writes().len();
-    let refused = bench
+async fn invalid_documents_report_every_position() {
+    let fixture = Fixture::new();
+    let writes = fixture.consensus.writes().len();
+    let error = fixture
         .apply(&(service("web").replace("port: 80", "prot: 80") + &route("r", "web", "web", 0)))
         .await
         .unwrap_err();
-    let told = told(&refused);
-    insta::assert_snapshot!(told);
-    let empty = bench.apply("# nothing\n").await.unwrap_err();
+    let message = error_text(&error);
+    insta::assert_snapshot!(message);
+    let empty = fixture.apply("# nothing\n").await.unwrap_err();
     assert_eq!(empty.code(), Code::InvalidArgument);
     assert_eq!(
-        bench.alone.writes().len(),
+        fixture.consensus.writes().len(),
         writes,
         "what cannot be read costs no log entry"
     );
 }
 
 #[tokio::test]
-async fn more_than_one_write_takes_is_refused_with_the_size_and_the_way_out() {
-    let bench = Bench::new();
-    let writes = bench.alone.writes().len();
+async fn oversized_write_is_rejected_with_its_size_and_advice() {
+    let fixture = Fixture::new();
+    let writes = fixture.consensus.writes().len();
     let note = "x".repeat(220 << 10);
     let large = |number: usize| {
         let name = format!("web-{number}");
-        let noted = format!("{{name: {name}, annotations: {{note: {note}}}}}");
-        service(&name).replace(&format!("{{name: {name}}}"), &noted)
+        let annotated = format!("{{name: {name}, annotations: {{note: {note}}}}}");
+        service(&name).replace(&format!("{{name: {name}}}"), &annotated)
     };
     let text: String = (0..40).map(large).collect();
     for dry_run in [true, false] {
-        let refused = bench.request(&text, "", 0, dry_run).await.unwrap_err();
-        assert_eq!(refused.code(), Code::InvalidArgument);
-        let told = refused.message();
+        let error = fixture.request(&text, "", 0, dry_run).await.unwrap_err();
+        assert_eq!(error.code(), Code::InvalidArgument);
+        let message = error.message();
         assert!(
-            told.contains("limited to 8388608") && told.contains("in parts"),
-            "{told}"
+            message.contains("limited to 8388608") && message.contains("in parts"),
+            "{message}"
         );
     }
-    assert_eq!(bench.alone.writes().len(), writes);
+    assert_eq!(fixture.consensus.writes().len(), writes);
 }
 
 #[tokio::test]
-async fn a_dry_run_answers_and_writes_nothing() {
-    let bench = Bench::new();
-    let answer = bench
+async fn dry_run_reports_results_and_writes_nothing() {
+    let fixture = Fixture::new();
+    let response = fixture
         .request(&service("web"), "cli", 1, true)
         .await
         .unwrap();
-    assert_eq!(outcomes(&answer.results), ["Service/web Created"]);
-    assert!(bench.alone.now().mesh().services().is_empty());
-    assert_eq!(answer.index, 1);
+    assert_eq!(outcomes(&response.results), ["Service/web Created"]);
+    assert!(fixture.consensus.current().mesh().services().is_empty());
+    assert_eq!(response.index, 1);
 }
 
 #[tokio::test]
-async fn a_dry_run_warns_as_the_write_will() {
-    let bench = Bench::new();
+async fn dry_run_returns_the_same_warnings_as_the_write() {
+    let fixture = Fixture::new();
     let policy = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, rules: [{}]}\n";
     let text = service("web") + policy;
-    let tried = bench.request(&text, "cli", 1, true).await.unwrap();
-    let told = tried.warnings.join("\n");
-    assert!(told.contains("selects no workloads"), "{told}");
-    let written = bench.request(&text, "cli", 1, false).await.unwrap();
-    assert_eq!(written.warnings, tried.warnings);
+    let dry_run = fixture.request(&text, "cli", 1, true).await.unwrap();
+    let message = dry_run.warnings.join("\n");
+    assert!(message.contains("selects no workloads"), "{message}");
+    let written = fixture.request(&text, "cli", 1, false).await.unwrap();
+    assert_eq!(written.warnings, dry_run.warnings);
 }
 
 #[tokio::test]
 async fn a_write_that_is_sent_twice_is_applied_once() {
-    let bench = Bench::new();
-    let first = bench
+    let fixture = Fixture::new();
+    let first = fixture
         .request(&service("web"), "cli", 1, false)
         .await
         .unwrap();
-    bench.delete("svc", "web").await.unwrap();
-    let again = bench
+    fixture.delete("svc", "web").await.unwrap();
+    let again = fixture
         .request(&service("web"), "cli", 1, false)
         .await
         .unwrap();
     assert_eq!(first, again);
-    assert!(bench.alone.now().mesh().services().is_empty());
+    assert!(fixture.consensus.current().mesh().services().is_empty());
 }
 
 #[tokio::test]
 async fn objects_are_deleted_by_reference_and_by_document() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let text = service("web") + &route("split", "web", "web", 80);
-    bench.apply(&text).await.unwrap();
-    let refused = bench.delete("services", "web").await.unwrap_err();
+    fixture.apply(&text).await.unwrap();
+    let error = fixture.delete("services", "web").await.unwrap_err();
     assert!(
-        told(&refused).contains("HTTPRoute default/split still refers to Service default/web"),
+        error_text(&error).contains("HTTPRoute default/split still refers to Service default/web"),
         "{}",
-        told(&refused)
+        error_text(&error)
     );
     assert_eq!(
-        bench.delete("service", "nothing").await.unwrap_err().code(),
+        fixture
+            .delete("service", "nothing")
+            .await
+            .unwrap_err()
+            .code(),
         Code::NotFound
     );
     assert_eq!(
-        bench.delete("servicce", "web").await.unwrap_err().code(),
+        fixture.delete("servicce", "web").await.unwrap_err().code(),
         Code::InvalidArgument
     );
     let document = api::Document {
@@ -264,34 +274,38 @@ async fn objects_are_deleted_by_reference_and_by_document() {
         documents: vec![document],
         ..api::DeleteRequest::default()
     };
-    let answer = bench.objects.delete(&bench.author, request).await.unwrap();
+    let response = fixture
+        .objects
+        .delete(&fixture.principal, request)
+        .await
+        .unwrap();
     assert_eq!(
-        outcomes(&answer.results),
+        outcomes(&response.results),
         ["Service/web Deleted", "HTTPRoute/split Deleted"]
     );
 }
 
 #[tokio::test]
-async fn what_is_shown_has_a_status_and_can_be_applied_again() {
-    let bench = Bench::new();
-    let ours = "apiVersion: maille.dev/v1alpha1\nkind: ";
-    let calls = "apiVersion: gateway.networking.k8s.io/v1\nkind: GRPCRoute\nmetadata: {name: calls, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: default, port: 80}], rules: [{matches: [{method: {service: a.B}}], backendRefs: [{name: web, namespace: default, port: 80, weight: 3}]}, {}]}\n---\n";
+async fn get_output_has_a_status_and_can_be_reapplied() {
+    let fixture = Fixture::new();
+    let header = "apiVersion: maille.dev/v1alpha1\nkind: ";
+    let grpc_route = "apiVersion: gateway.networking.k8s.io/v1\nkind: GRPCRoute\nmetadata: {name: calls, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: default, port: 80}], rules: [{matches: [{method: {service: a.B}}], backendRefs: [{name: web, namespace: default, port: 80, weight: 3}]}, {}]}\n---\n";
     let text = service("web")
         + &route("split", "web", "web", 80)
-        + calls
+        + grpc_route
         + &format!(
-            "{ours}Workload\nmetadata: {{name: web-1, labels: {{team: a}}}}\nspec: {{}}\n---\n"
+            "{header}Workload\nmetadata: {{name: web-1, labels: {{team: a}}}}\nspec: {{}}\n---\n"
         )
         + &format!(
-            "{ours}AuthorizationPolicy\nmetadata: {{name: only-b}}\nspec: {{targetRef: {{kind: Service, name: web}}, rules: [{{from: [{{namespaces: [b]}}]}}]}}\n---\n"
+            "{header}AuthorizationPolicy\nmetadata: {{name: only-b}}\nspec: {{targetRef: {{kind: Service, name: web}}, rules: [{{from: [{{namespaces: [b]}}]}}]}}\n---\n"
         )
         + &format!(
-            "{ours}TrafficPolicy\nmetadata: {{name: web}}\nspec: {{targetRef: {{kind: Service, name: web}}, timeout: 1500ms, retries: {{attempts: 2}}}}\n---\n"
+            "{header}TrafficPolicy\nmetadata: {{name: web}}\nspec: {{targetRef: {{kind: Service, name: web}}, timeout: 1500ms, retries: {{attempts: 2}}}}\n---\n"
         )
         + &format!(
-            "{ours}MeshSettings\nmetadata: {{name: default}}\nspec: {{mtls: {{mode: Strict}}}}\n"
+            "{header}MeshSettings\nmetadata: {{name: default}}\nspec: {{mtls: {{mode: Strict}}}}\n"
         );
-    bench.apply(&text).await.unwrap();
+    fixture.apply(&text).await.unwrap();
     let register = Proposal {
         author: "test".to_owned(),
         client: String::new(),
@@ -299,14 +313,14 @@ async fn what_is_shown_has_a_status_and_can_be_applied_again() {
         time_millis: 0,
         command: Command::Register(instance("web-1", 1)),
     };
-    bench.alone.apply(&register).accepted().unwrap();
+    fixture.consensus.apply(&register).into_result().unwrap();
     let everything = api::GetRequest {
         kind: "all".to_owned(),
         all_namespaces: true,
         ..api::GetRequest::default()
     };
-    let answer = bench.objects.get(everything).await.unwrap();
-    let shown = answer.objects.iter().map(|object| {
+    let response = fixture.objects.get(everything).await.unwrap();
+    let lines = response.objects.iter().map(|object| {
         let cells: Vec<String> = object
             .columns
             .iter()
@@ -323,28 +337,28 @@ async fn what_is_shown_has_a_status_and_can_be_applied_again() {
             cells.join("; ")
         )
     });
-    let told = shown.collect::<Vec<_>>().join("\n");
-    insta::assert_snapshot!(told);
+    let message = lines.collect::<Vec<_>>().join("\n");
+    insta::assert_snapshot!(message);
 
-    let texts: Vec<&str> = answer
+    let texts: Vec<&str> = response
         .objects
         .iter()
         .map(|object| object.json.as_str())
         .collect();
-    let again = bench.apply(&texts.join("\n---\n")).await.unwrap();
+    let again = fixture.apply(&texts.join("\n---\n")).await.unwrap();
     assert!(
         again
             .results
             .iter()
             .all(|result| result.outcome() == api::object_result::Outcome::Unchanged)
     );
-    assert_eq!(answer.state.unwrap().age_millis, 3);
+    assert_eq!(response.state.unwrap().age_millis, 3);
 }
 
 #[tokio::test]
-async fn get_finds_by_any_usual_name() {
-    let bench = Bench::new();
-    bench
+async fn get_accepts_kind_aliases() {
+    let fixture = Fixture::new();
+    fixture
         .apply(&(service("web") + &service("api")))
         .await
         .unwrap();
@@ -355,12 +369,12 @@ async fn get_finds_by_any_usual_name() {
         ("all", "api", 1),
     ] {
         assert_eq!(
-            bench.get(kind, name).await.unwrap().objects.len(),
+            fixture.get(kind, name).await.unwrap().objects.len(),
             count,
             "{kind} {name}"
         );
     }
-    let unknown = bench.get("pods", "").await.unwrap_err();
+    let unknown = fixture.get("pods", "").await.unwrap_err();
     assert!(
         unknown.message().contains("unknown kind `pods`"),
         "{unknown:?}"
@@ -371,7 +385,7 @@ async fn get_finds_by_any_usual_name() {
 async fn a_skipped_service_with_a_stored_version_is_reported_and_can_be_deleted() {
     let web = |spec| format!("{{apiVersion: v1, kind: Service, metadata: {{name: web}}, {spec}}}");
     let alias = web("spec: {type: ExternalName, externalName: example.com}");
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let delete = async || {
         let request = api::DeleteRequest {
             documents: vec![api::Document {
@@ -380,17 +394,17 @@ async fn a_skipped_service_with_a_stored_version_is_reported_and_can_be_deleted(
             }],
             ..api::DeleteRequest::default()
         };
-        let response = bench.objects.delete(&bench.author, request).await;
+        let response = fixture.objects.delete(&fixture.principal, request).await;
         outcomes(&response.unwrap().results)
     };
-    assert_eq!(bench.apply(&alias).await.unwrap().warnings.len(), 1);
+    assert_eq!(fixture.apply(&alias).await.unwrap().warnings.len(), 1);
     assert!(delete().await.is_empty());
 
-    bench
+    fixture
         .apply(&web("spec: {ports: [{port: 80}]}"))
         .await
         .unwrap();
-    let warnings = bench.apply(&alias).await.unwrap().warnings;
+    let warnings = fixture.apply(&alias).await.unwrap().warnings;
     let expected = "the stored version of the skipped Service default/web stays in effect";
     assert!(
         warnings.last().unwrap().starts_with(expected),
@@ -409,7 +423,7 @@ kind: HTTPRoute
 metadata: {name: web}
 spec: {parentRefs: [{kind: Service, name: web, sectionName: htp}]}
 ";
-    let status = Bench::new().apply(text).await.unwrap_err();
+    let status = Fixture::new().apply(text).await.unwrap_err();
     let expected = "sectionName: Service default/web has no such port; it has `http` (80)";
     assert!(status.message().ends_with(expected), "{status}");
 }

@@ -5,37 +5,45 @@ use futures_util::future::BoxFuture;
 use super::*;
 use crate::admin::documents;
 use crate::model::Proposal;
-use crate::peer_ca::{Person, Question};
+use crate::peer_ca::{AccessRequest, K8sUser};
 
 /// Rules that permit this much: verb, resource, namespace.
 #[derive(Debug)]
-struct Book(&'static [(&'static str, &'static str, &'static str)]);
+struct AllowList(&'static [(&'static str, &'static str, &'static str)]);
 
-impl Rules for Book {
-    fn permit(&self, _: &Arc<Person>, asked: Question) -> BoxFuture<'static, Result<bool, String>> {
-        let asked = (asked.verb, asked.resource, asked.namespace.as_str());
-        let allowed = self.0.contains(&asked);
+impl K8sRbac for AllowList {
+    fn is_allowed(
+        &self,
+        _: &Arc<K8sUser>,
+        review: AccessRequest,
+    ) -> BoxFuture<'static, Result<bool, String>> {
+        let review = (review.verb, review.resource, review.namespace.as_str());
+        let allowed = self.0.contains(&review);
         Box::pin(async move { Ok(allowed) })
     }
 }
 
 /// An API server that is away.
 #[derive(Debug)]
-struct Away;
+struct UnreachableApiServer;
 
-impl Rules for Away {
-    fn permit(&self, _: &Arc<Person>, _: Question) -> BoxFuture<'static, Result<bool, String>> {
+impl K8sRbac for UnreachableApiServer {
+    fn is_allowed(
+        &self,
+        _: &Arc<K8sUser>,
+        _: AccessRequest,
+    ) -> BoxFuture<'static, Result<bool, String>> {
         Box::pin(async { Err("connection refused".to_owned()) })
     }
 }
 
 fn ann() -> Caller {
-    let person = Person {
+    let user = K8sUser {
         name: "ann".to_owned(),
-        ..Person::default()
+        ..K8sUser::default()
     };
-    let person = serde_json::to_string(&person).unwrap();
-    granted("", "kubernetes", &person)
+    let user = serde_json::to_string(&user).unwrap();
+    cert_caller("", "kubernetes", &user)
 }
 
 fn service_in(namespace: &str) -> Vec<Document> {
@@ -47,8 +55,8 @@ fn service_in(namespace: &str) -> Vec<Document> {
 }
 
 #[tokio::test]
-async fn whoever_has_no_right_is_refused_at_every_call_and_told_the_missing_one() {
-    let site = site_with(Some(Arc::new(Book(&[])))).await;
+async fn every_rpc_denies_a_user_without_permissions_and_names_the_missing_one() {
+    let site = fixture_with(Some(Arc::new(AllowList(&[])))).await;
     macro_rules! check {
         ($($call:ident($request:expr) $right:literal;)*) => {$(
             let answer = site.service.$call(from($request, ann())).await;
@@ -111,11 +119,14 @@ async fn whoever_has_no_right_is_refused_at_every_call_and_told_the_missing_one(
         loads(LoadsRequest::default()) "get loads.maille.dev in all namespaces";
         save_snapshot(SaveSnapshotRequest {}) "create snapshots.maille.dev in all namespaces";
     }
-    let over = MoveRolloutRequest {
+    let unknown_rollout = MoveRolloutRequest {
         id: 7,
         ..Default::default()
     };
-    let answer = site.service.move_rollout(from(over, ann())).await;
+    let answer = site
+        .service
+        .move_rollout(from(unknown_rollout, ann()))
+        .await;
     assert_eq!(
         answer.err().map(|refused| refused.code()),
         Some(Code::NotFound)
@@ -124,16 +135,16 @@ async fn whoever_has_no_right_is_refused_at_every_call_and_told_the_missing_one(
 }
 
 #[tokio::test]
-async fn who_may_look_at_one_namespace_sees_that_one_and_writes_nothing() {
-    const SHOP: Book = Book(&[
+async fn viewer_of_one_namespace_sees_only_that_one_and_cannot_write() {
+    const SHOP: AllowList = AllowList(&[
         ("get", "services", "shop"),
         ("get", "proxies", "shop"),
         ("create", "services", "bank"),
     ]);
-    let site = site_with(Some(Arc::new(SHOP))).await;
+    let fixture = fixture_with(Some(Arc::new(SHOP))).await;
     for namespace in ["shop", "bank"] {
-        let plan = documents::puts(&service_in(namespace), "").unwrap();
-        site.alone.apply(&Proposal {
+        let plan = documents::plan_puts(&service_in(namespace), "").unwrap();
+        fixture.consensus.apply(&Proposal {
             author: "test".to_owned(),
             client: String::new(),
             sequence: 0,
@@ -141,39 +152,39 @@ async fn who_may_look_at_one_namespace_sees_that_one_and_writes_nothing() {
             command: plan.command(),
         });
     }
-    let live = site
+    let live = fixture
         .service
         .await_live(from(AwaitLiveRequest::default(), ann()));
     assert_eq!(live.await.unwrap().into_inner().unseen, 1);
 
-    let rules: Option<Arc<dyn Rules>> = Some(Arc::new(SHOP));
-    let callers = Callers::new("mesh.local", site.alone.state(), rules);
-    let author = callers.author(&from((), ann())).unwrap();
-    let check = async |plan: documents::Plan, words: &str| {
-        let refused = plan.check(&author).await.unwrap_err();
-        assert!(refused.message().contains(words), "{refused}");
+    let reviewer: Option<Arc<dyn K8sRbac>> = Some(Arc::new(SHOP));
+    let authenticator = Authenticator::new("mesh.local", fixture.consensus.state(), reviewer);
+    let principal = authenticator.authenticate(&from((), ann())).unwrap();
+    let check = async |plan: documents::WritePlan, expected: &str| {
+        let error = plan.authorize(&principal).await.unwrap_err();
+        assert!(error.message().contains(expected), "{error}");
     };
-    let put = |namespace: &str| documents::puts(&service_in(namespace), "").unwrap();
+    let put = |namespace: &str| documents::plan_puts(&service_in(namespace), "").unwrap();
     check(put("shop"), "may not create services.maille.dev").await;
     check(put("bank"), "may not update services.maille.dev").await;
-    let gone = DeleteRequest {
+    let delete = DeleteRequest {
         documents: service_in("shop"),
         ..Default::default()
     };
-    let gone = documents::deletes(&gone).unwrap();
-    check(gone, "may not delete services.maille.dev").await;
-    site.supervisor.stop().await;
+    let delete = documents::plan_deletes(&delete).unwrap();
+    check(delete, "may not delete services.maille.dev").await;
+    fixture.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn without_an_api_server_people_may_nothing_and_administrators_everything() {
-    let site = site_with(Some(Arc::new(Away))).await;
-    let answer = site.service.status(from(StatusRequest {}, ann())).await;
-    let refused = answer.unwrap_err();
-    assert_eq!(refused.code(), Code::Unavailable);
-    assert!(refused.message().contains("maille-admin"), "{refused}");
-    let admin = holder("spiffe://mesh.local/admin/ada");
-    let answer = site.service.status(from(StatusRequest {}, admin)).await;
-    answer.unwrap();
-    site.supervisor.stop().await;
+async fn without_the_api_server_users_are_denied_but_admins_are_not() {
+    let fixture = fixture_with(Some(Arc::new(UnreachableApiServer))).await;
+    let response = fixture.service.status(from(StatusRequest {}, ann())).await;
+    let error = response.unwrap_err();
+    assert_eq!(error.code(), Code::Unavailable);
+    assert!(error.message().contains("maille-admin"), "{error}");
+    let admin = admin_caller("spiffe://mesh.local/admin/ada");
+    let response = fixture.service.status(from(StatusRequest {}, admin)).await;
+    response.unwrap();
+    fixture.supervisor.stop().await;
 }

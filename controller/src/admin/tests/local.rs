@@ -4,19 +4,19 @@ use std::os::unix::net;
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use crate::admin::local::{LocalError, LocalListener};
+use crate::admin::local::{LocalListener, LocalSocketError};
 
 #[tokio::test]
-async fn a_socket_is_taken_over_only_where_nobody_listens() {
-    let here = tempfile::tempdir().unwrap();
-    let path = here.path().join("admin.sock");
+async fn socket_is_replaced_only_if_no_process_listens() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("admin.sock");
     let owner = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
     owner.bind(&SockAddr::unix(&path).unwrap()).unwrap();
     owner.listen(0).unwrap();
-    let _waits = net::UnixStream::connect(&path).unwrap();
+    let _queued = net::UnixStream::connect(&path).unwrap();
     // There is no room for another one in the queue.
-    let refused = LocalListener::bind(&path).await.unwrap_err();
-    assert!(matches!(refused, LocalError::Taken { .. }), "{refused}");
+    let error = LocalListener::bind(&path).await.unwrap_err();
+    assert!(matches!(error, LocalSocketError::InUse { .. }), "{error}");
     assert!(path.exists());
 
     drop(owner);

@@ -2,45 +2,45 @@
 
 use super::*;
 
-async fn rotate(site: &Site, client: &str, abort: bool) -> Result<u64, Status> {
+async fn rotate(fixture: &Fixture, client: &str, abort: bool) -> Result<u64, Status> {
     let request = RotateRequest {
         abort,
         client: client.to_owned(),
         sequence: 1,
     };
-    let answer = site.service.rotate(root(request)).await;
-    answer.map(|answer| answer.into_inner().index)
+    let response = fixture.service.rotate(as_root(request)).await;
+    response.map(|response| response.into_inner().index)
 }
 
-async fn rotation(site: &Site, caller: Caller) -> RotationResponse {
-    let answer = site.service.rotation(from(RotationRequest {}, caller));
-    answer.await.unwrap().into_inner()
+async fn rotation(fixture: &Fixture, caller: Caller) -> RotationResponse {
+    let response = fixture.service.rotation(from(RotationRequest {}, caller));
+    response.await.unwrap().into_inner()
 }
 
 #[tokio::test]
-async fn a_change_of_the_root_is_begun_once_seen_and_taken_back() {
-    let site = site().await;
-    assert_eq!(rotation(&site, Caller::local(0)).await.other, None);
-    let index = rotate(&site, "cli-1", false).await.unwrap();
-    let again = rotate(&site, "cli-1", false).await.unwrap();
+async fn rotation_starts_once_reports_progress_and_can_be_aborted() {
+    let fixture = fixture().await;
+    assert_eq!(rotation(&fixture, Caller::local(0)).await.other, None);
+    let index = rotate(&fixture, "cli-1", false).await.unwrap();
+    let again = rotate(&fixture, "cli-1", false).await.unwrap();
     assert_eq!(again, index, "a repeated call is answered as the first one");
-    let refused = rotate(&site, "cli-2", false).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
+    let error = rotate(&fixture, "cli-2", false).await.unwrap_err();
+    assert_eq!(error.code(), Code::FailedPrecondition, "{error}");
 
-    let viewer = granted("spiffe://mesh.local/admin/ada", "maille:viewer", "shop");
-    let seen = rotation(&site, viewer).await;
-    assert_eq!(seen.other.unwrap().phase(), RootPhase::Prepared);
+    let viewer = cert_caller("spiffe://mesh.local/admin/ada", "maille:viewer", "shop");
+    let progress = rotation(&fixture, viewer).await;
+    assert_eq!(progress.other.unwrap().phase(), RootPhase::Prepared);
     assert_eq!(
-        seen.trust.unwrap().unseen,
+        progress.trust.unwrap().unseen,
         1,
         "whom it may not see is counted"
     );
-    rotate(&site, "cli-3", true).await.unwrap();
-    assert_eq!(rotation(&site, Caller::local(0)).await.other, None);
+    rotate(&fixture, "cli-3", true).await.unwrap();
+    assert_eq!(rotation(&fixture, Caller::local(0)).await.other, None);
 
-    let editor = granted("spiffe://mesh.local/admin/ada", "maille:editor", "");
+    let editor = cert_caller("spiffe://mesh.local/admin/ada", "maille:editor", "");
     let request = from(RotateRequest::default(), editor);
-    let refused = site.service.rotate(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
-    site.supervisor.stop().await;
+    let error = fixture.service.rotate(request).await.unwrap_err();
+    assert_eq!(error.code(), Code::PermissionDenied);
+    fixture.supervisor.stop().await;
 }

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::model::tests::Log;
+use crate::model::tests::TestLog;
 
 fn service(name: &str) -> String {
     format!(
@@ -29,9 +29,9 @@ fn route(parent: &str, backend: &str) -> String {
 
 #[test]
 fn the_index_follows_services_workloads_and_routes() {
-    let (mut log, mut index) = (Log::new(), UnhealthyIndex::default());
+    let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
     let mut check = |yaml: String, expected: &[&str]| {
-        log.put(&yaml).accepted().unwrap();
+        log.put(&yaml).into_result().unwrap();
         index.update(log.state.mesh());
         assert_eq!(index.list(|_| true).services, expected, "after {yaml}");
     };
@@ -46,26 +46,30 @@ fn the_index_follows_services_workloads_and_routes() {
         &["shop/b"],
     );
 
-    log.delete(Kind::Service, "shop", "b").accepted().unwrap();
+    log.delete(Kind::Service, "shop", "b")
+        .into_result()
+        .unwrap();
     index.update(log.state.mesh());
     assert!(index.by_namespace.is_empty(), "{:?}", index.by_namespace);
 }
 
 #[test]
 fn a_change_affects_only_the_services_that_select_the_workload() {
-    let mut log = Log::new();
-    log.put(&(service("a") + &service("b"))).accepted().unwrap();
+    let mut log = TestLog::new();
+    log.put(&(service("a") + &service("b")))
+        .into_result()
+        .unwrap();
     let before = log.state.mesh().clone();
-    log.put(&workload("one", "a")).accepted().unwrap();
+    log.put(&workload("one", "a")).into_result().unwrap();
     let affected = affected_services(&before, log.state.mesh());
     assert_eq!(affected, BTreeSet::from([Name::new("shop", "a")]));
 }
 
 #[test]
 fn a_response_counts_all_visible_services_and_names_the_first() {
-    let (mut log, mut index) = (Log::new(), UnhealthyIndex::default());
+    let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
     let services: String = (0..=MAX_NAMES).map(|n| service(&format!("s{n}"))).collect();
-    log.put(&services).accepted().unwrap();
+    log.put(&services).into_result().unwrap();
     index.update(log.state.mesh());
     let all = index.list(|_| true);
     assert_eq!((all.count, all.services.len()), (101, MAX_NAMES));

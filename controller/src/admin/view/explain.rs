@@ -2,7 +2,7 @@
 
 use xds_api::maille::v1::{ExplainResponse, FieldSchema};
 
-use crate::manifest::schema::{Absent, Field, Shape};
+use crate::manifest::schema::{Field, Presence, Shape};
 use crate::manifest::{reference, schemas};
 use crate::model::Kind;
 
@@ -23,7 +23,7 @@ pub(in crate::admin) fn explain(kind: Kind) -> ExplainResponse {
     ];
     ExplainResponse {
         api_version: kind.api_version().to_owned(),
-        schema: Some(object(kind.name(), schemas::about(kind), parts)),
+        schema: Some(object(kind.name(), schemas::description(kind), parts)),
     }
 }
 
@@ -31,9 +31,9 @@ fn fields(table: &[Field]) -> Vec<FieldSchema> {
     let schema = |field: &Field| FieldSchema {
         name: field.name.to_owned(),
         r#type: type_name(&field.shape),
-        required: field.absent == Absent::Refused,
-        default: match field.absent {
-            Absent::Means(meaning) => meaning.to_owned(),
+        required: field.presence == Presence::Required,
+        default: match field.presence {
+            Presence::Optional(meaning) => meaning.to_owned(),
             _ => String::new(),
         },
         description: field.doc.to_owned(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::model::kinds::{Metadata, Object, WorkloadSpec};
-use crate::model::mesh::{Stored, settings_name};
+use crate::model::mesh::{StoredObject, settings_name};
 use crate::model::{InstanceEntry, Kind, Mesh, Name};
 
 use super::settings;
@@ -21,8 +21,8 @@ pub(super) struct ImplicitObject {
 }
 
 impl ImplicitObject {
-    pub(super) fn as_stored(&self) -> Stored<'_> {
-        Stored {
+    pub(super) fn as_stored(&self) -> StoredObject<'_> {
+        StoredObject {
             json: &self.json,
             changed_at: self.changed_at,
             author: &self.author,
@@ -31,15 +31,19 @@ impl ImplicitObject {
 }
 
 /// Lists the implicit objects of a kind whose names are `wanted`.
-pub(super) fn list(mesh: &Mesh, kind: Kind, wanted: impl Fn(&Name) -> bool) -> Vec<ImplicitObject> {
+pub(super) fn list(
+    mesh: &Mesh,
+    kind: Kind,
+    is_selected: impl Fn(&Name) -> bool,
+) -> Vec<ImplicitObject> {
     match kind {
         Kind::Workload => mesh
             .instances()
             .iter()
-            .filter(|(name, _)| wanted(name) && !mesh.workloads().contains_key(*name))
+            .filter(|(name, _)| is_selected(name) && !mesh.workloads().contains_key(*name))
             .map(|(name, entry)| workload(name, entry))
             .collect(),
-        Kind::MeshSettings if mesh.settings().is_none() && wanted(&settings_name()) => {
+        Kind::MeshSettings if mesh.settings().is_none() && is_selected(&settings_name()) => {
             vec![default_settings()]
         }
         _ => Vec::new(),

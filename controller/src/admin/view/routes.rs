@@ -2,24 +2,24 @@
 
 use serde_json::{Value, json};
 
-use super::Shown;
+use super::ObjectView;
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     kinds::http_route::{BackendRef, ParentRef},
     references::{
-        conditions::{Condition, conditions},
-        routes::faults,
+        conditions::{RouteCondition, route_conditions},
+        routes::route_errors,
     },
 };
 
 /// Whose conditions they are.
-const CONTROLLER: &str = "maille.dev/mesh";
+const CONTROLLER_NAME: &str = "maille.dev/mesh";
 
 /// A condition as it is shown.
-pub(super) fn json(condition: &Condition, changed_at: u64) -> Value {
+pub(super) fn condition_json(condition: &RouteCondition, changed_at: u64) -> Value {
     json!({
         "type": condition.kind,
-        "status": if condition.holds { "True" } else { "False" },
+        "status": if condition.is_true { "True" } else { "False" },
         "reason": condition.reason,
         "message": condition.message,
         "observedIndex": changed_at,
@@ -27,35 +27,40 @@ pub(super) fn json(condition: &Condition, changed_at: u64) -> Value {
 }
 
 /// A route of any kind.
-pub(super) fn shown(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> Shown {
-    let faults = faults(mesh, key);
+pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> ObjectView {
+    let faults = route_errors(mesh, key);
     let parents = mesh.parents_of(key);
-    let conditions = conditions(mesh, key);
-    let named: Vec<String> = parents
+    let conditions = route_conditions(mesh, key);
+    let parent_names: Vec<String> = parents
         .iter()
-        .map(|parent| text(parent, &key.name))
+        .map(|parent| parent_text(parent, &key.name))
         .collect();
-    let reasons = named.iter().zip(&conditions).map(|(name, conditions)| {
-        let reasons: Vec<&str> = conditions.iter().map(|one| one.reason).collect();
-        format!("{name}: {}", reasons.join(", "))
-    });
+    let reasons = parent_names
+        .iter()
+        .zip(&conditions)
+        .map(|(name, conditions)| {
+            let reasons: Vec<&str> = conditions.iter().map(|item| item.reason).collect();
+            format!("{name}: {}", reasons.join(", "))
+        });
     let reasons: Vec<String> = reasons.collect();
     let status = parents.iter().zip(&conditions).map(|(parent, conditions)| {
-        let conditions = conditions.iter().map(|one| json(one, changed_at));
+        let conditions = conditions
+            .iter()
+            .map(|item| condition_json(item, changed_at));
         json!({
             "parentRef": parent,
-            "controllerName": CONTROLLER,
+            "controllerName": CONTROLLER_NAME,
             "conditions": conditions.collect::<Vec<_>>(),
         })
     });
     let status = json!({ "parents": status.collect::<Vec<_>>() });
     let rules = mesh.rules_of(key).into_iter();
-    let rules = rules.map(|one| rule(one.backend_refs, key.kind()));
+    let rules = rules.map(|item| rule_text(item.backend_refs, key.kind()));
     let rules: Vec<String> = rules.collect();
     let resolved = if faults.is_empty() { "yes" } else { "no" };
-    Shown {
+    ObjectView {
         cells: vec![
-            ("services", named.join(",")),
+            ("services", parent_names.join(",")),
             ("backends by rule", rules.join(" | ")),
             ("resolved", resolved.to_owned()),
         ],
@@ -64,17 +69,21 @@ pub(super) fn shown(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> Shown {
     }
 }
 
-fn rule(backends: &[BackendRef], kind: Kind) -> String {
-    let named = |backend: &BackendRef| format!("{}:{}", backend.name, backend.weight);
+fn rule_text(backends: &[BackendRef], kind: Kind) -> String {
+    let backend_text = |backend: &BackendRef| format!("{}:{}", backend.name, backend.weight);
     match backends {
         [] if kind == Kind::HttpRoute => "redirect".to_owned(),
         [] => "none".to_owned(),
-        some => some.iter().map(named).collect::<Vec<_>>().join(","),
+        backends => backends
+            .iter()
+            .map(backend_text)
+            .collect::<Vec<_>>()
+            .join(","),
     }
 }
 
 /// A parent as short as it can be said: with its namespace where that is another, with its port where one is named.
-fn text(parent: &ParentRef, route: &Name) -> String {
+fn parent_text(parent: &ParentRef, route: &Name) -> String {
     let service = parent.service(route);
     let mut text = match service.namespace == route.namespace {
         true => service.name,

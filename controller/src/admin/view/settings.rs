@@ -2,19 +2,19 @@
 
 use serde_json::{Value, json};
 
-use super::Shown;
+use super::ObjectView;
 use crate::model::kinds::{Duration, MeshSettingsSpec};
 use crate::model::{Mesh, vip};
 use crate::xds;
 
-pub(super) fn shown(mesh: &Mesh) -> Shown {
+pub(super) fn settings_view(mesh: &Mesh) -> ObjectView {
     let defaults = MeshSettingsSpec::default();
     let spec = mesh
         .settings()
         .map_or(&defaults, |entry| &entry.object.spec);
     let (v4, v6) = vip::ranges(&spec.vip_range);
     let effective = effective(spec);
-    Shown {
+    ObjectView {
         cells: vec![
             ("mtls", format!("{:?}", spec.mtls.mode)),
             ("overrides", spec.mtls.overrides.len().to_string()),
@@ -32,13 +32,13 @@ pub(super) fn effective(spec: &MeshSettingsSpec) -> Value {
     let (v4, v6) = vip::ranges(&spec.vip_range);
     let default_ttl = Duration::from_secs(xds::DEFAULT_TTL_SECONDS.into());
     let connect_timeout = spec.defaults.connect_timeout;
-    let mut all = json!(spec);
-    all["mtls"]["mode"] = json!(spec.mtls.mode);
-    all["defaultAuthorization"] = json!(spec.default_authorization);
-    all["vipRange"] = json!({ "v4": v4.to_string(), "v6": v6.to_string() });
-    all["defaults"]["balancer"] = json!(spec.defaults.balancer.clone().unwrap_or_default());
-    all["defaults"]["connectTimeout"] = json!(connect_timeout.unwrap_or(xds::CONNECT_TIMEOUT));
-    all["dns"]["ttl"] = json!(spec.dns.ttl.unwrap_or(default_ttl));
-    all["accessLog"]["format"] = json!(spec.access_log.format);
-    all
+    let mut filled = json!(spec);
+    filled["mtls"]["mode"] = json!(spec.mtls.mode);
+    filled["defaultAuthorization"] = json!(spec.default_authorization);
+    filled["vipRange"] = json!({ "v4": v4.to_string(), "v6": v6.to_string() });
+    filled["defaults"]["balancer"] = json!(spec.defaults.balancer.clone().unwrap_or_default());
+    filled["defaults"]["connectTimeout"] = json!(connect_timeout.unwrap_or(xds::CONNECT_TIMEOUT));
+    filled["dns"]["ttl"] = json!(spec.dns.ttl.unwrap_or(default_ttl));
+    filled["accessLog"]["format"] = json!(spec.access_log.format);
+    filled
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::pod::PodResources;
-use super::resource::{Field, Resource, parse};
+use super::resource::{Resource, ResourceField, parse};
 use crate::k8s::ResourcePolicy;
 
 /// The strictest of a namespace's rules for one resource.
@@ -26,7 +26,7 @@ pub(super) struct Constraints {
 }
 
 impl Constraints {
-    pub(super) fn of(
+    pub(super) fn new(
         policy: Option<&ResourcePolicy>,
         pod: &PodResources<'_>,
         resource: Resource,
@@ -35,8 +35,8 @@ impl Constraints {
         let read =
             |amounts: &Option<BTreeMap<String, Quantity>>| parse(&amounts.as_ref()?.get(name)?.0);
         let of_type = |kind: &'static str| {
-            let all = policy.into_iter().flat_map(|policy| &policy.limit_ranges);
-            all.filter(move |item| item.type_ == kind)
+            let items = policy.into_iter().flat_map(|policy| &policy.limit_ranges);
+            items.filter(move |item| item.type_ == kind)
         };
         let containers = || of_type("Container");
         let min = containers().filter_map(|item| read(&item.min)).max();
@@ -47,17 +47,17 @@ impl Constraints {
         let has_default_request = containers().any(|item| read(&item.default_request).is_some());
 
         // A quota has scopes. It cannot apply to a pod whose own containers do not satisfy it.
-        let quota_needs = |field: Field, quota_name: &str| {
+        let quota_needs = |field: ResourceField, quota_name: &str| {
             policy.is_some_and(|policy| policy.quota_resources.contains(quota_name))
                 && pod.is_set_on_every_container(field, resource)
         };
         let needs_request = min.is_some()
             || has_default_request
-            || quota_needs(Field::Requests, name)
-            || quota_needs(Field::Requests, &format!("requests.{name}"));
+            || quota_needs(ResourceField::Requests, name)
+            || quota_needs(ResourceField::Requests, &format!("requests.{name}"));
         let needs_limit = max.is_some()
             || has_default_limit
-            || quota_needs(Field::Limits, &format!("limits.{name}"));
+            || quota_needs(ResourceField::Limits, &format!("limits.{name}"));
         Self {
             resource,
             min: min.unwrap_or(0),

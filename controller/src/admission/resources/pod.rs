@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::resource::{Field, Resource, parse};
+use super::resource::{Resource, ResourceField, parse};
 use crate::admission::skip::containers;
 
 /// The QoS class that a pod's containers give it.
@@ -21,7 +21,7 @@ pub(super) struct PodResources<'a> {
 }
 
 impl<'a> PodResources<'a> {
-    pub(super) fn of(spec: &'a Value) -> Self {
+    pub(super) fn new(spec: &'a Value) -> Self {
         Self { spec }
     }
 
@@ -34,7 +34,7 @@ impl<'a> PodResources<'a> {
         let pairs = containers(self.spec).flat_map(|container| {
             Resource::COMPUTE.map(|resource| {
                 let read = |field| amount(container, field, resource).unwrap_or(0);
-                (read(Field::Requests), read(Field::Limits))
+                (read(ResourceField::Requests), read(ResourceField::Limits))
             })
         });
         let pairs: Vec<(u64, u64)> = pairs.collect();
@@ -48,16 +48,20 @@ impl<'a> PodResources<'a> {
         }
     }
 
-    pub(super) fn is_set_on_every_container(&self, field: Field, resource: Resource) -> bool {
+    pub(super) fn is_set_on_every_container(
+        &self,
+        field: ResourceField,
+        resource: Resource,
+    ) -> bool {
         containers(self.spec).all(|container| amount(container, field, resource).is_some())
     }
 
     pub(super) fn pod_level_limit(&self, resource: Resource) -> Option<u64> {
-        amount(self.spec, Field::Limits, resource).filter(|limit| *limit > 0)
+        amount(self.spec, ResourceField::Limits, resource).filter(|limit| *limit > 0)
     }
 
     /// Returns an upper bound of the amount that the pod's containers have at any one time.
-    pub(super) fn total(&self, field: Field, resource: Resource) -> u64 {
+    pub(super) fn total(&self, field: ResourceField, resource: Resource) -> u64 {
         let list = |name: &str| self.spec[name].as_array().into_iter().flatten();
         let read = |container: &Value| amount(container, field, resource).unwrap_or(0);
         let is_sidecar = |container: &&Value| container["restartPolicy"] == "Always";
@@ -71,11 +75,11 @@ impl<'a> PodResources<'a> {
 
 /// Reads an amount from the `resources` of a container or a spec. In a manifest, a quantity may be
 /// a number, and a request that is left out equals the limit.
-fn amount(owner: &Value, field: Field, resource: Resource) -> Option<u64> {
+fn amount(owner: &Value, field: ResourceField, resource: Resource) -> Option<u64> {
     match &owner["resources"][field.name()][resource.name()] {
         Value::String(quantity) => parse(quantity),
         Value::Number(quantity) => parse(&quantity.to_string()),
-        _ if field == Field::Requests => amount(owner, Field::Limits, resource),
+        _ if field == ResourceField::Requests => amount(owner, ResourceField::Limits, resource),
         _ => None,
     }
 }

@@ -4,7 +4,7 @@ use super::resource::{MIB, MILLICORE, Resource};
 
 /// The job of an injected container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum ContainerRole {
     /// `maille-init`.
     Init,
     /// `maille-proxy` as the sidecar.
@@ -16,7 +16,7 @@ pub(super) enum Role {
 }
 
 /// A container's need for one resource.
-pub(super) struct Profile {
+pub(super) struct ResourceProfile {
     /// Covers the container when idle. A HorizontalPodAutoscaler with a utilization target stops
     /// scaling if any container has no request.
     pub(super) request: u64,
@@ -28,8 +28,8 @@ pub(super) struct Profile {
     ceiling: u64,
 }
 
-impl Role {
-    pub(super) fn profile(self, resource: Resource) -> Profile {
+impl ContainerRole {
+    pub(super) fn profile(self, resource: Resource) -> ResourceProfile {
         use Resource::{Cpu, EphemeralStorage, Memory};
         let (request, percent, floor, ceiling) = match (self, resource) {
             // It runs before the application, so up to the application's limit costs no quota.
@@ -48,7 +48,7 @@ impl Role {
             (_, EphemeralStorage) => (0, 0, 128, 128),
         };
         let unit = if resource == Cpu { MILLICORE } else { MIB };
-        Profile {
+        ResourceProfile {
             request: request * unit,
             percent,
             floor: floor * unit,
@@ -66,7 +66,7 @@ impl Role {
     }
 }
 
-impl Profile {
+impl ResourceProfile {
     /// Returns the default limit beside an application whose limits add up to `application`.
     pub(super) fn limit(&self, application: u64, threads: u64) -> u64 {
         let share = application.saturating_mul(self.percent) / 100;

@@ -20,12 +20,12 @@ pub(super) enum Resource {
 
 /// A field of a container's `resources`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Field {
+pub(super) enum ResourceField {
     Requests,
     Limits,
 }
 
-impl Field {
+impl ResourceField {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Requests => "requests",

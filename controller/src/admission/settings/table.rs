@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::Settings;
+use super::SidecarSettings;
 use super::native::{PRESERVE_SOURCE, number, port_list};
-use super::values::{id, image, networks, one_of, ports, quantity, seconds, span, switch};
+use super::values::{
+    bounded_duration, id, image, networks, one_of, ports, quantity, seconds, toggle,
+};
 use crate::model::kinds::AccessLog;
 use crate::telemetry::check_level;
 
 /// What the proxy takes as `drainTimeout`.
-const DRAIN_LIMIT: Duration = Duration::from_secs(3_600);
+const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// What the proxy takes as `workers`.
-const WORKERS: u32 = 64;
+const MAX_WORKERS: u32 = 64;
 
 /// One setting.
 pub(super) struct Setting {
@@ -28,20 +30,20 @@ pub(super) struct Setting {
     /// What it does.
     pub(super) meaning: &'static str,
     /// Takes a value, or says what is wrong with it.
-    pub(super) read: fn(&mut Settings, &str) -> Result<(), String>,
+    pub(super) read: fn(&mut SidecarSettings, &str) -> Result<(), String>,
 }
 
 /// What Linkerd has and this mesh does not.
-pub(super) struct Absent {
+pub(super) struct UnsupportedSetting {
     /// Linkerd's names, as in a `Setting`; whole where they do not begin with `config.`, and then all under one prefix.
     pub(super) linkerd: &'static [&'static str],
     /// Why, and what to do instead.
-    pub(super) why: &'static str,
+    pub(super) reason: &'static str,
 }
 
 /// Keeps a value that is good.
-fn put<T>(place: &mut T, value: Result<T, String>) -> Result<(), String> {
-    *place = value?;
+fn assign<T>(target: &mut T, value: Result<T, String>) -> Result<(), String> {
+    *target = value?;
     Ok(())
 }
 
@@ -99,7 +101,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "image reference",
         default: "`injection.proxyImage`",
         meaning: "The sidecar image.",
-        read: |settings, text| put(&mut settings.proxy_image, image(text)),
+        read: |settings, text| assign(&mut settings.proxy_image, image(text)),
     },
     Setting {
         name: "init-image",
@@ -107,7 +109,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "image reference",
         default: "`injection.initImage`",
         meaning: "The `maille-init` image.",
-        read: |settings, text| put(&mut settings.init_image, image(text)),
+        read: |settings, text| assign(&mut settings.init_image, image(text)),
     },
     Setting {
         name: "envoy-image",
@@ -115,7 +117,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "image reference",
         default: "`injection.envoyImage`",
         meaning: "The Envoy image, for pods with `maille.dev/sidecar: envoy`.",
-        read: |settings, text| put(&mut settings.envoy_image, image(text).map(Some)),
+        read: |settings, text| assign(&mut settings.envoy_image, image(text).map(Some)),
     },
     Setting {
         name: "image-pull-policy",
@@ -123,7 +125,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "`Always`, `IfNotPresent` or `Never`",
         default: "`injection.imagePullPolicy`",
         meaning: "The pull policy for the injected images.",
-        read: |settings, text| put(&mut settings.pull_policy, text.parse()),
+        read: |settings, text| assign(&mut settings.pull_policy, text.parse()),
     },
     redirection!(
         "skip-inbound-ports",
@@ -195,7 +197,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "`enabled` or `disabled`",
         default: "`injection.cni`",
         meaning: "Whether the CNI plugin, if enabled, redirects this pod's traffic. `disabled` uses the init container with `NET_ADMIN` instead, for runtime classes that have their own kernel (`docs/guides/cni.md`).",
-        read: |settings, text| put(&mut settings.by_node, switch(text)),
+        read: |settings, text| assign(&mut settings.use_cni, toggle(text)),
     },
     Setting {
         name: "ipv6",
@@ -258,11 +260,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "1",
         meaning: "The number of worker threads in the sidecar.",
         read: |settings, text| match text.parse() {
-            Ok(workers @ 1..=WORKERS) => {
+            Ok(workers @ 1..=MAX_WORKERS) => {
                 settings.proxy.insert("workers", json!(workers));
                 Ok(())
             }
-            _ => Err(format!("`{text}` is not a number from 1 to {WORKERS}")),
+            _ => Err(format!("`{text}` is not a number from 1 to {MAX_WORKERS}")),
         },
     },
     Setting {
@@ -271,7 +273,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "user ID",
         default: "2740",
         meaning: "The user that the sidecar runs as. Traffic from any process with the same user ID bypasses the mesh.",
-        read: |settings, text| put(&mut settings.uid, id(text)),
+        read: |settings, text| assign(&mut settings.uid, id(text)),
     },
     Setting {
         name: "proxy-gid",
@@ -279,7 +281,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "group ID",
         default: "the image's group",
         meaning: "The group that the sidecar runs as.",
-        read: |settings, text| put(&mut settings.gid, id(text).map(Some)),
+        read: |settings, text| assign(&mut settings.gid, id(text).map(Some)),
     },
     Setting {
         name: "native-sidecar",
@@ -287,7 +289,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "`enabled` or `disabled`",
         default: "`injection.nativeSidecars`",
         meaning: "Whether the proxy runs as a native sidecar (an init container that starts first and stops last) or as a regular container. Pods that run to completion always get a native sidecar if the cluster supports it.",
-        read: |settings, text| put(&mut settings.native_sidecar, switch(text)),
+        read: |settings, text| assign(&mut settings.native_sidecar, toggle(text)),
     },
     Setting {
         name: "proxy-await",
@@ -295,7 +297,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "`enabled` or `disabled`",
         default: "`enabled`",
         meaning: "Whether the next container waits to start until the sidecar is ready.",
-        read: |settings, text| put(&mut settings.awaited, switch(text)),
+        read: |settings, text| assign(&mut settings.await_proxy, toggle(text)),
     },
     Setting {
         name: "shutdown-grace-period",
@@ -304,10 +306,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "`30s`",
         meaning: "How long the sidecar drains open connections on shutdown. The pod's termination grace period must be long enough for this.",
         read: |settings, text| {
-            let span = span(text, DRAIN_LIMIT)?;
-            let text = match span.subsec_millis() {
-                0 => format!("{}s", span.as_secs()),
-                _ => format!("{}ms", span.as_millis()),
+            let duration = bounded_duration(text, MAX_DRAIN_TIMEOUT)?;
+            let text = match duration.subsec_millis() {
+                0 => format!("{}s", duration.as_secs()),
+                _ => format!("{}ms", duration.as_millis()),
             };
             settings.proxy.insert("drainTimeout", json!(text));
             Ok(())
@@ -319,7 +321,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "seconds, up to 3600",
         default: "same delay as the application",
         meaning: "How long a non-native sidecar keeps running after pod termination begins, so that other containers can still make requests. The pod's grace period is extended by this time. Has no effect if the grace period is 0, or on native sidecars, which always stop last.",
-        read: |settings, text| put(&mut settings.wait_before_exit, seconds(text)),
+        read: |settings, text| assign(&mut settings.wait_before_exit, seconds(text)),
     },
     Setting {
         name: "stop-delay-seconds",
@@ -327,7 +329,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "seconds, up to 3600",
         default: "6",
         meaning: "How long to delay the stop signal to application containers while clients learn that the pod is terminating. The pod's grace period is extended by this time. Has no effect on containers with their own `preStop` hook, or if the grace period is 0.",
-        read: |settings, text| put(&mut settings.stop_delay, seconds(text)),
+        read: |settings, text| assign(&mut settings.stop_delay, seconds(text)),
     },
     Setting {
         name: "proxy-log-level",
@@ -336,7 +338,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "`info`",
         meaning: "The sidecar's log level.",
         read: |settings, text| {
-            let level = check_level(text).map_err(|refusal| refusal.to_string())?;
+            let level = check_level(text).map_err(|error| error.to_string())?;
             settings.proxy.insert("log", json!(level));
             Ok(())
         },
@@ -361,7 +363,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "`accessLog` of `MeshSettings`",
         meaning: "The access log format. The sidecar logs each inbound request and opaque connection to standard output (`docs/reference/access-log.md`).",
         read: |settings, text| {
-            put(
+            assign(
                 &mut settings.access_log,
                 one_of(text, &AccessLog::NAMES).map(Some),
             )
@@ -433,144 +435,149 @@ pub(super) const SETTINGS: &[Setting] = &[
 ];
 
 /// What has no counterpart.
-pub(super) const ABSENT: &[Absent] = &[
-    Absent {
+pub(super) const UNSUPPORTED: &[UnsupportedSetting] = &[
+    UnsupportedSetting {
         linkerd: &["proxy-image", "proxy-version"],
-        why: "it refers to Linkerd's proxy; use `config.maille.dev/proxy-image`, including the tag",
+        reason: "it refers to Linkerd's proxy; use `config.maille.dev/proxy-image`, including the tag",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "debug-image",
             "debug-image-version",
             "debug-image-pull-policy",
             "enable-debug-sidecar",
         ],
-        why: "use `kubectl debug`, which adds any image to a running pod without a restart",
+        reason: "use `kubectl debug`, which adds any image to a running pod without a restart",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "inbound-port",
             "outbound-port",
             "admin-port",
             "control-port",
         ],
-        why: "the sidecar's ports are fixed so that network policies and scrapers can rely on them; a pod whose container uses one is rejected",
+        reason: "the sidecar's ports are fixed so that network policies and scrapers can rely on them; a pod whose container uses one is rejected",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["pod-inbound-ports"],
-        why: "all ports are redirected, and declared container ports are discovered automatically",
+        reason: "all ports are redirected, and declared container ports are discovered automatically",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["opaque-ports"],
-        why: "set `appProtocol: tcp` on the Service port; server-speaks-first protocols are also detected without it",
+        reason: "set `appProtocol: tcp` on the Service port; server-speaks-first protocols are also detected without it",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["proxy-cpu-ratio-limit"],
-        why: "set the number of threads with `proxy-workers`",
+        reason: "set the number of threads with `proxy-workers`",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "proxy-require-identity-inbound-ports",
             "default-inbound-policy",
         ],
-        why: "use `AuthorizationPolicy` and `mtls` in `MeshSettings`, which apply by namespace, workload and port without a restart",
+        reason: "use `AuthorizationPolicy` and `mtls` in `MeshSettings`, which apply by namespace, workload and port without a restart",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["proxy-admin-shutdown"],
-        why: "Jobs get a native sidecar, which exits with them; other pods can send `POST /drain` to the admin port",
+        reason: "Jobs get a native sidecar, which exits with them; other pods can send `POST /drain` to the admin port",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["close-wait-timeout"],
-        why: "it changes kernel connection tracking and needs a privileged container; Maille detects dead connections with keep-alives",
+        reason: "it changes kernel connection tracking and needs a privileged container; Maille detects dead connections with keep-alives",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "proxy-outbound-connect-timeout",
             "proxy-inbound-connect-timeout",
         ],
-        why: "set timeouts per destination in a `TrafficPolicy`",
+        reason: "set timeouts per destination in a `TrafficPolicy`",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "proxy-outbound-discovery-cache-unused-timeout",
             "proxy-inbound-discovery-cache-unused-timeout",
         ],
-        why: "the sidecar keeps its cached configuration, so idle destinations still work while no controller is reachable",
+        reason: "the sidecar keeps its cached configuration, so idle destinations still work while no controller is reachable",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "proxy-disable-outbound-protocol-detect-timeout",
             "proxy-disable-inbound-protocol-detect-timeout",
         ],
-        why: "protocol detection never delays a connection for ten seconds",
+        reason: "protocol detection never delays a connection for ten seconds",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["proxy-log-http-headers"],
-        why: "headers can contain secrets and are never logged",
+        reason: "headers can contain secrets and are never logged",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["proxy-metrics-hostname-labels"],
-        why: "client-chosen hostnames would create an unbounded number of time series",
+        reason: "client-chosen hostnames would create an unbounded number of time series",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["enable-external-profiles", "enable-gateway"],
-        why: "Maille has no service profiles, and an ingress is injected like any other pod",
+        reason: "Maille has no service profiles, and an ingress is injected like any other pod",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["proxy-additional-env"],
-        why: "the sidecar does not read environment variables",
+        reason: "the sidecar does not read environment variables",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["admission-webhooks"],
-        why: "the webhook is called only for namespaces and pods that enable injection",
+        reason: "the webhook is called only for namespaces and pods that enable injection",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["resource.opentelemetry.io/*"],
-        why: "sidecars do not emit traces; the access log records `traceparent`",
+        reason: "sidecars do not emit traces; the access log records `traceparent`",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &[
             "retry.linkerd.io/*",
             "timeout.linkerd.io/*",
             "balancer.linkerd.io/*",
             "balancer.alpha.linkerd.io/*",
         ],
-        why: "use the Service's `TrafficPolicy` (`retries`, `timeout`, `balancer`, `ejection`), or per-route timeouts in an `HTTPRoute`",
+        reason: "use the Service's `TrafficPolicy` (`retries`, `timeout`, `balancer`, `ejection`), or per-route timeouts in an `HTTPRoute`",
     },
-    Absent {
+    UnsupportedSetting {
         linkerd: &["mirror.linkerd.io/*", "multicluster.linkerd.io/*"],
-        why: "multi-cluster is not supported; a mesh spans one cluster and any hosts that join it",
+        reason: "multi-cluster is not supported; a mesh spans one cluster and any hosts that join it",
     },
 ];
 
 /// Linkerd's name without `config.linkerd.io/`, `config.alpha.linkerd.io/` and their like.
-fn bare(name: &str) -> Option<&str> {
+fn strip_linkerd_prefix(name: &str) -> Option<&str> {
     let (prefix, name) = name.split_once('/')?;
-    let is_theirs = prefix.starts_with("config.") && prefix.ends_with("linkerd.io");
-    is_theirs.then_some(name)
+    let is_linkerd = prefix.starts_with("config.") && prefix.ends_with("linkerd.io");
+    is_linkerd.then_some(name)
 }
 
 /// Ours for an annotation of Linkerd's.
-pub(super) fn of_linkerd(annotation: &str) -> Option<&'static Setting> {
-    let name = bare(annotation)?;
-    SETTINGS.iter().find(|one| one.linkerd.contains(&name))
+pub(super) fn linkerd_equivalent(annotation: &str) -> Option<&'static Setting> {
+    let name = strip_linkerd_prefix(annotation)?;
+    SETTINGS.iter().find(|entry| entry.linkerd.contains(&name))
 }
 
 /// Why there is none; nothing of what Linkerd does not read.
-pub(super) fn why_not(annotation: &str) -> Option<&'static str> {
+pub(super) fn unsupported_reason(annotation: &str) -> Option<&'static str> {
     let (prefix, _) = annotation.split_once('/')?;
-    let (name, all) = (bare(annotation), format!("{prefix}/*"));
-    let is_named = |one: &&str| name == Some(one) || *one == all;
-    let absent = ABSENT.iter().find(|one| one.linkerd.iter().any(is_named));
-    let why = absent.map(|one| one.why);
-    why.or(name.map(|_| "unknown annotation"))
+    let (name, wildcard) = (strip_linkerd_prefix(annotation), format!("{prefix}/*"));
+    let is_named = |entry: &&str| name == Some(entry) || *entry == wildcard;
+    let unsupported = UNSUPPORTED
+        .iter()
+        .find(|entry| entry.linkerd.iter().any(is_named));
+    let reason = unsupported.map(|entry| entry.reason);
+    reason.or(name.map(|_| "unknown annotation"))
 }
 
 /// What to say of a name that is none of ours.
-pub(super) fn unknown(name: &str) -> String {
-    if let Some(absent) = ABSENT.iter().find(|one| one.linkerd.contains(&name)) {
-        return format!("unknown setting: {}", absent.why);
+pub(super) fn unknown_setting_error(name: &str) -> String {
+    if let Some(unsupported) = UNSUPPORTED
+        .iter()
+        .find(|entry| entry.linkerd.contains(&name))
+    {
+        return format!("unknown setting: {}", unsupported.reason);
     }
-    let names: Vec<&str> = SETTINGS.iter().map(|one| one.name).collect();
+    let names: Vec<&str> = SETTINGS.iter().map(|entry| entry.name).collect();
     format!("unknown setting; valid settings: {}", names.join(", "))
 }

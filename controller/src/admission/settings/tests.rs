@@ -3,11 +3,11 @@
 
 use std::fmt::Write;
 
-use super::table::{ABSENT, SETTINGS, of_linkerd, why_not};
+use super::table::{SETTINGS, UNSUPPORTED, linkerd_equivalent, unsupported_reason};
 use super::values;
 
 /// The annotations of Linkerd's own reference, as of August 2026, after `config.linkerd.io/` and its alpha and beta forms.
-const LINKERDS: &str = "proxy-image proxy-version image-pull-policy debug-image debug-image-version debug-image-pull-policy enable-debug-sidecar \
+const LINKERD_CONFIG_NAMES: &str = "proxy-image proxy-version image-pull-policy debug-image debug-image-version debug-image-pull-policy enable-debug-sidecar \
     inbound-port outbound-port admin-port control-port pod-inbound-ports opaque-ports skip-inbound-ports skip-outbound-ports skip-subnets \
     proxy-cpu-request proxy-cpu-limit proxy-cpu-ratio-limit proxy-memory-request proxy-memory-limit proxy-ephemeral-storage-request \
     proxy-ephemeral-storage-limit proxy-uid proxy-gid proxy-require-identity-inbound-ports default-inbound-policy proxy-await shutdown-grace-period \
@@ -17,30 +17,33 @@ const LINKERDS: &str = "proxy-image proxy-version image-pull-policy debug-image 
     proxy-log-http-headers access-log proxy-metrics-hostname-labels enable-external-profiles enable-gateway proxy-additional-env admission-webhooks";
 
 /// Those that have another prefix: a pod's attributes in traces, and what is said of Services and routes.
-const OTHERS: &str = "resource.opentelemetry.io/service.name retry.linkerd.io/http timeout.linkerd.io/request balancer.linkerd.io/failure-accrual \
+const LINKERD_OTHER_NAMES: &str = "resource.opentelemetry.io/service.name retry.linkerd.io/http timeout.linkerd.io/request balancer.linkerd.io/failure-accrual \
     balancer.alpha.linkerd.io/load-bias mirror.linkerd.io/exported multicluster.linkerd.io/remote-discovery";
 
 #[test]
-fn every_setting_of_linkerds_has_a_counterpart_or_a_reason() {
-    let mut all: Vec<String> = OTHERS.split_whitespace().map(str::to_owned).collect();
+fn every_linkerd_annotation_has_an_equivalent_or_a_reason() {
+    let mut annotations: Vec<String> = LINKERD_OTHER_NAMES
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect();
     for prefix in ["config.linkerd.io", "config.alpha.linkerd.io"] {
-        let names = LINKERDS.split_whitespace();
-        all.extend(names.map(|name| format!("{prefix}/{name}")));
+        let names = LINKERD_CONFIG_NAMES.split_whitespace();
+        annotations.extend(names.map(|name| format!("{prefix}/{name}")));
     }
-    for annotation in all {
-        let reason = why_not(&annotation).filter(|why| *why != "unknown annotation");
-        let answered = of_linkerd(&annotation).is_some() || reason.is_some();
-        assert!(answered, "{annotation}");
+    for annotation in annotations {
+        let reason = unsupported_reason(&annotation).filter(|why| *why != "unknown annotation");
+        let is_covered = linkerd_equivalent(&annotation).is_some() || reason.is_some();
+        assert!(is_covered, "{annotation}");
     }
 }
 
 #[test]
-fn values_are_taken_or_refused_with_what_would_be_right() {
+fn values_are_normalized_or_rejected_with_advice() {
     let check =
-        |given: Result<String, String>, expected: Result<&str, &str>| match (given, expected) {
-            (Ok(given), Ok(expected)) => assert_eq!(given, expected),
-            (Err(given), Err(expected)) => assert!(given.contains(expected), "{given}"),
-            (given, expected) => panic!("{given:?} is not {expected:?}"),
+        |actual: Result<String, String>, expected: Result<&str, &str>| match (actual, expected) {
+            (Ok(actual), Ok(expected)) => assert_eq!(actual, expected),
+            (Err(actual), Err(expected)) => assert!(actual.contains(expected), "{actual}"),
+            (actual, expected) => panic!("{actual:?} is not {expected:?}"),
         };
     check(values::ports(" 22, 8000-8100,9-9,"), Ok("22,8000-8100,9"));
     check(values::ports(""), Ok(""));
@@ -59,7 +62,7 @@ fn values_are_taken_or_refused_with_what_would_be_right() {
     }
 }
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 <!-- Generated from controller/src/admission/settings/table.rs. Do not edit; run the tests with UPDATE_DOCS=1. -->
 
 # Annotation reference
@@ -93,7 +96,7 @@ pod inherits such a setting, set it to an empty value on the pod.
 |---|---|---|---|---|
 ";
 
-const LINKERD: &str = "
+const LINKERD_SECTION: &str = "
 ## Linkerd annotations
 
 With the Helm value `injector.linkerdCompat: true`, Maille also reads `linkerd.io/inject` and the
@@ -106,7 +109,7 @@ annotation takes precedence. The annotations below have no equivalent, and cause
 
 /// Generates `docs/reference/annotations.md`.
 fn page() -> String {
-    let mut page = String::from(HEAD);
+    let mut page = String::from(PAGE_HEADER);
     let listed = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| format!(" `{name}`")).collect();
         names.join(",")
@@ -121,22 +124,28 @@ fn page() -> String {
                 "see [Access log](access-log.md)",
             )
             .replace("`docs/guides/cni.md`", "see [CNI plugin](../guides/cni.md)");
-        let theirs = listed(setting.linkerd);
+        let linkerd = listed(setting.linkerd);
         writeln!(
             page,
-            "| `{name}` | {form} | {default} | {meaning} |{theirs} |"
+            "| `{name}` | {form} | {default} | {meaning} |{linkerd} |"
         )
         .unwrap();
     }
-    page.push_str(LINKERD);
-    for absent in ABSENT {
-        writeln!(page, "|{} | {} |", listed(absent.linkerd), absent.why).unwrap();
+    page.push_str(LINKERD_SECTION);
+    for unsupported in UNSUPPORTED {
+        writeln!(
+            page,
+            "|{} | {} |",
+            listed(unsupported.linkerd),
+            unsupported.reason
+        )
+        .unwrap();
     }
     page
 }
 
 #[test]
-fn the_page_says_what_the_table_says() {
+fn reference_page_is_up_to_date() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../docs/reference/annotations.md"

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 /// `enabled` or `disabled`; Linkerd's `true` and `false` are understood.
-pub(super) fn switch(text: &str) -> Result<bool, String> {
+pub(super) fn toggle(text: &str) -> Result<bool, String> {
     match text {
         "enabled" | "true" => Ok(true),
         "disabled" | "false" => Ok(false),
@@ -44,28 +44,28 @@ pub(super) fn id(text: &str) -> Result<u32, String> {
 
 /// Parses a delay, as bare seconds or as a duration. The limit exceeds any usual grace period.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
-    const LIMIT: u32 = 3_600;
+    const MAX_SECONDS: u32 = 3_600;
     let with_unit = xds_api::duration::parse(text)
         .ok()
-        .filter(|span| span.subsec_nanos() == 0);
-    let with_unit = with_unit.and_then(|span| span.as_secs().try_into().ok());
+        .filter(|duration| duration.subsec_nanos() == 0);
+    let with_unit = with_unit.and_then(|duration| duration.as_secs().try_into().ok());
     match text.parse().ok().or(with_unit) {
-        Some(seconds @ 0..=LIMIT) => Ok(seconds),
+        Some(seconds @ 0..=MAX_SECONDS) => Ok(seconds),
         _ => Err(format!(
-            "`{text}` is not a whole number of seconds from 0 to {LIMIT}"
+            "`{text}` is not a whole number of seconds from 0 to {MAX_SECONDS}"
         )),
     }
 }
 
 /// `22`, `8000-8100`, or several with commas between them; empty for none.
 pub(super) fn ports(text: &str) -> Result<String, String> {
-    listed(text, |one| {
-        let (first, last) = one.split_once('-').unwrap_or((one, one));
+    comma_list(text, |item| {
+        let (first, last) = item.split_once('-').unwrap_or((item, item));
         match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
             (Ok(first @ 1..), Ok(last)) if first == last => Ok(first.to_string()),
             (Ok(first @ 1..), Ok(last)) if first < last => Ok(format!("{first}-{last}")),
             _ => Err(format!(
-                "`{one}` is neither a port nor a range like 8000-8100"
+                "`{item}` is neither a port nor a range like 8000-8100"
             )),
         }
     })
@@ -73,17 +73,20 @@ pub(super) fn ports(text: &str) -> Result<String, String> {
 
 /// `10.0.0.0/8`, an address, or several with commas between them; empty for none.
 pub(super) fn networks(text: &str) -> Result<String, String> {
-    listed(text, |one| {
-        let address = || one.parse().map(|ip: std::net::IpAddr| IpNet::from(ip));
-        let network = one.parse::<IpNet>().or_else(|_| address());
-        let network = network.map_err(|_| format!("`{one}` is not a CIDR such as 10.0.0.0/8"))?;
+    comma_list(text, |item| {
+        let address = || item.parse().map(|ip: std::net::IpAddr| IpNet::from(ip));
+        let network = item.parse::<IpNet>().or_else(|_| address());
+        let network = network.map_err(|_| format!("`{item}` is not a CIDR such as 10.0.0.0/8"))?;
         Ok(network.to_string())
     })
 }
 
-fn listed(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<String, String> {
-    let given = text.split(',').map(str::trim).filter(|one| !one.is_empty());
-    let read: Result<Vec<String>, String> = given.map(read).collect();
+fn comma_list(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<String, String> {
+    let items = text
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty());
+    let read: Result<Vec<String>, String> = items.map(read).collect();
     Ok(read?.join(","))
 }
 
@@ -113,20 +116,20 @@ pub(in crate::admission) fn amount(text: &str) -> Option<f64> {
 fn factor(suffix: &str) -> Option<f64> {
     let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
     let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-    let place = |all: &[&str]| all.iter().position(|one| *one == suffix);
-    let of_thousands = place(&decimal).map(|place| 1000_f64.powi(place as i32 - 3));
-    of_thousands.or_else(|| place(&binary).map(|place| 1024_f64.powi(place as i32 + 1)))
+    let position = |suffixes: &[&str]| suffixes.iter().position(|item| *item == suffix);
+    let decimal_factor = position(&decimal).map(|position| 1000_f64.powi(position as i32 - 3));
+    decimal_factor.or_else(|| position(&binary).map(|position| 1024_f64.powi(position as i32 + 1)))
 }
 
 /// `30s`, `2m` and their like.
-pub(super) fn span(text: &str, most: Duration) -> Result<Duration, String> {
-    let span = crate::manifest::duration::of_setting(text);
-    let span = span.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;
-    if span > most {
+pub(super) fn bounded_duration(text: &str, max: Duration) -> Result<Duration, String> {
+    let duration = crate::manifest::duration::parse_setting(text);
+    let duration = duration.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;
+    if duration > max {
         return Err(format!(
             "`{text}` exceeds the maximum of {}s",
-            most.as_secs()
+            max.as_secs()
         ));
     }
-    Ok(span)
+    Ok(duration)
 }

@@ -7,7 +7,7 @@ use proptest::sample::select;
 use serde_json::{Map, Value, json};
 
 /// A small value of any kind.
-fn anything() -> impl Strategy<Value = Value> {
+fn any_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -28,12 +28,12 @@ fn object(known: Vec<(&'static str, BoxedStrategy<Value>)>) -> BoxedStrategy<Val
         .into_iter()
         .map(|(name, value)| option::of(value.prop_map(move |value| (name.to_owned(), value))))
         .collect();
-    let unknown = btree_map("x-[a-z]{1,3}", anything(), 0..2);
-    let whole = (fields, unknown).prop_map(|(fields, unknown)| {
+    let unknown = btree_map("x-[a-z]{1,3}", any_value(), 0..2);
+    let combined = (fields, unknown).prop_map(|(fields, unknown)| {
         let fields: Map<String, Value> = fields.into_iter().flatten().chain(unknown).collect();
         Value::Object(fields)
     });
-    whole.boxed()
+    combined.boxed()
 }
 
 fn port() -> BoxedStrategy<Value> {
@@ -45,7 +45,7 @@ fn port() -> BoxedStrategy<Value> {
 }
 
 fn probe() -> BoxedStrategy<Value> {
-    let text = |all: &[&'static str]| select(all.to_vec()).prop_map(Value::from).boxed();
+    let text = |choices: &[&'static str]| select(choices.to_vec()).prop_map(Value::from).boxed();
     let header = json!([{"name": "X-A", "value": "$(b)"}]);
     let http = vec![
         ("port", port()),
@@ -54,26 +54,26 @@ fn probe() -> BoxedStrategy<Value> {
         ("host", text(&["", "example.org"])),
         ("httpHeaders", select(vec![json!([]), header]).boxed()),
     ];
-    let forms = prop_oneof![
-        object(http).prop_map(|one| ("httpGet", one)),
+    let handlers = prop_oneof![
+        object(http).prop_map(|value| ("httpGet", value)),
         object(vec![("port", port()), ("host", text(&["", "10.0.0.1"]))])
-            .prop_map(|one| ("tcpSocket", one)),
+            .prop_map(|value| ("tcpSocket", value)),
         object(vec![
             ("port", port()),
             ("service", text(&["", "shop.Orders"]))
         ])
-        .prop_map(|one| ("grpc", one)),
-        anything().prop_map(|one| ("exec", one)),
+        .prop_map(|value| ("grpc", value)),
+        any_value().prop_map(|value| ("exec", value)),
     ];
     let timings = object(vec![(
         "timeoutSeconds",
         (0..9).prop_map(Value::from).boxed(),
     )]);
-    let whole = (forms, timings).prop_map(|((form, handler), mut probe)| {
-        probe[form] = handler;
+    let combined = (handlers, timings).prop_map(|((handler_type, handler), mut probe)| {
+        probe[handler_type] = handler;
         probe
     });
-    whole.boxed()
+    combined.boxed()
 }
 
 fn containers(prefix: &'static str, count: std::ops::Range<usize>) -> BoxedStrategy<Value> {
@@ -89,17 +89,17 @@ fn containers(prefix: &'static str, count: std::ops::Range<usize>) -> BoxedStrat
             object(vec![("postStart", probe()), ("preStop", probe())]),
         ),
     ];
-    let named = vec(object(fields), count).prop_map(move |mut all| {
-        for (at, one) in all.iter_mut().enumerate() {
-            one["name"] = json!(format!("{prefix}-{at}"));
+    let named = vec(object(fields), count).prop_map(move |mut items| {
+        for (index, value) in items.iter_mut().enumerate() {
+            value["name"] = json!(format!("{prefix}-{index}"));
         }
-        Value::from(all)
+        Value::from(items)
     });
     named.boxed()
 }
 
 /// Lists and maps that are there, empty, or nothing.
-fn hollow(full: BoxedStrategy<Value>, empty: Value) -> BoxedStrategy<Value> {
+fn maybe_empty(full: BoxedStrategy<Value>, empty: Value) -> BoxedStrategy<Value> {
     prop_oneof![2 => full, 1 => Just(empty), 1 => Just(Value::Null)].boxed()
 }
 
@@ -110,16 +110,16 @@ pub(super) fn pod() -> impl Strategy<Value = Value> {
         0..3,
     );
     let annotations = annotations.prop_map(Value::from_iter).boxed();
-    let metadata = object(vec![("annotations", hollow(annotations, json!({})))]);
+    let metadata = object(vec![("annotations", maybe_empty(annotations, json!({})))]);
     let volumes = vec(object(vec![("name", Just(json!("data")).boxed())]), 0..3);
     let spec = object(vec![
         (
             "initContainers",
-            hollow(containers("init", 0..3), json!([])),
+            maybe_empty(containers("init", 0..3), json!([])),
         ),
         (
             "volumes",
-            hollow(volumes.prop_map(Value::from).boxed(), json!([])),
+            maybe_empty(volumes.prop_map(Value::from).boxed(), json!([])),
         ),
         (
             "restartPolicy",
@@ -130,7 +130,7 @@ pub(super) fn pod() -> impl Strategy<Value = Value> {
             select(vec![Value::Null, json!(0), json!(1), json!(30)]).boxed(),
         ),
     ]);
-    let metadata = option::of(hollow(metadata, json!({})));
+    let metadata = option::of(maybe_empty(metadata, json!({})));
     (metadata, spec, containers("app", 1..4)).prop_map(|(metadata, mut spec, containers)| {
         spec["containers"] = containers;
         spec["serviceAccountName"] = json!("web");

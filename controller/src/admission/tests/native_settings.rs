@@ -20,13 +20,15 @@ fn annotated(settings: &[(&str, &str)]) -> Value {
 }
 
 fn container<'a>(pod: &'a Value, name: &str) -> &'a Value {
-    let mut all = skip::containers(&pod["spec"]);
-    all.find(|container| container["name"] == name).unwrap()
+    let mut containers = skip::containers(&pod["spec"]);
+    containers
+        .find(|container| container["name"] == name)
+        .unwrap()
 }
 
-fn refusal(injector: &Injector, pod: &Value) -> String {
+fn rejection(injector: &Injector, pod: &Value) -> String {
     match inject(injector, pod) {
-        Outcome::Refused(problems) => problems.iter().map(ToString::to_string).collect(),
+        InjectOutcome::Rejected(problems) => problems.iter().map(ToString::to_string).collect(),
         other => panic!("{other:?}"),
     }
 }
@@ -60,16 +62,22 @@ fn invalid_values_are_rejected_with_the_valid_ones() {
         ("preserve-source-ports", "80-90", "`80-90` is not a port"),
         ("proxy-protocol-ports", "25,0", "`0` is not a port"),
     ] {
-        let text = refusal(&injector(|_| ()), &annotated(&[(name, value)]));
+        let text = rejection(&injector(|_| ()), &annotated(&[(name, value)]));
         assert!(text.contains(name) && text.contains(expected), "{text}");
     }
 }
 
 #[test]
 fn only_preserving_the_source_address_adds_a_capability_and_a_flag() {
-    for (setting, cni) in SAMPLES.iter().flat_map(|one| [(one, false), (one, true)]) {
+    for (setting, cni) in SAMPLES
+        .iter()
+        .flat_map(|sample| [(sample, false), (sample, true)])
+    {
         let preserves = setting.0 == "preserve-source-ports";
-        let (pod, _) = injected(&injector(|all| all.cni = cni), &annotated(&[*setting]));
+        let (pod, _) = injected(
+            &injector(|config| config.cni = cni),
+            &annotated(&[*setting]),
+        );
         let security = &container(&pod, "maille-proxy")["securityContext"];
         let added = preserves.then_some(["NET_RAW"]);
         assert_eq!(security["capabilities"]["add"], json!(added), "{setting:?}");
@@ -97,13 +105,13 @@ fn an_envoy_pod_is_rejected_unless_it_clears_the_setting() {
     };
     for (name, value) in SAMPLES {
         let expected = format!("config.maille.dev/{name} of the pod: Envoy does not support");
-        let plain = injector(|all| all.envoy_image = Some("envoy:1".to_owned()));
-        assert!(refusal(&plain, &with_envoy(&[(name, value)])).starts_with(&expected));
-        let with_default = injector(|all| {
-            all.envoy_image = Some("envoy:1".to_owned());
-            all.defaults.insert(name.to_owned(), value.to_owned());
+        let plain = injector(|config| config.envoy_image = Some("envoy:1".to_owned()));
+        assert!(rejection(&plain, &with_envoy(&[(name, value)])).starts_with(&expected));
+        let with_default = injector(|config| {
+            config.envoy_image = Some("envoy:1".to_owned());
+            config.defaults.insert(name.to_owned(), value.to_owned());
         });
-        assert!(refusal(&with_default, &with_envoy(&[])).starts_with(&expected));
+        assert!(rejection(&with_default, &with_envoy(&[])).starts_with(&expected));
         injected(&with_default, &with_envoy(&[(name, "")]));
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Adds containers at both ends of both lists, reinvokes the injector, and compares the order.
-fn check_order(change: impl FnOnce(&mut Injection), init_containers: &str, containers: &str) {
+fn check_order(change: impl FnOnce(&mut InjectionConfig), init_containers: &str, containers: &str) {
     let injector = injector(change);
     let mut pod = web();
     pod["spec"]["initContainers"] = json!([{"name": "own"}]);
@@ -26,20 +26,23 @@ fn check_order(change: impl FnOnce(&mut Injection), init_containers: &str, conta
         assert_eq!(names.collect::<Vec<_>>().join(" "), expected);
         assert!(items.iter().all(|item| item["image"] == "mirrored"));
     }
-    assert_eq!(inject(&injector, &pod), Outcome::Skipped(Skip::Injected));
+    assert_eq!(
+        inject(&injector, &pod),
+        InjectOutcome::Skipped(SkipReason::Injected)
+    );
 }
 
 #[test]
 fn a_native_sidecar_moves_to_the_front() {
-    let own = "first app last";
-    check_order(|_| (), "maille-proxy maille-init first own last", own);
+    let app_order = "first app last";
+    check_order(|_| (), "maille-proxy maille-init first own last", app_order);
     let expected = "maille-init maille-proxy first own last";
-    check_order(|all| all.cni = true, expected, own);
+    check_order(|config| config.cni = true, expected, app_order);
 }
 
 #[test]
 fn envoy_moves_to_the_front_with_its_agent() {
-    let envoy = |all: &mut Injection| all.envoy_image = Some("envoy:1".to_owned());
+    let envoy = |config: &mut InjectionConfig| config.envoy_image = Some("envoy:1".to_owned());
     let mut pod = web();
     pod["metadata"]["annotations"] = json!({"maille.dev/sidecar": "envoy"});
     let (mut pod, _) = injected(&injector(envoy), &pod);
@@ -54,8 +57,9 @@ fn envoy_moves_to_the_front_with_its_agent() {
 #[test]
 fn a_regular_sidecar_moves_to_the_front_and_its_redirection_to_the_end() {
     let containers = "maille-proxy first app last";
-    let regular = |all: &mut Injection| all.native_sidecars = false;
+    let regular = |config: &mut InjectionConfig| config.native_sidecars = false;
     check_order(regular, "first own last maille-init", containers);
-    let with_cni = |all: &mut Injection| (all.native_sidecars, all.cni) = (false, true);
+    let with_cni =
+        |config: &mut InjectionConfig| (config.native_sidecars, config.cni) = (false, true);
     check_order(with_cni, "maille-init first own last", containers);
 }

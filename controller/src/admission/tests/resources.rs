@@ -26,20 +26,21 @@ fn check_sizes(case: Case, expected: &[&str]) -> String {
         limit_ranges: serde_json::from_value(json!(case.limit_ranges)).unwrap(),
         quota_resources: case.quota.iter().map(ToString::to_string).collect(),
     };
-    let around = Surroundings {
+    let context = InjectionContext {
         namespace: &Value::Null,
         is_file: true,
         vip_range: None,
         resource_policy: Some(&policy),
     };
-    let injector = injector(|all| all.envoy_image = Some("envoy:1".to_owned()));
-    let Outcome::Injected { pod, warnings, .. } = injector.inject(&pod, around) else {
+    let injector = injector(|config| config.envoy_image = Some("envoy:1".to_owned()));
+    let InjectOutcome::Injected { pod, warnings, .. } = injector.inject(&pod, context) else {
         panic!("the pod is not injected");
     };
     let describe = |container: &Value| {
         let pair = |resource: &str| {
             let read = |field: &str| container["resources"][field][resource].as_str();
-            let [request, limit] = ["requests", "limits"].map(|one| read(one).unwrap_or("-"));
+            let [request, limit] =
+                ["requests", "limits"].map(|field_name| read(field_name).unwrap_or("-"));
             format!("{request}/{limit}")
         };
         format!("{} {}", pair("cpu"), pair("memory"))

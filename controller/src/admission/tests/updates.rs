@@ -24,9 +24,9 @@ fn update(change: Value, app_change: Value) -> [Value; 3] {
 #[test]
 fn applying_the_same_manifest_changes_nothing() {
     let grace = json!({"terminationGracePeriodSeconds": 10});
-    let whole = web()["spec"]["containers"][0].clone();
+    let full = web()["spec"]["containers"][0].clone();
     let only_port = json!({"readinessProbe": {"httpGet": {"port": "http"}}});
-    for container in [whole, only_port] {
+    for container in [full, only_port] {
         let [stored, updated, admitted] = update(grace.clone(), container);
         assert_ne!(updated, stored);
         assert_eq!(admitted, stored);

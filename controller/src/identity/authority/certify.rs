@@ -8,44 +8,44 @@ use xds_api::join_token::JoinToken;
 use xds_api::maille::v1::LapsedCertificate;
 use xds_api::spiffe::SpiffeId;
 
-use super::{Authority, Standing};
-use crate::identity::csr::RequestedKey;
-use crate::identity::expired::{self, Claim};
-use crate::identity::issue::{self, Grant, IssueError, Issuing};
-use crate::identity::token_review::{Account, AccountError};
+use super::{Authority, CaState};
+use crate::identity::csr::VerifiedCsr;
+use crate::identity::expired::{self, RenewalClaim};
+use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
+use crate::identity::token_review::{ServiceAccount, TokenReviewError};
 use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
-use crate::model::{Mesh, Name, State, TokenPurpose, UnfitToken};
-use crate::pki::{self, Facts};
+use crate::model::{InvalidToken, Mesh, Name, State, TokenPurpose};
+use crate::pki::{self, CertificateInfo};
 
 /// `<namespace>/<workload>`: two DNS labels' worth, generously.
-const MAX_WORKLOAD: usize = 320;
+const MAX_WORKLOAD_LEN: usize = 320;
 /// Certificates that one pod, workload or join token may have at once: each is a record that all controllers keep. A container that cannot
 /// stay up is started some five times before the kubelet's pauses are longer than [`PACE`].
 pub(super) const BURST: u32 = 32;
 /// After so long it may have another, or after a hundredth of a certificate's life where that is shorter: it is renewed about twice in its life.
-const PACE: Duration = Duration::from_secs(60);
+const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a caller sent.
 #[derive(Debug, Clone, Copy)]
-pub struct Asking<'a> {
+pub struct CertifyInput<'a> {
     /// PKCS#10, DER.
-    pub request: &'a [u8],
+    pub csr: &'a [u8],
     /// The join token's text, or empty.
     pub token: &'a str,
     /// A pod's service account token, or empty. Both empty: a renewal.
     pub account_token: &'a str,
     /// The connection's leaf, whose chain was verified in the handshake.
-    pub leaf: Option<&'a Facts>,
+    pub leaf: Option<&'a CertificateInfo>,
     /// The certificate that is to be renewed, where it has ended.
-    pub lapsed: Option<&'a LapsedCertificate>,
+    pub expired: Option<&'a LapsedCertificate>,
     /// `<namespace>/<workload>`, for the record; may be empty. A renewal keeps that of the certificate before it.
     pub workload: &'a str,
 }
 
 /// A certificate that is on record.
 #[derive(Debug, Clone)]
-pub struct Certified {
+pub struct IssuedCertificate {
     /// Whose.
     pub spiffe_id: String,
     /// The leaf, then the issuing certificate.
@@ -61,18 +61,18 @@ pub struct Certified {
 }
 
 /// Why somebody may have an identity.
-struct Right {
+struct Entitlement {
     /// Whose allowance it costs. Nothing in it is for the caller to choose.
-    payer: String,
+    rate_limit_key: String,
     spiffe_id: String,
     /// `<namespace>/<workload>`, where that is settled. Who could take another name with each certificate would have another allowance, too.
     workload: Option<String>,
     /// A pod's UID; empty for a host.
-    pod: String,
+    pod_uid: String,
     reason: String,
-    token: String,
+    token_id: String,
     /// SHA-256 of the certificate that is renewed; empty for another right.
-    renewed: Vec<u8>,
+    renewed_sha256: Vec<u8>,
 }
 
 impl Authority {
@@ -80,284 +80,298 @@ impl Authority {
     ///
     /// # Errors
     /// Whoever asks is nobody, the token or the request is not good, the request names somebody else, or this controller cannot sign or record now.
-    pub async fn certify(&self, asking: Asking<'_>) -> Result<Certified, IssueError> {
-        let key = RequestedKey::of(asking.request)?;
-        check_workload(asking.workload)?;
-        let (right, state) = self.right(asking, &key).await?;
-        let issued = self.issue(asking.workload, &key, right, state).await;
+    pub async fn certify(&self, input: CertifyInput<'_>) -> Result<IssuedCertificate, IssueError> {
+        let key = VerifiedCsr::parse(input.csr)?;
+        validate_workload(input.workload)?;
+        let (entitlement, state) = self.authenticate(input, &key).await?;
+        let issued = self.issue(input.workload, &key, entitlement, state).await;
         let Err(IssueError::Token(_)) = issued else {
             return issued;
         };
         // The token was used since that state, maybe by the same caller at another controller, whose answer was lost.
-        let state = self.inner.agreement.read().await?;
-        let right = joining(&state, asking.token, &key)?;
-        self.issue(asking.workload, &key, right, state).await
+        let state = self.inner.consensus.read().await?;
+        let entitlement = token_entitlement(&state, input.token, &key)?;
+        self.issue(input.workload, &key, entitlement, state).await
     }
 
     async fn issue(
         &self,
         workload: &str,
-        key: &RequestedKey,
-        right: Right,
+        key: &VerifiedCsr,
+        entitlement: Entitlement,
         state: Arc<State>,
-    ) -> Result<Certified, IssueError> {
-        if let Some(asked) = key.names_besides(&right.spiffe_id) {
-            return Err(IssueError::Another {
-                own: right.spiffe_id,
-                reason: right.reason,
-                asked: asked.to_owned(),
+    ) -> Result<IssuedCertificate, IssueError> {
+        if let Some(requested) = key.other_uri(&entitlement.spiffe_id) {
+            return Err(IssueError::IdentityMismatch {
+                caller: entitlement.spiffe_id,
+                reason: entitlement.reason,
+                requested: requested.to_owned(),
             });
         }
         // The record is refused, too; this one has cost no signature yet.
-        if let Some(revocation) = state.mesh().revocation(&right.renewed, &right.spiffe_id) {
-            return Err(IssueError::Revoked(revocation.refusal()));
+        if let Some(revocation) = state
+            .mesh()
+            .revocation(&entitlement.renewed_sha256, &entitlement.spiffe_id)
+        {
+            return Err(IssueError::Revoked(revocation.rejection_message()));
         }
-        let issuing = self.issuing()?;
-        let grant = Grant {
-            spiffe_id: &right.spiffe_id,
+        let issuer = self.current_issuer()?;
+        let grant = LeafGrant {
+            spiffe_id: &entitlement.spiffe_id,
             dns: Vec::new(),
-            workload: right.workload.unwrap_or_else(|| workload.to_owned()),
-            pod: right.pod,
-            reason: right.reason,
+            workload: entitlement.workload.unwrap_or_else(|| workload.to_owned()),
+            pod_uid: entitlement.pod_uid,
+            reason: entitlement.reason,
             controller: &self.inner.settings.controller,
         };
         let lifetime = self.leaf_lifetime(state.mesh());
-        let pace = PACE.min(lifetime / 100);
-        let (allowance, ledger) = (&self.inner.allowance, &self.inner.ledger);
-        allowance.take(&right.payer, pace, Instant::now())?;
+        let interval = REFILL_INTERVAL.min(lifetime / 100);
+        let (limiter, writer) = (&self.inner.rate_limiter, &self.inner.issuance_writer);
+        limiter.try_acquire(&entitlement.rate_limit_key, interval, Instant::now())?;
         let lifetime = lifetime.as_secs().cast_signed();
-        let info = key.public_info();
-        let draft = issue::draft(&state, &issuing, grant, key, info, lifetime, now())?;
-        let recorded = ledger
-            .record(&draft.record, &right.token, &right.renewed)
+        let info = key.spki();
+        let draft = issue::sign_leaf(&state, &issuer, grant, key, info, lifetime, now())?;
+        let recorded = writer
+            .record(
+                &draft.record,
+                &entitlement.token_id,
+                &entitlement.renewed_sha256,
+            )
             .await;
         // Whoever waits for a leader asks again and again, and is not to wait longer for that.
-        if let Err(IssueError::Busy | IssueError::Agreement(_)) = recorded {
-            allowance.give_back(&right.payer, pace);
+        if let Err(IssueError::Busy | IssueError::Consensus(_)) = recorded {
+            limiter.refund(&entitlement.rate_limit_key, interval);
         }
         recorded?;
-        Ok(Certified {
-            spiffe_id: right.spiffe_id,
-            chain: vec![draft.leaf, issuing.certificate.clone()],
-            not_before: draft.term.not_before,
-            not_after: draft.term.not_after,
+        Ok(IssuedCertificate {
+            spiffe_id: entitlement.spiffe_id,
+            chain: vec![draft.leaf, issuer.certificate.clone()],
+            not_before: draft.validity.not_before,
+            not_after: draft.validity.not_after,
             renew_at: draft.renew_at,
             state,
         })
     }
 
-    fn issuing(&self) -> Result<Arc<Issuing>, IssueError> {
+    fn current_issuer(&self) -> Result<Arc<IssuingCa>, IssueError> {
         self.inner.issuing.load_full().ok_or_else(|| {
-            IssueError::NotIssuing(match &*self.inner.standing.borrow() {
-                Standing::Sealed(why) => why.clone(),
+            IssueError::NotIssuing(match &*self.inner.state.borrow() {
+                CaState::Sealed(reason) => reason.clone(),
                 _ => "the cluster has no root CA yet, or this controller is still starting; try again"
                     .to_owned(),
             })
         })
     }
 
-    async fn right(
+    async fn authenticate(
         &self,
-        asking: Asking<'_>,
-        key: &RequestedKey,
-    ) -> Result<(Right, Arc<State>), IssueError> {
-        let state = self.inner.agreement.state().borrow().clone();
-        if !asking.account_token.is_empty() {
-            return self.pod(asking, state).await;
+        input: CertifyInput<'_>,
+        key: &VerifiedCsr,
+    ) -> Result<(Entitlement, Arc<State>), IssueError> {
+        let state = self.inner.consensus.state().borrow().clone();
+        if !input.account_token.is_empty() {
+            return self.authenticate_pod(input, state).await;
         }
-        if asking.token.is_empty() {
-            return match asking.lapsed {
-                Some(lapsed) => self.lapsed(asking, lapsed, key).await,
-                None => self.renewal(asking.leaf, state).await,
+        if input.token.is_empty() {
+            return match input.expired {
+                Some(expired) => self.authenticate_expired(input, expired, key).await,
+                None => self.authenticate_renewal(input.leaf, state).await,
             };
         }
-        match joining(&state, asking.token, key) {
+        match token_entitlement(&state, input.token, key) {
             // It may have been made a moment ago, at another controller.
-            Err(TokenError::Unfit(UnfitToken::Unknown(_))) => {
-                let state = self.inner.agreement.read().await?;
-                Ok((joining(&state, asking.token, key)?, state))
+            Err(TokenError::Invalid(InvalidToken::Unknown(_))) => {
+                let state = self.inner.consensus.read().await?;
+                Ok((token_entitlement(&state, input.token, key)?, state))
             }
-            right => Ok((right?, state)),
+            entitlement => Ok((entitlement?, state)),
         }
     }
 
-    async fn renewal(
+    async fn authenticate_renewal(
         &self,
-        leaf: Option<&Facts>,
+        leaf: Option<&CertificateInfo>,
         state: Arc<State>,
-    ) -> Result<(Right, Arc<State>), IssueError> {
-        match renewal(&state, leaf) {
+    ) -> Result<(Entitlement, Arc<State>), IssueError> {
+        match renewal_entitlement(&state, leaf) {
             // This controller may have just started, and not know the pod yet.
-            Err(IssueError::Gone(_)) => {
-                let state = self.inner.agreement.read().await?;
-                Ok((renewal(&state, leaf)?, state))
+            Err(IssueError::PodGone(_)) => {
+                let state = self.inner.consensus.read().await?;
+                Ok((renewal_entitlement(&state, leaf)?, state))
             }
-            right => Ok((right?, state)),
+            entitlement => Ok((entitlement?, state)),
         }
     }
 
     /// A host that slept past its certificate's end is not locked out, where nobody has taken its place.
-    async fn lapsed(
+    async fn authenticate_expired(
         &self,
-        asking: Asking<'_>,
-        lapsed: &LapsedCertificate,
-        key: &RequestedKey,
-    ) -> Result<(Right, Arc<State>), IssueError> {
-        let leaf = expired::prove(lapsed, asking.request, &self.inner.server_tls)?;
-        expired::check_term(&leaf, self.renew_expired_for(), now())?;
+        input: CertifyInput<'_>,
+        expired: &LapsedCertificate,
+        key: &VerifiedCsr,
+    ) -> Result<(Entitlement, Arc<State>), IssueError> {
+        let leaf = expired::verify(expired, input.csr, &self.inner.server_tls)?;
+        expired::check_grace_period(&leaf, self.renew_expired_for(), now())?;
         // A read: its workload may have got another one a moment ago, at another controller.
-        let state = self.inner.agreement.read().await?;
-        let right = successor(&state, &leaf)?;
-        let claim = Claim {
-            spiffe_id: &right.spiffe_id,
-            workload: asking.workload,
-            key_sha256: pki::fingerprint(key.public_info()),
+        let state = self.inner.consensus.read().await?;
+        let entitlement = successor_entitlement(&state, &leaf)?;
+        let claim = RenewalClaim {
+            spiffe_id: &entitlement.spiffe_id,
+            workload: input.workload,
+            key_sha256: pki::fingerprint(key.spki()),
         };
-        expired::check_place(&state, &leaf, &claim, now())?;
-        Ok((right, state))
+        expired::check_not_superseded(&state, &leaf, &claim, now())?;
+        Ok((entitlement, state))
     }
 }
 
 impl Authority {
     /// A pod may have its own service account's identity, and no other.
-    async fn pod(
+    async fn authenticate_pod(
         &self,
-        asking: Asking<'_>,
+        input: CertifyInput<'_>,
         mut state: Arc<State>,
-    ) -> Result<(Right, Arc<State>), IssueError> {
-        let accounts = self.inner.settings.accounts.as_ref();
-        let accounts = accounts.ok_or(AccountError::None)?;
-        let account = accounts.review(asking.account_token.to_owned()).await?;
-        let Account {
+    ) -> Result<(Entitlement, Arc<State>), IssueError> {
+        let reviewer = self.inner.settings.token_reviewer.as_ref();
+        let reviewer = reviewer.ok_or(TokenReviewError::NoKubernetes)?;
+        let account = reviewer.review(input.account_token.to_owned()).await?;
+        let ServiceAccount {
             namespace,
             name,
             pod,
             uid,
         } = account;
         let proved = format!("{namespace}/{pod}");
-        if !asking.workload.is_empty() && asking.workload != proved {
-            let claimed = asking.workload.to_owned();
-            return Err(AccountError::Another { proved, claimed }.into());
+        if !input.workload.is_empty() && input.workload != proved {
+            let claimed = input.workload.to_owned();
+            return Err(TokenReviewError::IdentityMismatch { proved, claimed }.into());
         }
         // Its namespace may have been observed a moment ago, by another controller.
-        if !state.mesh().is_of_kubernetes(&namespace) {
-            state = self.inner.agreement.read().await?;
+        if !state.mesh().is_k8s_namespace(&namespace) {
+            state = self.inner.consensus.read().await?;
         }
-        if !state.mesh().is_of_kubernetes(&namespace) {
-            return Err(AccountError::Namespace(namespace).into());
+        if !state.mesh().is_k8s_namespace(&namespace) {
+            return Err(TokenReviewError::UnmanagedNamespace(namespace).into());
         }
         let trust_domain = state.mesh().trust_domain();
         let spiffe_id = format!("spiffe://{trust_domain}/ns/{namespace}/sa/{name}");
         let parsed = spiffe_id.parse::<SpiffeId>();
-        parsed.map_err(|error| AccountError::Refused(error.to_string()))?;
+        parsed.map_err(|error| TokenReviewError::Rejected(error.to_string()))?;
         if spiffe_id == controller_identity(trust_domain) {
-            let why = "the controllers' identity cannot be requested; controllers issue their own certificates".to_owned();
-            return Err(AccountError::Refused(why).into());
+            let reason = "the controllers' identity cannot be requested; controllers issue their own certificates".to_owned();
+            return Err(TokenReviewError::Rejected(reason).into());
         }
-        let right = Right {
-            payer: format!("pod {proved} {uid}"),
+        let entitlement = Entitlement {
+            rate_limit_key: format!("pod {proved} {uid}"),
             spiffe_id,
             reason: format!("service account of pod {proved}"),
             workload: Some(proved),
-            pod: uid,
-            token: String::new(),
-            renewed: Vec::new(),
+            pod_uid: uid,
+            token_id: String::new(),
+            renewed_sha256: Vec::new(),
         };
-        Ok((right, state))
+        Ok((entitlement, state))
     }
 }
 
 /// What the holder of a join token may have.
-fn joining(state: &State, token: &str, key: &RequestedKey) -> Result<Right, TokenError> {
+fn token_entitlement(
+    state: &State,
+    token: &str,
+    key: &VerifiedCsr,
+) -> Result<Entitlement, TokenError> {
     let token: JoinToken = token.parse()?;
     let reason = format!("token {}", token.id);
     let now = now();
-    match tokens::check(state, &token, TokenPurpose::Workload, now) {
+    match tokens::validate(state, &token, TokenPurpose::Workload, now) {
         Err(used @ TokenError::Used { .. }) => {
-            let key = pki::fingerprint(key.public_info());
-            let before = tokens::certificate_for(state, &token, &key, now).ok_or(used)?;
-            Ok(Right {
-                payer: reason.clone(),
-                spiffe_id: before.spiffe_id.clone(),
-                workload: Some(before.workload.clone()),
-                pod: String::new(),
+            let key = pki::fingerprint(key.spki());
+            let previous = tokens::certificate_for(state, &token, &key, now).ok_or(used)?;
+            Ok(Entitlement {
+                rate_limit_key: reason.clone(),
+                spiffe_id: previous.spiffe_id.clone(),
+                workload: Some(previous.workload.clone()),
+                pod_uid: String::new(),
                 reason,
-                token: String::new(),
-                renewed: before.leaf_sha256.to_vec(),
+                token_id: String::new(),
+                renewed_sha256: previous.leaf_sha256.to_vec(),
             })
         }
-        granted => Ok(Right {
-            payer: reason.clone(),
+        granted => Ok(Entitlement {
+            rate_limit_key: reason.clone(),
             spiffe_id: granted?,
             workload: None,
-            pod: String::new(),
+            pod_uid: String::new(),
             reason,
-            token: token.id,
-            renewed: Vec::new(),
+            token_id: token.id,
+            renewed_sha256: Vec::new(),
         }),
     }
 }
 
-fn renewal(state: &State, leaf: Option<&Facts>) -> Result<Right, IssueError> {
-    let leaf = leaf.ok_or(IssueError::Nobody)?;
+fn renewal_entitlement(
+    state: &State,
+    leaf: Option<&CertificateInfo>,
+) -> Result<Entitlement, IssueError> {
+    let leaf = leaf.ok_or(IssueError::NoCredentials)?;
     // The handshake checked this once; a connection may have outlived its certificate.
-    if leaf.term.not_after < now() {
+    if leaf.validity.not_after < now() {
         return Err(IssueError::NotRenewable(
             "it has expired; reconnect without a client certificate, and send it in `lapsed`"
                 .to_owned(),
         ));
     }
-    successor(state, leaf)
+    successor_entitlement(state, leaf)
 }
 
 /// What the holder of a workload's certificate may have after it.
-fn successor(state: &State, leaf: &Facts) -> Result<Right, IssueError> {
-    let refuse = |reason: String| IssueError::NotRenewable(reason);
+fn successor_entitlement(state: &State, leaf: &CertificateInfo) -> Result<Entitlement, IssueError> {
+    let reject = |reason: String| IssueError::NotRenewable(reason);
     let id = leaf
         .spiffe_id()
-        .ok_or_else(|| refuse("it has no SPIFFE ID".to_owned()))?;
+        .ok_or_else(|| reject("it has no SPIFFE ID".to_owned()))?;
     let parsed: SpiffeId = id
         .parse()
-        .map_err(|failure: xds_api::spiffe::SpiffeError| refuse(failure.to_string()))?;
+        .map_err(|error: xds_api::spiffe::SpiffeError| reject(error.to_string()))?;
     if parsed.trust_domain() != state.mesh().trust_domain() || parsed.service_account().is_none() {
-        return Err(refuse(format!("{id} is not a workload of this mesh")));
+        return Err(reject(format!("{id} is not a workload of this mesh")));
     }
     if id == controller_identity(state.mesh().trust_domain()) {
-        return Err(refuse(
+        return Err(reject(
             "controllers issue their own certificates".to_owned(),
         ));
     }
-    check_pod(state.mesh(), leaf)?;
-    Ok(Right {
-        payer: leaf.holder(),
+    check_pod_exists(state.mesh(), leaf)?;
+    Ok(Entitlement {
+        rate_limit_key: leaf.holder(),
         spiffe_id: id.to_owned(),
         workload: Some(leaf.common_name.clone()),
-        pod: leaf.unit.clone(),
+        pod_uid: leaf.unit.clone(),
         reason: format!("renewal of {}", leaf.serial),
-        token: String::new(),
-        renewed: leaf.sha256.to_vec(),
+        token_id: String::new(),
+        renewed_sha256: leaf.sha256.to_vec(),
     })
 }
 
 /// A pod's key is of use for as long as that pod is there, whoever has it by then. The API server is not asked: it may be away.
-fn check_pod(mesh: &Mesh, leaf: &Facts) -> Result<(), IssueError> {
+fn check_pod_exists(mesh: &Mesh, leaf: &CertificateInfo) -> Result<(), IssueError> {
     let (workload, uid) = (&leaf.common_name, &leaf.unit);
-    let is_there = || {
+    let find_pod = || {
         let (namespace, name) = workload.split_once('/')?;
         let pod = mesh.instances().get(&Name::new(namespace, name))?;
         let source = pod.instance.source.as_ref()?;
         (source.uid == *uid).then_some(())
     };
-    if uid.is_empty() || is_there().is_some() {
+    if uid.is_empty() || find_pod().is_some() {
         return Ok(());
     }
-    Err(IssueError::Gone(workload.clone()))
+    Err(IssueError::PodGone(workload.clone()))
 }
 
-fn check_workload(workload: &str) -> Result<(), IssueError> {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | '/');
-    if workload.len() <= MAX_WORKLOAD && workload.chars().all(fits) {
+fn validate_workload(workload: &str) -> Result<(), IssueError> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | '/');
+    if workload.len() <= MAX_WORKLOAD_LEN && workload.chars().all(is_allowed) {
         return Ok(());
     }
-    Err(IssueError::Workload(MAX_WORKLOAD))
+    Err(IssueError::InvalidWorkload(MAX_WORKLOAD_LEN))
 }

@@ -10,46 +10,46 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{Authority, Inner};
-use crate::consensus::AgreementError;
+use crate::consensus::ConsensusError;
 use crate::identity::now;
-use crate::identity::rotation::{self, Due, RotationError};
+use crate::identity::rotation::{self, RotationError, RotationStep};
 use crate::model::command::SetTrust;
 use crate::model::{Command, State};
 use crate::supervise::Stage;
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 
 /// Between two looks. Every controller is asked for its clients while they are waited for.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// After everybody has acknowledged the new root, so long until it signs: a gRPC program looks every ten seconds whether its files have changed.
-const SETTLE: Duration = Duration::from_secs(15);
+const SETTLE_DELAY: Duration = Duration::from_secs(15);
 
 /// Who knows how many do not trust the mesh's newest root yet.
-pub trait Witness: Debug + Send + Sync {
+pub trait TrustProgress: Debug + Send + Sync {
     /// At all controllers.
-    fn behind(&self) -> BoxFuture<'_, u32>;
+    fn lagging(&self) -> BoxFuture<'_, u32>;
 }
 
 /// A step did not come through; it is tried over.
 #[derive(Debug, thiserror::Error)]
-enum StepError {
+enum RotationStepError {
     #[error(transparent)]
     Rotation(#[from] RotationError),
     #[error(transparent)]
-    Agreement(#[from] AgreementError),
+    Agreement(#[from] ConsensusError),
 }
 
 /// Since when everybody is known to trust the roots of a revision. Who comes later was told of all of them from the start.
 #[derive(Debug, Clone, Copy)]
-struct Trusted {
+struct TrustedSince {
     revision: u64,
     since: Instant,
 }
 
 impl Authority {
     /// Brings a change of the root to its end, and begins one where the root grows old.
-    pub fn keep_roots(&self, stage: &Stage, witness: Arc<dyn Witness>) {
-        let task = run(Arc::clone(&self.inner), witness, stage.stopping());
-        stage.vital("roots", task);
+    pub fn start_rotation(&self, stage: &Stage, progress: Arc<dyn TrustProgress>) {
+        let task = run(Arc::clone(&self.inner), progress, stage.stopping());
+        stage.spawn_critical("roots", task);
     }
 
     /// What has everybody told of another root: one that is made, or that of the configured files.
@@ -64,27 +64,27 @@ impl Authority {
     ///
     /// # Errors
     /// There is no such root, or it signs already.
-    pub fn abandon_root(&self, state: &State) -> Result<SetTrust, RotationError> {
-        rotation::abandon(state)
+    pub fn cancel_rotation(&self, state: &State) -> Result<SetTrust, RotationError> {
+        rotation::cancel(state)
     }
 }
 
-async fn run(inner: Arc<Inner>, witness: Arc<dyn Witness>, stopping: CancellationToken) {
-    let mut leads = inner.agreement.leads();
+async fn run(inner: Arc<Inner>, progress: Arc<dyn TrustProgress>, stopping: CancellationToken) {
+    let mut is_leader = inner.consensus.leader_watch();
     let work = async {
-        let (mut trusted, mut last_failure) = (None, String::new());
-        while leads.wait_for(|leads| *leads).await.is_ok() {
-            match inner.keep_roots(&*witness, &mut trusted).await {
-                Ok(()) => last_failure.clear(),
-                Err(failure) => {
-                    let text = full_text(&failure);
-                    if text != last_failure {
+        let (mut trusted, mut last_error) = (None, String::new());
+        while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
+            match inner.rotation_step(&*progress, &mut trusted).await {
+                Ok(()) => last_error.clear(),
+                Err(error) => {
+                    let text = error_chain(&error);
+                    if text != last_error {
                         warn!(reason = text, "root CA rotation cannot proceed yet");
                     }
-                    last_failure = text;
+                    last_error = text;
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -96,26 +96,26 @@ async fn run(inner: Arc<Inner>, witness: Arc<dyn Witness>, stopping: Cancellatio
 impl Inner {
     fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
         let files = self.settings.root.as_ref();
-        rotation::prepare(state, &self.keyring, files, &self.settings.names)
+        rotation::prepare(state, &self.keyring, files, &self.settings.dns_names)
     }
 
-    async fn keep_roots(
+    async fn rotation_step(
         &self,
-        witness: &dyn Witness,
-        trusted: &mut Option<Trusted>,
-    ) -> Result<(), StepError> {
-        let state = self.agreement.state().borrow().clone();
-        let (step, done) = match rotation::due(&state, now()) {
-            Due::Nothing => return Ok(()),
-            Due::Prepare => {
+        progress: &dyn TrustProgress,
+        trusted: &mut Option<TrustedSince>,
+    ) -> Result<(), RotationStepError> {
+        let state = self.consensus.state().borrow().clone();
+        let (step, message) = match rotation::next_step(&state, now()) {
+            RotationStep::Wait => return Ok(()),
+            RotationStep::Prepare => {
                 let step = self.prepare_root(&state)?;
                 (
                     step,
                     "the root CA is nearing expiry; added a new root to the trust bundle",
                 )
             }
-            Due::Activate => {
-                if !is_settled(state.trust_revision(), witness, trusted).await {
+            RotationStep::Activate => {
+                if !is_settled(state.trust_revision(), progress, trusted).await {
                     return Ok(());
                 }
                 let step = rotation::activate(&state, now());
@@ -124,7 +124,7 @@ impl Inner {
                     "all clients trust the new root CA; it is now the active root",
                 )
             }
-            Due::Retire => {
+            RotationStep::Retire => {
                 let step = rotation::retire(&state);
                 (
                     step,
@@ -133,10 +133,10 @@ impl Inner {
             }
         };
         let applied = self.propose(Command::SetTrust(step)).await?;
-        match applied.accepted() {
-            Ok(_) => info!("{done}"),
-            Err(refusal) => info!(
-                reason = refusal.message,
+        match applied.into_result() {
+            Ok(_) => info!("{message}"),
+            Err(rejection) => info!(
+                reason = rejection.message,
                 "root CA rotation step was rejected; the roots are unchanged"
             ),
         }
@@ -145,12 +145,16 @@ impl Inner {
 }
 
 /// Whether everybody has trusted the roots of this revision for long enough.
-async fn is_settled(revision: u64, witness: &dyn Witness, trusted: &mut Option<Trusted>) -> bool {
-    if let Some(known) = trusted.filter(|known| known.revision == revision) {
-        return known.since.elapsed() >= SETTLE;
+async fn is_settled(
+    revision: u64,
+    progress: &dyn TrustProgress,
+    trusted: &mut Option<TrustedSince>,
+) -> bool {
+    if let Some(current) = trusted.filter(|current| current.revision == revision) {
+        return current.since.elapsed() >= SETTLE_DELAY;
     }
-    *trusted = match witness.behind().await {
-        0 => Some(Trusted {
+    *trusted = match progress.lagging().await {
+        0 => Some(TrustedSince {
             revision,
             since: Instant::now(),
         }),
@@ -165,26 +169,26 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Behind(u32);
+    struct FixedProgress(u32);
 
-    impl Witness for Behind {
-        fn behind(&self) -> BoxFuture<'_, u32> {
+    impl TrustProgress for FixedProgress {
+        fn lagging(&self) -> BoxFuture<'_, u32> {
             Box::pin(std::future::ready(self.0))
         }
     }
 
     #[tokio::test]
-    async fn a_root_waits_for_everybody_and_a_while_longer() {
+    async fn activation_waits_for_all_clients_and_the_settle_delay() {
         let mut trusted = None;
-        assert!(!is_settled(7, &Behind(1), &mut trusted).await);
+        assert!(!is_settled(7, &FixedProgress(1), &mut trusted).await);
         assert!(trusted.is_none());
-        assert!(!is_settled(7, &Behind(0), &mut trusted).await);
+        assert!(!is_settled(7, &FixedProgress(0), &mut trusted).await);
         // Who is behind now has come since.
-        let known = trusted.as_mut().unwrap();
-        known.since = known.since.checked_sub(SETTLE).unwrap();
-        assert!(is_settled(7, &Behind(1), &mut trusted).await);
+        let current = trusted.as_mut().unwrap();
+        current.since = current.since.checked_sub(SETTLE_DELAY).unwrap();
+        assert!(is_settled(7, &FixedProgress(1), &mut trusted).await);
         assert!(
-            !is_settled(8, &Behind(1), &mut trusted).await,
+            !is_settled(8, &FixedProgress(1), &mut trusted).await,
             "other roots"
         );
     }

@@ -2,34 +2,34 @@
 
 use std::path::Path;
 
-use super::sealed::{found, secrets, unsealed};
+use super::sealed::{contains_secret, plaintext_keys, unsealed};
 use super::*;
 use crate::model::command::SetTrust;
-use crate::peer_ca::{AdminCertificate, Grant, PeerTls, Secrets};
-use crate::raft::{Addresses, OpenLog, Raft, Settings, Timing, system_clock};
-use crate::store::directory::Directory;
+use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls};
+use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
 
 /// Everything under a directory, in one piece.
-fn everything(under: &Path) -> Vec<u8> {
+fn read_all_files(dir: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for entry in std::fs::read_dir(under).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
-            true => bytes.extend(everything(&path)),
+            true => bytes.extend(read_all_files(&path)),
             false => bytes.extend(std::fs::read(&path).unwrap()),
         }
     }
     bytes
 }
 
-fn settings_of(cluster: &str) -> Settings {
-    Settings {
+fn raft_settings(cluster: &str) -> RaftSettings {
+    RaftSettings {
         name: "c1".to_owned(),
         cluster: cluster.to_owned(),
         trust_domain: "mesh.local".to_owned(),
-        advertise: Addresses {
+        advertise: AdvertisedAddresses {
             peers: "127.0.0.1:1".to_owned(),
             xds: "127.0.0.1:2".to_owned(),
             admin: "127.0.0.1:3".to_owned(),
@@ -39,49 +39,52 @@ fn settings_of(cluster: &str) -> Settings {
         peers_are_members: false,
         join_token: None,
         snapshot_every: 50,
-        keep_log: 10,
-        keep_issuance: std::time::Duration::from_secs(3_600),
-        issuance_room: None,
+        log_retention: 10,
+        issuance_retention: std::time::Duration::from_secs(3_600),
+        issuance_max_bytes: None,
         reserve: Some(0),
         segment_bytes: 1 << 20,
         timing: Timing::default(),
         clock: system_clock,
         open_log: OpenLog::segments(),
-        on_failure: OnFailure(Arc::new(|failure| panic!("{failure}"))),
+        on_failure: OnFailure(Arc::new(|error| panic!("{error}"))),
     }
 }
 
 /// A controller with a root, on a disk.
-async fn controller(here: &Path, supervisor: &mut Supervisor) -> (Raft, Authority) {
-    let admin = AdminCertificate {
+async fn start_controller(dir: &Path, supervisor: &mut Supervisor) -> (Raft, Authority) {
+    let admin = AdminCertificateSpec {
         name: "ada".to_owned(),
-        grant: Grant::everything(),
-        directory: here.join("admin"),
+        grant: AdminGrant::full_access(),
+        directory: dir.join("admin"),
         endpoints: Vec::new(),
     };
-    let directory = here.join("secrets");
+    let directory = dir.join("secrets");
     crate::peer_ca::init(&directory, "mesh.local", &admin, None).unwrap();
-    let secrets = Secrets::load(&directory).unwrap();
-    let data = Arc::new(Directory::open(&here.join("data"), Arc::new(Disk)).unwrap());
+    let secrets = ClusterSecrets::load(&directory).unwrap();
+    let data = Arc::new(DataDirectory::open(&dir.join("data"), Arc::new(Disk)).unwrap());
     let tls = PeerTls::new(&secrets, &directory, "c1", &data.id().to_string()).unwrap();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let settings = settings_of(secrets.cluster_id());
+    let settings = raft_settings(secrets.cluster_id());
     let raft = Raft::start(settings, data, listener, &tls, supervisor.stage("raft"))
         .await
         .unwrap();
     let keyring = Keyring::new(secrets.into_kek());
-    let agreement: Arc<dyn Agreement> = Arc::new(raft.clone());
+    let consensus: Arc<dyn Consensus> = Arc::new(raft.clone());
     let stage = supervisor.stage("identity");
     let authority = Authority::start(
         &stage,
         super::settings(),
         keyring,
-        agreement,
+        consensus,
         ServerTls::new(),
     );
-    let mut standing = authority.standing();
-    let issuing = standing.wait_for(|standing| *standing == Standing::Issuing);
-    tokio::time::timeout(LIMIT, issuing).await.unwrap().unwrap();
+    let mut state = authority.state();
+    let issuing = state.wait_for(|state| *state == CaState::Issuing);
+    tokio::time::timeout(TIMEOUT, issuing)
+        .await
+        .unwrap()
+        .unwrap();
     (raft, authority)
 }
 
@@ -93,33 +96,33 @@ async fn write(raft: &Raft, command: Command) {
         time_millis: 0,
         command,
     };
-    raft.propose(proposal).await.unwrap().accepted().unwrap();
+    raft.propose(proposal).await.unwrap().into_result().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_key_is_on_the_disk_or_in_a_backup_and_the_scan_finds_them_once_the_seal_is_taken_out() {
-    let here = tempfile::tempdir().unwrap();
+async fn no_plaintext_key_on_disk_or_in_a_backup_unless_sealing_is_bypassed() {
+    let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::new();
-    let (raft, _authority) = controller(here.path(), &mut supervisor).await;
+    let (raft, _authority) = start_controller(dir.path(), &mut supervisor).await;
     for _ in 0..120 {
         write(&raft, Command::Tick).await;
     }
     let backup = raft.save_snapshot().await.unwrap().file;
     let state = raft.state().borrow().clone();
     let keyring = Keyring::new(
-        Secrets::load(&here.path().join("secrets"))
+        ClusterSecrets::load(&dir.path().join("secrets"))
             .unwrap()
             .into_kek(),
     );
-    let [root, data_key] = secrets(&state, &keyring);
-    let disk = everything(&here.path().join("data"));
+    let [root, data_key] = plaintext_keys(&state, &keyring);
+    let disk = read_all_files(&dir.path().join("data"));
     assert!(
-        found(&disk, &state.mesh().roots()[0].certificate),
+        contains_secret(&disk, &state.mesh().roots()[0].certificate),
         "the scan does not see the log"
     );
-    assert!(!found(&disk, &root) && !found(&disk, &data_key));
+    assert!(!contains_secret(&disk, &root) && !contains_secret(&disk, &data_key));
     let backup = std::fs::read(backup.path()).unwrap();
-    assert!(!found(&backup, &root) && !found(&backup, &data_key));
+    assert!(!contains_secret(&backup, &root) && !contains_secret(&backup, &data_key));
 
     let sealed = vec![unsealed("data-key", &data_key), unsealed("root", &root)];
     let roots = state.mesh().roots().to_vec();
@@ -132,8 +135,8 @@ async fn no_key_is_on_the_disk_or_in_a_backup_and_the_scan_finds_them_once_the_s
         }),
     )
     .await;
-    let disk = everything(&here.path().join("data"));
-    assert!(found(&disk, &root) && found(&disk, &data_key));
+    let disk = read_all_files(&dir.path().join("data"));
+    assert!(contains_secret(&disk, &root) && contains_secret(&disk, &data_key));
     raft.stop(true).await;
     supervisor.stop().await;
 }

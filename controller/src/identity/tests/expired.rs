@@ -5,25 +5,25 @@ use xds_api::maille::v1::LapsedCertificate;
 use super::*;
 use crate::model::Revocation;
 use crate::model::command::Unrevoke;
-use crate::pki::{Names, Purpose, Term};
+use crate::pki::{CertificatePurpose, SubjectNames, Validity};
 
 const DAY: i64 = 86_400;
 const WEB: &str = "spiffe://mesh.local/ns/shop/sa/web";
 
 /// An authority whose root's key the test has, too: so it can make what ended long ago.
-struct Awake {
-    site: Site,
+struct KnownRootCa {
+    ca: TestCa,
     root: CertificateDer<'static>,
     key: P256Key,
 }
 
 /// A workload's certificate, and its key.
-struct Kept {
+struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     key: P256Key,
 }
 
-impl Kept {
+impl Credentials {
     /// What whoever has it sends with a request.
     fn sign(&self, request: &[u8]) -> LapsedCertificate {
         let signed = xds_api::lapsed::signed(request);
@@ -35,37 +35,52 @@ impl Kept {
     }
 }
 
-impl Awake {
+impl KnownRootCa {
     async fn new(renew_expired_for: Duration) -> Self {
-        let (here, (root, key)) = (tempfile::tempdir().unwrap(), own_root());
+        let (dir, (root, key)) = (tempfile::tempdir().unwrap(), generate_root());
         let settings = AuthoritySettings {
-            root: Some(root_files(here.path(), &root, &key)),
+            root: Some(root_files(dir.path(), &root, &key)),
             renew_expired_for,
             ..settings()
         };
-        let site = Site::issuing_by(settings).await;
-        Self { site, root, key }
+        let ca = TestCa::ready_with(settings).await;
+        Self { ca, root, key }
     }
 
     /// A certificate of `shop/web-1` that held for a day and ended so many seconds ago, and its issuer's with it.
-    fn ended(&self, ago: i64) -> Kept {
-        let term = Term {
+    fn expired_leaf(&self, ago: i64) -> Credentials {
+        let validity = Validity {
             not_before: now() - ago - DAY,
             not_after: now() - ago,
         };
         let (issuer_key, key) = (P256Key::generate().unwrap(), P256Key::generate().unwrap());
-        let names = |name: &str, uri: &str| Names {
+        let names = |name: &str, uri: &str| SubjectNames {
             common_name: name.to_owned(),
             uris: vec![uri.to_owned()],
-            ..Names::default()
+            ..SubjectNames::default()
         };
         let issuer = names("issuer", "spiffe://mesh.local");
-        let issuing = Purpose::Issuing;
-        let issuer = pki::issue(&issuer, issuing, term, &issuer_key, &self.root, &self.key);
+        let issuing = CertificatePurpose::Intermediate;
+        let issuer = pki::issue(
+            &issuer,
+            issuing,
+            validity,
+            &issuer_key,
+            &self.root,
+            &self.key,
+        );
         let issuer = issuer.unwrap();
         let leaf = names("shop/web-1", WEB);
-        let leaf = pki::issue(&leaf, Purpose::Leaf, term, &key, &issuer, &issuer_key).unwrap();
-        Kept {
+        let leaf = pki::issue(
+            &leaf,
+            CertificatePurpose::Leaf,
+            validity,
+            &key,
+            &issuer,
+            &issuer_key,
+        )
+        .unwrap();
+        Credentials {
             chain: vec![leaf, issuer],
             key,
         }
@@ -74,145 +89,150 @@ impl Awake {
     async fn certify(
         &self,
         request: &[u8],
-        lapsed: &LapsedCertificate,
+        expired: &LapsedCertificate,
         workload: &str,
-    ) -> Result<Certified, IssueError> {
-        let asking = Asking {
-            request,
+    ) -> Result<IssuedCertificate, IssueError> {
+        let input = CertifyInput {
+            csr: request,
             token: "",
             account_token: "",
             leaf: None,
-            lapsed: Some(lapsed),
+            expired: Some(expired),
             workload,
         };
-        self.site.authority.certify(asking).await
+        self.ca.authority.certify(input).await
     }
 
     /// A request for a new key by whoever has this certificate.
-    async fn renew(&self, kept: &Kept) -> Result<Certified, IssueError> {
-        let request = request(&P256Key::generate().unwrap());
-        let lapsed = kept.sign(&request);
-        self.certify(&request, &lapsed, "shop/web-1").await
+    async fn renew(&self, creds: &Credentials) -> Result<IssuedCertificate, IssueError> {
+        let request = csr(&P256Key::generate().unwrap());
+        let expired = creds.sign(&request);
+        self.certify(&request, &expired, "shop/web-1").await
     }
 }
 
-fn refused(result: Result<Certified, IssueError>, words: &str) {
+fn assert_rejected(result: Result<IssuedCertificate, IssueError>, fragment: &str) {
     let text = result.unwrap_err().to_string();
-    assert!(text.contains(words), "`{words}` is not in `{text}`");
+    assert!(text.contains(fragment), "`{fragment}` is not in `{text}`");
 }
 
 #[tokio::test]
-async fn a_certificate_renews_for_some_days_after_its_end() {
-    let awake = Awake::new(Duration::from_secs(3 * 86_400)).await;
-    let kept = awake.ended(3 * DAY - 60);
-    let renewed = awake.renew(&kept).await.unwrap();
+async fn expired_certificate_renews_within_the_grace_period() {
+    let fixture = KnownRootCa::new(Duration::from_secs(3 * 86_400)).await;
+    let creds = fixture.expired_leaf(3 * DAY - 60);
+    let renewed = fixture.renew(&creds).await.unwrap();
     assert_eq!(WEB, renewed.spiffe_id);
-    let state = awake.site.alone.now();
+    let state = fixture.ca.cluster.current();
     let record = state.issuance().records_from(1).last().unwrap();
-    let serial = pki::parse(&kept.chain[0]).unwrap().serial;
+    let serial = pki::parse(&creds.chain[0]).unwrap().serial;
     assert_eq!(format!("renewal of {serial}"), record.reason);
 
-    let late = awake.renew(&awake.ended(3 * DAY + 60)).await;
-    refused(late, "the certificate expired 72h 1m");
-    awake.site.supervisor.stop().await;
+    let late = fixture.renew(&fixture.expired_leaf(3 * DAY + 60)).await;
+    assert_rejected(late, "the certificate expired 72h 1m");
+    fixture.ca.supervisor.stop().await;
 
-    let never = Awake::new(Duration::ZERO).await;
-    refused(
-        never.renew(&never.ended(60)).await,
+    let no_grace = KnownRootCa::new(Duration::ZERO).await;
+    assert_rejected(
+        no_grace.renew(&no_grace.expired_leaf(60)).await,
         "renewed for only 0s after expiry",
     );
-    never.site.supervisor.stop().await;
+    no_grace.ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn only_its_key_speaks_for_a_certificate_that_has_ended_and_only_for_one_request() {
-    let awake = Awake::new(Duration::from_secs(3 * 86_400)).await;
-    let (kept, other) = (awake.ended(DAY), awake.ended(DAY));
-    let wanted = request(&P256Key::generate().unwrap());
+async fn expired_renewal_needs_a_signature_over_the_csr_by_the_old_key() {
+    let fixture = KnownRootCa::new(Duration::from_secs(3 * 86_400)).await;
+    let (creds, other) = (fixture.expired_leaf(DAY), fixture.expired_leaf(DAY));
+    let first_csr = csr(&P256Key::generate().unwrap());
     let stolen = LapsedCertificate {
-        chain: kept.sign(&wanted).chain,
-        ..other.sign(&wanted)
+        chain: creds.sign(&first_csr).chain,
+        ..other.sign(&first_csr)
     };
     let unsigned = "the request is not signed by the certificate's key";
-    refused(
-        awake.certify(&wanted, &stolen, "shop/web-1").await,
+    assert_rejected(
+        fixture.certify(&first_csr, &stolen, "shop/web-1").await,
         unsigned,
     );
-    let overheard = kept.sign(&wanted);
-    let theirs = request(&P256Key::generate().unwrap());
-    refused(
-        awake.certify(&theirs, &overheard, "shop/web-1").await,
+    let captured = creds.sign(&first_csr);
+    let attacker_csr = csr(&P256Key::generate().unwrap());
+    assert_rejected(
+        fixture
+            .certify(&attacker_csr, &captured, "shop/web-1")
+            .await,
         unsigned,
     );
-    let elsewhere = Awake::new(Duration::ZERO).await;
-    refused(
-        awake.renew(&elsewhere.ended(DAY)).await,
+    let other_mesh = KnownRootCa::new(Duration::ZERO).await;
+    assert_rejected(
+        fixture.renew(&other_mesh.expired_leaf(DAY)).await,
         "cannot verify the expired certificate",
     );
-    let nothing = LapsedCertificate::default();
-    refused(
-        awake.certify(&wanted, &nothing, "shop/web-1").await,
+    let empty = LapsedCertificate::default();
+    assert_rejected(
+        fixture.certify(&first_csr, &empty, "shop/web-1").await,
         "the certificate chain is empty",
     );
-    awake
-        .certify(&wanted, &overheard, "shop/web-1")
+    fixture
+        .certify(&first_csr, &captured, "shop/web-1")
         .await
         .unwrap();
-    elsewhere.site.supervisor.stop().await;
-    awake.site.supervisor.stop().await;
+    other_mesh.ca.supervisor.stop().await;
+    fixture.ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn a_certificate_that_has_ended_does_not_renew_in_anothers_name() {
-    let awake = Awake::new(Duration::from_secs(3 * 86_400)).await;
-    let kept = awake.ended(DAY);
+async fn expired_certificate_cannot_renew_as_another_identity() {
+    let fixture = KnownRootCa::new(Duration::from_secs(3 * 86_400)).await;
+    let creds = fixture.expired_leaf(DAY);
     let other = "spiffe://mesh.local/ns/shop/sa/other";
-    let wanted = request_naming(&P256Key::generate().unwrap(), vec![uri(other)]);
-    let lapsed = kept.sign(&wanted);
-    refused(
-        awake.certify(&wanted, &lapsed, "shop/web-1").await,
+    let first_csr = csr_with_sans(&P256Key::generate().unwrap(), vec![uri(other)]);
+    let expired = creds.sign(&first_csr);
+    assert_rejected(
+        fixture.certify(&first_csr, &expired, "shop/web-1").await,
         "which is another identity",
     );
-    awake.site.supervisor.stop().await;
+    fixture.ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn a_copy_of_a_disk_does_not_take_the_place_of_who_lives() {
-    let awake = Awake::new(Duration::from_secs(3 * 86_400)).await;
-    let kept = awake.ended(DAY);
-    let wanted = request(&P256Key::generate().unwrap());
-    let lapsed = kept.sign(&wanted);
+async fn disk_copy_cannot_replace_a_running_workload() {
+    let fixture = KnownRootCa::new(Duration::from_secs(3 * 86_400)).await;
+    let creds = fixture.expired_leaf(DAY);
+    let first_csr = csr(&P256Key::generate().unwrap());
+    let expired = creds.sign(&first_csr);
     for _ in 0..2 {
         // The second time because the first answer was lost.
-        let renewed = awake.certify(&wanted, &lapsed, "shop/web-1").await;
+        let renewed = fixture.certify(&first_csr, &expired, "shop/web-1").await;
         renewed.unwrap();
     }
-    refused(awake.renew(&kept).await, "\"shop/web-1\" has a newer one");
-    refused(
-        awake.certify(&wanted, &lapsed, "shop/web-2").await,
+    assert_rejected(
+        fixture.renew(&creds).await,
+        "\"shop/web-1\" has a newer one",
+    );
+    assert_rejected(
+        fixture.certify(&first_csr, &expired, "shop/web-2").await,
         "belongs to \"shop/web-1\", not \"shop/web-2\"",
     );
-    awake.site.supervisor.stop().await;
+    fixture.ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_revoked_does_not_renew_after_its_end() {
-    let awake = Awake::new(Duration::from_secs(3 * 86_400)).await;
-    let kept = awake.ended(DAY);
-    let digest = hex::encode(pki::fingerprint(&kept.chain[0]));
+async fn revoked_certificate_does_not_renew_after_expiry() {
+    let fixture = KnownRootCa::new(Duration::from_secs(3 * 86_400)).await;
+    let creds = fixture.expired_leaf(DAY);
+    let digest = hex::encode(pki::fingerprint(&creds.chain[0]));
     for subject in [digest.as_str(), WEB] {
-        awake.site.write(Command::Revoke(Revocation {
+        fixture.ca.write(Command::Revoke(Revocation {
             subject: subject.to_owned(),
             spiffe_id: WEB.to_owned(),
             reason: "stolen".to_owned(),
-            ends_at: now() + DAY,
+            expires_at: now() + DAY,
             ..Revocation::default()
         }));
-        refused(awake.renew(&kept).await, "was revoked: stolen");
-        awake.site.write(Command::Unrevoke(Unrevoke {
+        assert_rejected(fixture.renew(&creds).await, "was revoked: stolen");
+        fixture.ca.write(Command::Unrevoke(Unrevoke {
             subject: subject.to_owned(),
         }));
     }
-    awake.renew(&kept).await.unwrap();
-    awake.site.supervisor.stop().await;
+    fixture.renew(&creds).await.unwrap();
+    fixture.ca.supervisor.stop().await;
 }

@@ -7,7 +7,7 @@ use rcgen::{
 
 use super::*;
 use crate::peer_ca::SERVER_NAME;
-use crate::telemetry::full_text;
+use crate::telemetry::error_chain;
 
 const WEBHOOK: &str = "maille-webhook.maille-system.svc";
 const CONSTRAINED: &str = "its name constraints reject the mesh's certificates";
@@ -38,8 +38,8 @@ fn permit(subtrees: Vec<GeneralSubtree>) -> impl FnOnce(&mut CertificateParams) 
 fn check(change: impl FnOnce(&mut CertificateParams), expected: Result<(), &str>) {
     let directory = tempfile::tempdir().unwrap();
     let files = write_root(directory.path(), change);
-    let imported = root::obtain("mesh.local", Some(&files), &[WEBHOOK.to_owned()]);
-    match (imported.map(drop).map_err(|e| full_text(&e)), expected) {
+    let imported = root::import_or_generate("mesh.local", Some(&files), &[WEBHOOK.to_owned()]);
+    match (imported.map(drop).map_err(|e| error_chain(&e)), expected) {
         (Ok(()), Ok(())) => {}
         (Err(error), Err(text)) if error.contains(text) && error.contains("root.crt") => {}
         (found, _) => panic!("{found:?} instead of {expected:?}"),
@@ -47,7 +47,7 @@ fn check(change: impl FnOnce(&mut CertificateParams), expected: Result<(), &str>
 }
 
 #[test]
-fn name_constraints_must_admit_every_name_of_the_mesh() {
+fn name_constraints_must_permit_every_name_of_the_mesh() {
     let mut company = DistinguishedName::new();
     company.push(DnType::OrganizationName, "Example");
     let company = GeneralSubtree::DirectoryName(company);
@@ -87,24 +87,24 @@ async fn a_constrained_root_is_rejected_at_bootstrap_and_at_rotation() {
     let write_constrained = || write_root(directory.path(), permit(vec![dns(SERVER_NAME)]));
     let settings = AuthoritySettings {
         root: Some(write_constrained()),
-        names: vec![WEBHOOK.to_owned()],
+        dns_names: vec![WEBHOOK.to_owned()],
         ..settings()
     };
-    let site = start(&Alone::new(), KEK, settings);
-    let standing = site.stands(|now| *now != Standing::Waiting).await;
+    let ca = start(&FakeConsensus::new(), KEK, settings);
+    let state = ca.wait_for_state(|state| *state != CaState::Waiting).await;
     assert!(
-        matches!(&standing, Standing::Sealed(why) if why.contains(CONSTRAINED)),
-        "{standing:?}"
+        matches!(&state, CaState::Sealed(reason) if reason.contains(CONSTRAINED)),
+        "{state:?}"
     );
-    assert_eq!(site.alone.now().mesh().roots().len(), 0);
+    assert_eq!(ca.cluster.current().mesh().roots().len(), 0);
 
     // Corrected files are picked up without a restart.
     write_root(directory.path(), |_| ());
-    site.stands(|now| *now == Standing::Issuing).await;
+    ca.wait_for_state(|state| *state == CaState::Issuing).await;
 
     write_constrained();
-    let rotation = site.authority.prepare_root(&site.alone.now());
+    let rotation = ca.authority.prepare_root(&ca.cluster.current());
     let error = rotation.unwrap_err().to_string();
     assert!(error.contains(CONSTRAINED), "{error}");
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }

@@ -12,9 +12,12 @@ const OTHER: &str = "spiffe://mesh.local/ns/shop/sa/other";
 #[derive(Debug)]
 pub(super) struct OnePod;
 
-impl Accounts for OnePod {
-    fn review(&self, _token: String) -> BoxFuture<'static, Result<Account, AccountError>> {
-        let account = Account {
+impl TokenReviewer for OnePod {
+    fn review(
+        &self,
+        _token: String,
+    ) -> BoxFuture<'static, Result<ServiceAccount, TokenReviewError>> {
+        let account = ServiceAccount {
             namespace: "shop".to_owned(),
             name: "web".to_owned(),
             pod: "web-1".to_owned(),
@@ -25,92 +28,95 @@ impl Accounts for OnePod {
 }
 
 #[tokio::test]
-async fn who_renews_again_and_again_is_told_to_wait_whatever_it_calls_itself() {
-    let site = Site::issuing().await;
-    let mut last = site.certify(&site.token(|_| {})).await.unwrap();
-    let request = request(&P256Key::generate().unwrap());
-    let mut refused = None;
+async fn renewals_are_rate_limited_whatever_workload_name_is_claimed() {
+    let ca = TestCa::ready().await;
+    let mut last = ca.certify(&ca.token(|_| {})).await.unwrap();
+    let request = csr(&P256Key::generate().unwrap());
+    let mut rejection = None;
     for number in 0..100 {
         let leaf = pki::parse(&last.chain[0]).unwrap();
-        let asking = Asking {
-            request: &request,
+        let input = CertifyInput {
+            csr: &request,
             token: "",
             account_token: "",
             leaf: Some(&leaf),
-            lapsed: None,
+            expired: None,
             workload: &format!("shop/web-{number}"),
         };
-        match site.authority.certify(asking).await {
+        match ca.authority.certify(input).await {
             Ok(next) => last = next,
-            Err(refusal) => {
-                refused = Some(refusal);
+            Err(error) => {
+                rejection = Some(error);
                 break;
             }
         }
     }
     assert!(
-        matches!(refused, Some(IssueError::TooOften(_))),
-        "{refused:?}"
+        matches!(rejection, Some(IssueError::RateLimited(_))),
+        "{rejection:?}"
     );
     // Another of the same identity is not hindered.
-    site.certify(&site.token(|_| {})).await.unwrap();
-    site.supervisor.stop().await;
+    ca.certify(&ca.token(|_| {})).await.unwrap();
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn a_request_in_anothers_name_is_refused_whatever_proves_who_asks() {
+async fn csr_for_another_identity_is_rejected_for_every_credential() {
     let settings = AuthoritySettings {
-        accounts: Some(Arc::new(OnePod)),
+        token_reviewer: Some(Arc::new(OnePod)),
         ..settings()
     };
-    let site = Site::issuing_by(settings).await;
-    site.write(Command::Observe(Observe {
+    let ca = TestCa::ready_with(settings).await;
+    ca.write(Command::Observe(Observe {
         term: 1,
         namespaces: vec!["shop".to_owned()],
         ..Observe::default()
     }));
-    let first = site.certify(&site.token(|_| {})).await.unwrap();
+    let first = ca.certify(&ca.token(|_| {})).await.unwrap();
     let leaf = pki::parse(&first.chain[0]).unwrap();
-    let token = site.token(|_| {});
+    let token = ca.token(|_| {});
     let text = token.to_string();
-    let renewal = Asking {
-        request: &[],
+    let renewal = CertifyInput {
+        csr: &[],
         token: "",
         account_token: "",
         leaf: Some(&leaf),
-        lapsed: None,
+        expired: None,
         workload: "shop/web-1",
     };
-    let host = Asking {
+    let host = CertifyInput {
         token: &text,
         leaf: None,
         ..renewal
     };
-    let pod = Asking {
+    let pod = CertifyInput {
         account_token: "a pod's",
         leaf: None,
         ..renewal
     };
     let key = P256Key::generate().unwrap();
-    for (asking, proof) in [
+    for (input, proof) in [
         (host, format!("token {}", token.id)),
         (pod, "service account of pod shop/web-1".to_owned()),
         (renewal, format!("renewal of {}", leaf.serial)),
     ] {
         let certify = async |names: Vec<SanType>| {
-            let request = &request_naming(&key, names);
-            let asking = Asking { request, ..asking };
-            site.authority.certify(asking).await
+            let request = &csr_with_sans(&key, names);
+            let input = CertifyInput {
+                csr: request,
+                ..input
+            };
+            ca.authority.certify(input).await
         };
         for names in [vec![uri(OTHER)], vec![uri(WEB), uri(OTHER)]] {
-            let said = certify(names).await.unwrap_err().to_string();
+            let message = certify(names).await.unwrap_err().to_string();
             let expected = format!("{WEB} ({proof}) requested a certificate for {OTHER:?}");
-            assert!(said.starts_with(&expected), "{said}");
+            assert!(message.starts_with(&expected), "{message}");
         }
         // A refusal has not used the token up. Its own name is as good as none, and DNS names mean nothing.
         let dns = SanType::DnsName("other.shop".try_into().unwrap());
-        let certified = certify(vec![uri(WEB), dns]).await.unwrap();
-        assert_eq!(WEB, certified.spiffe_id);
+        let issued = certify(vec![uri(WEB), dns]).await.unwrap();
+        assert_eq!(WEB, issued.spiffe_id);
     }
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }

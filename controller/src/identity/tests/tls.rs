@@ -8,20 +8,20 @@ use super::*;
 use crate::tls::RotatingCertificate;
 
 /// What the server sees of a client that trusts these roots, or why there was no handshake.
-pub(super) async fn shake(
-    site: &Site,
+pub(super) async fn handshake(
+    ca: &TestCa,
     roots: rustls::RootCertStore,
     certificate: Arc<RotatingCertificate>,
-) -> Result<Option<Facts>, String> {
+) -> Result<Option<CertificateInfo>, String> {
     let client = rustls::ClientConfig::builder_with_provider(crate::tls::provider())
         .with_protocol_versions(crate::tls::VERSIONS)
         .unwrap()
         .with_root_certificates(roots)
         .with_client_cert_resolver(certificate);
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let serving = async {
-        let mut io = TlsAcceptor::from(site.server_tls.config())
-            .accept(far)
+    let (client_io, server_io) = tokio::io::duplex(1 << 16);
+    let accept = async {
+        let mut io = TlsAcceptor::from(ca.server_tls.config())
+            .accept(server_io)
             .await
             .map_err(|e| e.to_string())?;
         io.write_all(b"!").await.map_err(|e| e.to_string())?;
@@ -31,10 +31,10 @@ pub(super) async fn shake(
             .peer_certificates()
             .map(|chain| pki::parse(&chain[0]).unwrap()))
     };
-    let calling = async {
+    let connect = async {
         let name = ServerName::try_from(crate::peer_ca::SERVER_NAME).unwrap();
         let mut io = TlsConnector::from(Arc::new(client))
-            .connect(name, near)
+            .connect(name, client_io)
             .await
             .map_err(|e| e.to_string())?;
         let server = pki::parse(&io.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
@@ -44,49 +44,52 @@ pub(super) async fn shake(
         );
         io.read_u8().await.map_err(|e| e.to_string())
     };
-    let (served, called) = tokio::join!(serving, calling);
-    called?;
-    served
+    let (accepted, connected) = tokio::join!(accept, connect);
+    connected?;
+    accepted
 }
 
 #[tokio::test]
-async fn clients_come_without_a_name_or_with_one_of_the_mesh_and_no_other() {
-    let site = Site::issuing().await;
+async fn only_anonymous_and_mesh_clients_are_accepted() {
+    let ca = TestCa::ready().await;
     assert_eq!(
         None,
-        shake(&site, roots(&site), RotatingCertificate::empty())
+        handshake(&ca, roots(&ca), RotatingCertificate::empty())
             .await
             .unwrap()
     );
 
     let key = P256Key::generate().unwrap();
-    let token = site.token(|_| {}).to_string();
-    let request = request(&key);
-    let asking = Asking {
-        request: &request,
+    let token = ca.token(|_| {}).to_string();
+    let request = csr(&key);
+    let input = CertifyInput {
+        csr: &request,
         token: &token,
         account_token: "",
         leaf: None,
-        lapsed: None,
+        expired: None,
         workload: "",
     };
-    let certified = site.authority.certify(asking).await.unwrap();
-    let ours = RotatingCertificate::empty();
-    ours.set(certified.chain, key);
-    let seen = shake(&site, roots(&site), ours).await.unwrap().unwrap();
-    assert_eq!(Some("spiffe://mesh.local/ns/shop/sa/web"), seen.spiffe_id());
+    let issued = ca.authority.certify(input).await.unwrap();
+    let mesh_cert = RotatingCertificate::empty();
+    mesh_cert.set(issued.chain, key);
+    let peer = handshake(&ca, roots(&ca), mesh_cert)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(Some("spiffe://mesh.local/ns/shop/sa/web"), peer.spiffe_id());
 
     let key = P256Key::generate().unwrap();
-    let names = pki::Names {
+    let names = pki::SubjectNames {
         uris: vec!["spiffe://mesh.local/ns/shop/sa/web".to_owned()],
-        ..pki::Names::default()
+        ..pki::SubjectNames::default()
     };
-    let term = pki::Term {
+    let validity = pki::Validity {
         not_before: now() - 10,
         not_after: now() + 1000,
     };
     let forged = RotatingCertificate::empty();
-    forged.set(vec![pki::self_signed(&names, term, &key).unwrap()], key);
-    shake(&site, roots(&site), forged).await.unwrap_err();
-    site.supervisor.stop().await;
+    forged.set(vec![pki::self_signed(&names, validity, &key).unwrap()], key);
+    handshake(&ca, roots(&ca), forged).await.unwrap_err();
+    ca.supervisor.stop().await;
 }

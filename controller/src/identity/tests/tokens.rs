@@ -5,126 +5,120 @@ use crate::identity::tokens::certificate_for;
 use crate::model::Revocation;
 
 #[tokio::test]
-async fn bad_tokens_are_refused_with_what_to_do() {
-    let site = Site::issuing().await;
-    let refused = |token: JoinToken, words: &'static str| {
-        let site = &site;
+async fn invalid_tokens_are_rejected_with_a_remedy() {
+    let ca = TestCa::ready().await;
+    let assert_rejected = |token: JoinToken, fragment: &'static str| {
+        let ca = &ca;
         async move {
-            let text = site.certify(&token).await.unwrap_err().to_string();
-            assert!(text.contains(words), "`{words}` is not in `{text}`");
+            let text = ca.certify(&token).await.unwrap_err().to_string();
+            assert!(text.contains(fragment), "`{fragment}` is not in `{text}`");
         }
     };
-    let used = site.token(|_| {});
-    site.certify(&used).await.unwrap();
-    refused(used, "was already used").await;
+    let used = ca.token(|_| {});
+    ca.certify(&used).await.unwrap();
+    assert_rejected(used, "was already used").await;
 
-    let good = site.token(|_| {});
-    refused(
+    let valid = ca.token(|_| {});
+    assert_rejected(
         JoinToken {
             secret: vec![1; 32],
-            ..good.clone()
+            ..valid.clone()
         },
         "unknown join token",
     )
     .await;
-    refused(
+    assert_rejected(
         JoinToken {
             id: "000000000000".to_owned(),
-            ..good.clone()
+            ..valid.clone()
         },
         "unknown join token",
     )
     .await;
-    refused(
+    assert_rejected(
         JoinToken {
             roots_sha256: vec![[9; 32]],
-            ..good.clone()
+            ..valid.clone()
         },
         "root hash mismatch",
     )
     .await;
-    let controllers = site.token(|wanted| wanted.purpose = TokenPurpose::Controller);
-    refused(controllers, "is for a controller, not for a workload").await;
+    let controllers = ca.token(|spec| spec.purpose = TokenPurpose::Controller);
+    assert_rejected(controllers, "is for a controller, not for a workload").await;
     // What the token claims to grant is for people; what it grants is what the cluster recorded.
-    let boastful = JoinToken {
+    let tampered = JoinToken {
         spiffe_id: "spiffe://mesh.local/ns/shop/sa/admin".to_owned(),
-        ..good
+        ..valid
     };
     assert_eq!(
         "spiffe://mesh.local/ns/shop/sa/web",
-        site.certify(&boastful).await.unwrap().spiffe_id
+        ca.certify(&tampered).await.unwrap().spiffe_id
     );
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn whose_answer_was_lost_gets_another_by_the_same_token_and_key_until_the_tokens_end() {
-    let site = Site::issuing().await;
-    let (token, key) = (site.token(|_| {}), P256Key::generate().unwrap());
+async fn same_token_and_key_can_retry_until_the_token_expires() {
+    let ca = TestCa::ready().await;
+    let (token, key) = (ca.token(|_| {}), P256Key::generate().unwrap());
     // The second request was checked before the first one's record was there.
-    let (first, second) = tokio::join!(
-        site.certify_key(&token, &key),
-        site.certify_key(&token, &key)
-    );
-    let third = site.certify_key(&token, &key).await.unwrap();
-    for certified in [&first.unwrap(), &second.unwrap(), &third] {
-        let facts = pki::parse(&certified.chain[0]).unwrap();
-        assert_eq!(
-            Some("spiffe://mesh.local/ns/shop/sa/web"),
-            facts.spiffe_id()
-        );
-        assert_eq!(pki::fingerprint(key.public_info()), facts.key_sha256);
+    let (first, second) = tokio::join!(ca.certify_key(&token, &key), ca.certify_key(&token, &key));
+    let third = ca.certify_key(&token, &key).await.unwrap();
+    for issued in [&first.unwrap(), &second.unwrap(), &third] {
+        let info = pki::parse(&issued.chain[0]).unwrap();
+        assert_eq!(Some("spiffe://mesh.local/ns/shop/sa/web"), info.spiffe_id());
+        assert_eq!(pki::fingerprint(key.spki()), info.key_sha256);
     }
-    let refused = |result: Result<Certified, IssueError>, words: &str| {
+    let assert_rejected = |result: Result<IssuedCertificate, IssueError>, fragment: &str| {
         let text = result.unwrap_err().to_string();
-        assert!(text.contains(words), "`{words}` is not in `{text}`");
+        assert!(text.contains(fragment), "`{fragment}` is not in `{text}`");
     };
-    refused(site.certify(&token).await, "was already used");
+    assert_rejected(ca.certify(&token).await, "was already used");
 
-    let (state, digest) = (site.alone.now(), pki::fingerprint(key.public_info()));
-    let is_good_at = |now| certificate_for(&state, &token, &digest, now).is_some();
-    assert!(is_good_at(now()));
-    assert!(!is_good_at(now() + 3600), "the token has expired by then");
+    let (state, digest) = (ca.cluster.current(), pki::fingerprint(key.spki()));
+    let is_valid_at = |now| certificate_for(&state, &token, &digest, now).is_some();
+    assert!(is_valid_at(now()));
+    assert!(!is_valid_at(now() + 3600), "the token has expired by then");
 
-    site.write(Command::Revoke(Revocation {
+    ca.write(Command::Revoke(Revocation {
         subject: hex::encode(pki::fingerprint(&third.chain[0])),
         spiffe_id: third.spiffe_id.clone(),
         reason: "stolen".to_owned(),
-        ends_at: third.not_after,
+        expires_at: third.not_after,
         ..Revocation::default()
     }));
-    refused(site.certify_key(&token, &key).await, "was revoked: stolen");
-    site.supervisor.stop().await;
+    assert_rejected(ca.certify_key(&token, &key).await, "was revoked: stolen");
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn an_expired_token_says_since_when() {
-    let site = Site::issuing().await;
-    let made = now();
-    let token = site.token(|wanted| wanted.lifetime_seconds = 60);
-    let (state, purpose) = (site.alone.now(), TokenPurpose::Workload);
-    let end = state.shown_token(&token, purpose).unwrap().expires_at;
-    assert!((made + 60..=now() + 60).contains(&end));
-    let text = super::super::tokens::check(&state, &token, purpose, end + 40)
+async fn expired_token_error_reports_the_time_since_expiry() {
+    let ca = TestCa::ready().await;
+    let created_at = now();
+    let token = ca.token(|spec| spec.lifetime_seconds = 60);
+    let (state, purpose) = (ca.cluster.current(), TokenPurpose::Workload);
+    let expires_at = state.lookup_token(&token, purpose).unwrap().expires_at;
+    assert!((created_at + 60..=now() + 60).contains(&expires_at));
+    let text = super::super::tokens::validate(&state, &token, purpose, expires_at + 40)
         .unwrap_err()
         .to_string();
     assert!(text.contains("expired 40 s ago"), "{text}");
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn tokens_that_cannot_be_granted_are_refused_where_they_are_made() {
-    let site = Site::issuing().await;
-    let state = site.alone.now();
-    let check = |namespace: &str, account: &str, lifetime: u32, words: &str| {
-        let wanted = NewToken {
+async fn invalid_token_requests_are_rejected_at_creation() {
+    let ca = TestCa::ready().await;
+    let state = ca.cluster.current();
+    let check = |namespace: &str, account: &str, lifetime: u32, fragment: &str| {
+        let spec = TokenSpec {
             purpose: TokenPurpose::Workload,
             namespace: namespace.to_owned(),
             service_account: account.to_owned(),
             lifetime_seconds: lifetime,
         };
-        let text = new_token(&state, &wanted).unwrap_err().to_string();
-        assert!(text.contains(words), "`{words}` is not in `{text}`");
+        let text = new_token(&state, &spec).unwrap_err().to_string();
+        assert!(text.contains(fragment), "`{fragment}` is not in `{text}`");
     };
     check(
         "maille-system",
@@ -134,5 +128,5 @@ async fn tokens_that_cannot_be_granted_are_refused_where_they_are_made() {
     );
     check("shop", "web", 31 * 86_400, "the maximum is 30 days");
     check("shop/other", "web", 0, "shop/other");
-    site.supervisor.stop().await;
+    ca.supervisor.stop().await;
 }

@@ -8,23 +8,23 @@ use xds_api::no_proxy::is_excepted;
 ///
 /// # Errors
 /// There is none, or it cannot be used.
-pub(super) async fn configuration(file: Kubeconfig) -> Result<Config, KubeconfigError> {
-    let is_chosen = own_proxy(&file).is_some();
+pub(super) async fn load_config(file: Kubeconfig) -> Result<Config, KubeconfigError> {
+    let is_explicit = kubeconfig_proxy(&file).is_some();
     let mut config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
-    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let exceptions = set("NO_PROXY").or_else(|| set("no_proxy"));
-    if !is_chosen && is_excepted(&config.cluster_url, &exceptions.unwrap_or_default()) {
+    let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let no_proxy = env_var("NO_PROXY").or_else(|| env_var("no_proxy"));
+    if !is_explicit && is_excepted(&config.cluster_url, &no_proxy.unwrap_or_default()) {
         config.proxy_url = None;
     }
     Ok(config)
 }
 
 /// The `proxy-url` of the cluster. It is taken whatever the environment says.
-fn own_proxy(file: &Kubeconfig) -> Option<&String> {
+fn kubeconfig_proxy(file: &Kubeconfig) -> Option<&String> {
     let name = file.current_context.as_ref()?;
-    let context = file.contexts.iter().find(|one| one.name == *name)?;
+    let context = file.contexts.iter().find(|entry| entry.name == *name)?;
     let name = &context.context.as_ref()?.cluster;
-    let cluster = file.clusters.iter().find(|one| one.name == *name)?;
+    let cluster = file.clusters.iter().find(|entry| entry.name == *name)?;
     let proxy = cluster.cluster.as_ref()?.proxy_url.as_ref();
     proxy.filter(|proxy| !proxy.is_empty())
 }
@@ -36,8 +36,8 @@ mod tests {
 
     /// This machine is called without the environment's proxy, and a tunnel to elsewhere may begin there.
     #[tokio::test]
-    async fn a_proxy_that_the_kubeconfig_names_is_taken_for_every_server() {
-        for (more, expected) in [
+    async fn kubeconfig_proxy_applies_to_every_server() {
+        for (extra, expected) in [
             ("", None),
             (
                 ", proxy-url: 'http://127.0.0.1:2'",
@@ -46,12 +46,12 @@ mod tests {
         ] {
             let text = format!(
                 "
-clusters: [{{name: c, cluster: {{server: 'https://127.0.0.1:1'{more}}}}}]
+clusters: [{{name: c, cluster: {{server: 'https://127.0.0.1:1'{extra}}}}}]
 contexts: [{{name: a, context: {{cluster: c}}}}]
 current-context: a
 "
             );
-            let config = configuration(Kubeconfig::from_yaml(&text).unwrap()).await;
+            let config = load_config(Kubeconfig::from_yaml(&text).unwrap()).await;
             let proxy = config.unwrap().proxy_url.map(|proxy| proxy.to_string());
             assert_eq!(proxy.as_deref(), expected);
         }

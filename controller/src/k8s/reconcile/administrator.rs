@@ -8,46 +8,49 @@ use kube::{Api, Client};
 use serde_json::json;
 use tracing::info;
 
-use super::{KeepError, MANAGER};
+use super::{FIELD_MANAGER, K8sReconcileError};
 use crate::identity::now;
-use crate::k8s::secrets::{ADMIN, administrator};
-use crate::peer_ca::{InitError, Secrets};
-use crate::pki::{self, CertificateError, Term};
+use crate::k8s::secrets::{ADMIN_SECRET, admin_secret_data};
+use crate::peer_ca::{ClusterSecrets, InitError};
+use crate::pki::{self, CertificateError, Validity};
 
 const CERTIFICATE: &str = "client.crt";
 /// Admin ports, one a line, as whoever made the Secret was told them.
 const ENDPOINTS: &str = "endpoints";
 
 /// `secrets` is the controller's own copy of the cluster's. Where there is no administrator, somebody wants none: the next controller that starts makes one.
-pub(super) async fn keep(client: Client, secrets: &Path) -> Result<(), KeepError> {
-    let kept: Api<Secret> = Api::default_namespaced(client);
-    let Some(found) = kept.get_opt(ADMIN).await? else {
+pub(super) async fn reconcile(client: Client, secrets: &Path) -> Result<(), K8sReconcileError> {
+    let api: Api<Secret> = Api::default_namespaced(client);
+    let Some(found) = api.get_opt(ADMIN_SECRET).await? else {
         return Ok(());
     };
     let data = found.data.unwrap_or_default();
     let text = |name: &str| data.get(name).map_or(&[][..], |bytes| &bytes.0);
-    if term(text(CERTIFICATE)).is_ok_and(|term| !term.is_late(now())) {
+    if validity(text(CERTIFICATE)).is_ok_and(|period| !period.needs_renewal(now())) {
         return Ok(());
     }
     let endpoints = String::from_utf8_lossy(text(ENDPOINTS));
     let endpoints: Vec<String> = endpoints.lines().map(str::to_owned).collect();
-    let made = administrator(
-        &Secrets::load(secrets).map_err(InitError::from)?,
+    let renewed = admin_secret_data(
+        &ClusterSecrets::load(secrets).map_err(InitError::from)?,
         &endpoints,
     )?;
     // Only over what was read: another leader may have been here.
     let version = found.metadata.resource_version;
-    let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "data": made}));
+    let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "data": renewed}));
     let parameters = PatchParams {
-        field_manager: Some(MANAGER.to_owned()),
+        field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    kept.patch(ADMIN, &parameters, &patch).await?;
-    info!(secret = ADMIN, "renewed the administrator certificate");
+    api.patch(ADMIN_SECRET, &parameters, &patch).await?;
+    info!(
+        secret = ADMIN_SECRET,
+        "renewed the administrator certificate"
+    );
     Ok(())
 }
 
-fn term(pem: &[u8]) -> Result<Term, CertificateError> {
+fn validity(pem: &[u8]) -> Result<Validity, CertificateError> {
     let chain = pki::parse_pem(pem)?;
-    Ok(pki::parse(&chain[0])?.term)
+    Ok(pki::parse(&chain[0])?.validity)
 }

@@ -7,40 +7,42 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 /// A namespace that has refused is left alone for so long. Some are the cloud's own (GKE's Autopilot), others have no room for a ConfigMap.
-const REST: Duration = Duration::from_secs(60);
+const BACKOFF: Duration = Duration::from_secs(60);
 
 /// The namespaces that have refused, and until when they are left alone.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<BTreeMap<String, Instant>>);
+pub(super) struct NamespaceBackoff(Mutex<BTreeMap<String, Instant>>);
 
-impl Refusals {
-    pub(super) fn all(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+impl NamespaceBackoff {
+    pub(super) fn deadlines(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a namespace is left alone for now.
-    pub(super) fn rests(&self, name: &str) -> bool {
-        let all = self.all();
-        all.get(name).is_some_and(|until| Instant::now() < *until)
+    pub(super) fn is_backing_off(&self, name: &str) -> bool {
+        let deadlines = self.deadlines();
+        deadlines
+            .get(name)
+            .is_some_and(|until| Instant::now() < *until)
     }
 
     /// Remembers what became of a write. `what` was written is for the log. Only a failure that is no refusal comes back.
-    pub(super) fn remember(
+    pub(super) fn record(
         &self,
         name: &str,
-        written: Result<(), kube::Error>,
+        result: Result<(), kube::Error>,
         what: &str,
     ) -> Option<kube::Error> {
-        match written {
+        match result {
             Ok(()) => {
-                self.all().remove(name);
+                self.deadlines().remove(name);
                 None
             }
             // 422: what is there cannot be changed. 400: a webhook has refused without a code, as Kyverno does.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
-                let until = Instant::now() + REST;
-                let before = self.all().insert(name.to_owned(), until);
-                if before.is_none() {
+                let until = Instant::now() + BACKOFF;
+                let previous = self.deadlines().insert(name.to_owned(), until);
+                if previous.is_none() {
                     warn!(
                         namespace = name,
                         refusal = status.message,

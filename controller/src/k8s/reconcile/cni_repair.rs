@@ -15,88 +15,91 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 use tracing::{debug, info};
 
-use crate::k8s::cache::Objects;
+use crate::k8s::cache::CachedObjects;
 
 /// The annotation by which a pod asks its node to redirect it.
 const REDIRECTION: &str = "maille.dev/redirection";
 /// Which containers look whether it was done, and what is among their last words where it was not. `maille-init` looks for nothing else there.
-const WITNESSES: [(&str, &str); 2] = [("maille-proxy", "is not redirected"), ("maille-init", "")];
+const CHECK_CONTAINERS: [(&str, &str); 2] =
+    [("maille-proxy", "is not redirected"), ("maille-init", "")];
 /// Between two evictions: a node whose plugin never comes must not keep the whole cluster busy.
-const PACE: Duration = Duration::from_secs(1);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// Whoever makes the next pod has made it by then.
-const REPLACED: SignedDuration = SignedDuration::from_mins(1);
+const REPLACEMENT_WINDOW: SignedDuration = SignedDuration::from_mins(1);
 /// How long an eviction is remembered. Where it never helps all begins anew after that: a few evictions a day.
-const REMEMBERED: SignedDuration = SignedDuration::from_hours(24);
+const HISTORY_TTL: SignedDuration = SignedDuration::from_hours(24);
 /// Whose events they are.
 const REPORTER: &str = "maille.dev/redirection";
-const WHY: &str = "the CNI plugin was not installed on the node when this pod was created, and only new pods are redirected (see docs/guides/cni.md)";
+const REASON: &str = "the CNI plugin was not installed on the node when this pod was created, and only new pods are redirected (see docs/guides/cni.md)";
 
 /// The uid of whoever makes the pods, and why they may not be redirected: by a runtime class with a kernel of its own on all nodes, else by their node.
-type Cause = (String, Option<String>);
+type EvictionKey = (String, Option<String>);
 
 /// Evictions one after another: the next pod was made in the place of the last.
 #[derive(Debug)]
-struct Row {
+struct EvictionStreak {
     first: Timestamp,
     last: Timestamp,
 }
 
-impl Row {
-    fn goes_on_with(&self, made: Timestamp) -> bool {
-        made.duration_since(self.last) < REPLACED
+impl EvictionStreak {
+    fn continues(&self, created: Timestamp) -> bool {
+        created.duration_since(self.last) < REPLACEMENT_WINDOW
     }
 }
 
 /// What became of earlier pods.
 #[derive(Debug, Default)]
-pub(super) struct Evictions(Mutex<HashMap<Cause, Row>>);
+pub(super) struct EvictionBackoff(Mutex<HashMap<EvictionKey, EvictionStreak>>);
 
-impl Evictions {
-    fn rows(&self) -> MutexGuard<'_, HashMap<Cause, Row>> {
+impl EvictionBackoff {
+    fn streaks(&self) -> MutexGuard<'_, HashMap<EvictionKey, EvictionStreak>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a pod is to go by now. One in the place of another that fares no better stays for as long as others went in vain: a plugin that is late is soon
     /// made use of, and one that never comes keeps nobody busy.
     fn is_due(&self, pod: &Pod, now: Timestamp) -> bool {
-        let Some((cause, made)) = cause(pod).zip(made(pod)) else {
+        let Some((key, created)) = eviction_key(pod).zip(created_at(pod)) else {
             return true;
         };
-        let rows = self.rows();
-        let row = rows.get(&cause).filter(|row| row.goes_on_with(made));
-        row.is_none_or(|row| now.duration_since(made) >= made.duration_since(row.first))
+        let streaks = self.streaks();
+        let streak = streaks.get(&key).filter(|streak| streak.continues(created));
+        streak.is_none_or(|streak| {
+            now.duration_since(created) >= created.duration_since(streak.first)
+        })
     }
 
-    fn remember(&self, pod: &Pod, now: Timestamp) {
-        let mut rows = self.rows();
-        rows.retain(|_, row| now.duration_since(row.last) < REMEMBERED);
-        let Some((cause, made)) = cause(pod).zip(made(pod)) else {
+    fn record(&self, pod: &Pod, now: Timestamp) {
+        let mut streaks = self.streaks();
+        streaks.retain(|_, streak| now.duration_since(streak.last) < HISTORY_TTL);
+        let Some((key, created)) = eviction_key(pod).zip(created_at(pod)) else {
             return;
         };
-        let row = rows.get(&cause).filter(|row| row.goes_on_with(made));
-        let first = row.map_or(now, |row| row.first);
-        rows.insert(cause, Row { first, last: now });
+        let streak = streaks.get(&key).filter(|streak| streak.continues(created));
+        let first = streak.map_or(now, |streak| streak.first);
+        streaks.insert(key, EvictionStreak { first, last: now });
     }
 }
 
 /// Pods that have not begun: among them are all that we look for, and few others.
-pub(super) fn waiting() -> watcher::Config {
+pub(super) fn pending_pods() -> watcher::Config {
     watcher::Config::default().fields("status.phase=Pending")
 }
 
 /// By what such a pod is known; of others nothing is kept, nor of those without a node: nothing has begun there, and where a zone is lost they are tens of
 /// thousands.
-pub(super) fn key(pod: &Pod) -> Option<String> {
-    let is_asked = pod.annotations().contains_key(REDIRECTION);
-    let is_placed = pod.spec.as_ref()?.node_name.is_some();
-    (is_asked && is_placed)
+pub(super) fn cache_key(pod: &Pod) -> Option<String> {
+    let is_annotated = pod.annotations().contains_key(REDIRECTION);
+    let is_scheduled = pod.spec.as_ref()?.node_name.is_some();
+    (is_annotated && is_scheduled)
         .then(|| format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any()))
 }
 
-pub(super) async fn keep(
+pub(super) async fn reconcile(
     client: Client,
-    waiting: Objects<Pod>,
-    evictions: Arc<Evictions>,
+    pending: CachedObjects<Pod>,
+    evictions: Arc<EvictionBackoff>,
 ) -> Result<(), kube::Error> {
     let reporter = Reporter {
         controller: REPORTER.to_owned(),
@@ -104,11 +107,11 @@ pub(super) async fn keep(
     };
     let recorder = Recorder::new(client.clone(), reporter);
     let mut failed = None;
-    let going = waiting.into_iter().filter(|(_, pod)| is_to_go(pod));
-    let mut going: Vec<_> = going.collect();
+    let candidates = pending.into_iter().filter(|(_, pod)| should_evict(pod));
+    let mut candidates: Vec<_> = candidates.collect();
     // Whoever makes such pods all day holds up nobody else's.
-    going.sort_by_key(|(_, pod)| made(pod));
-    for (name, pod) in going {
+    candidates.sort_by_key(|(_, pod)| created_at(pod));
+    for (name, pod) in candidates {
         if !evictions.is_due(&pod, Timestamp::now()) {
             continue;
         }
@@ -116,8 +119,8 @@ pub(super) async fn keep(
         let is_evicted = evicted.is_ok();
         match evicted {
             Ok(()) => {
-                evictions.remember(&pod, Timestamp::now());
-                let note = note(&pod);
+                evictions.record(&pod, Timestamp::now());
+                let note = event_note(&pod);
                 info!(pod = name, "{note}");
                 let event = Event {
                     type_: EventType::Warning,
@@ -138,7 +141,7 @@ pub(super) async fn keep(
                 failed.get_or_insert(error);
             }
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(EVICTION_INTERVAL).await;
         // Others may have begun meanwhile, or another controller leads: the next look knows.
         if is_evicted {
             break;
@@ -148,20 +151,22 @@ pub(super) async fn keep(
 }
 
 /// Whether a pod cannot begin since nothing redirects it, and somebody would make another.
-fn is_to_go(pod: &Pod) -> bool {
-    let is_replaced = owner(pod).is_some();
+fn should_evict(pod: &Pod) -> bool {
+    let has_owner = owner(pod).is_some();
     let status = pod.status.as_ref();
     let containers = status.and_then(|status| status.init_container_statuses.as_ref());
     let mut containers = containers.into_iter().flatten();
-    let says_so = |container: &ContainerStatus| {
-        let Some(end) = end(container).filter(|end| end.exit_code == 1) else {
+    let failed_check = |container: &ContainerStatus| {
+        let Some(terminated) =
+            termination(container).filter(|terminated| terminated.exit_code == 1)
+        else {
             return false;
         };
-        let said = end.message.as_deref().unwrap_or_default();
-        let mut witnesses = WITNESSES.iter();
-        witnesses.any(|(name, words)| container.name == *name && said.contains(words))
+        let message = terminated.message.as_deref().unwrap_or_default();
+        let mut checks = CHECK_CONTAINERS.iter();
+        checks.any(|(name, text)| container.name == *name && message.contains(text))
     };
-    is_replaced && pod.metadata.deletion_timestamp.is_none() && containers.any(says_so)
+    has_owner && pod.metadata.deletion_timestamp.is_none() && containers.any(failed_check)
 }
 
 /// Who makes the next one.
@@ -174,36 +179,36 @@ fn runtime_class(pod: &Pod) -> Option<&String> {
     pod.spec.as_ref()?.runtime_class_name.as_ref()
 }
 
-fn cause(pod: &Pod) -> Option<Cause> {
+fn eviction_key(pod: &Pod) -> Option<EvictionKey> {
     let node = || pod.spec.as_ref()?.node_name.as_ref();
-    let place = runtime_class(pod).or_else(node);
-    Some((owner(pod)?.uid.clone(), place.cloned()))
+    let scope = runtime_class(pod).or_else(node);
+    Some((owner(pod)?.uid.clone(), scope.cloned()))
 }
 
-fn made(pod: &Pod) -> Option<Timestamp> {
-    let made = pod.metadata.creation_timestamp.as_ref();
-    made.map(|made| made.0)
+fn created_at(pod: &Pod) -> Option<Timestamp> {
+    let created = pod.metadata.creation_timestamp.as_ref();
+    created.map(|created| created.0)
 }
 
 /// What its owner gets to know.
-fn note(pod: &Pod) -> String {
+fn event_note(pod: &Pod) -> String {
     match runtime_class(pod) {
-        None => format!("evicted: {WHY}"),
+        None => format!("evicted: {REASON}"),
         Some(class) => format!(
-            "evicted: {WHY}. If the runtime class `{class}` runs its own kernel, the node cannot redirect the pod: \
+            "evicted: {REASON}. If the runtime class `{class}` runs its own kernel, the node cannot redirect the pod: \
              set config.maille.dev/node-redirection: disabled to redirect inside the pod"
         ),
     }
 }
 
 /// How a container ended that does not run.
-fn end(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
-    let now = container.state.as_ref()?;
-    if now.running.is_some() {
+fn termination(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    let state = container.state.as_ref()?;
+    if state.running.is_some() {
         return None;
     }
-    let before = || container.last_state.as_ref()?.terminated.as_ref();
-    now.terminated.as_ref().or_else(before)
+    let last_state = || container.last_state.as_ref()?.terminated.as_ref();
+    state.terminated.as_ref().or_else(last_state)
 }
 
 /// `Api::evict` writes its options under a name that the API server does not read, and they matter: another pod may have the name by now.
@@ -231,7 +236,8 @@ mod tests {
     use crate::k8s::stub;
 
     /// The last words of a sidecar that found nothing redirected.
-    const SAID: &str = "maille-proxy: the traffic here is not redirected to the sidecar: …";
+    const TERMINATION_MESSAGE: &str =
+        "maille-proxy: the traffic here is not redirected to the sidecar: …";
 
     /// One whose sidecar found nothing redirected, and waits to be started again.
     fn pod(name: &str, change: impl FnOnce(&mut Value)) -> Pod {
@@ -239,7 +245,7 @@ mod tests {
         let sidecar = json!({
             "name": "maille-proxy", "image": "", "imageID": "", "ready": false, "restartCount": 1,
             "state": {"waiting": {"reason": "CrashLoopBackOff"}},
-            "lastState": {"terminated": {"exitCode": 1, "message": SAID}},
+            "lastState": {"terminated": {"exitCode": 1, "message": TERMINATION_MESSAGE}},
         });
         let mut pod = json!({
             "metadata": {
@@ -254,17 +260,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_that_no_node_redirects_and_that_is_replaced_goes() {
+    fn only_owned_pods_without_redirection_are_evicted() {
         let check = |change: fn(&mut Value), expected: bool| {
             let pod = pod("web", change);
-            assert_eq!(is_to_go(&pod), expected, "{pod:?}");
+            assert_eq!(should_evict(&pod), expected, "{pod:?}");
         };
         fn sidecar(pod: &mut Value) -> &mut Value {
             &mut pod["status"]["initContainerStatuses"][0]
         }
         check(|_| (), true);
         check(
-            |pod| sidecar(pod)["state"] = json!({"terminated": {"exitCode": 1, "message": SAID}}),
+            |pod| {
+                sidecar(pod)["state"] =
+                    json!({"terminated": {"exitCode": 1, "message": TERMINATION_MESSAGE}})
+            },
             true,
         );
         check(
@@ -289,33 +298,33 @@ mod tests {
     }
 
     #[test]
-    fn of_a_pod_that_waits_for_a_node_nothing_is_kept() {
-        assert_eq!(key(&pod("web", |_| ())).as_deref(), Some("shop/web"));
-        let waits = pod("web", |pod| pod["spec"]["nodeName"] = json!(null));
-        assert_eq!(key(&waits), None);
+    fn unscheduled_pod_is_not_cached() {
+        assert_eq!(cache_key(&pod("web", |_| ())).as_deref(), Some("shop/web"));
+        let unscheduled = pod("web", |pod| pod["spec"]["nodeName"] = json!(null));
+        assert_eq!(cache_key(&unscheduled), None);
     }
 
     /// One of these that was made then.
-    fn made_at(made: Timestamp, change: impl FnOnce(&mut Value)) -> Pod {
+    fn pod_created_at(created: Timestamp, change: impl FnOnce(&mut Value)) -> Pod {
         pod("web", |pod| {
-            pod["metadata"]["creationTimestamp"] = json!(made.to_string());
+            pod["metadata"]["creationTimestamp"] = json!(created.to_string());
             change(pod);
         })
     }
 
     #[test]
-    fn where_no_eviction_helps_they_become_few() {
+    fn futile_evictions_back_off() {
         let second = SignedDuration::from_secs(1);
-        let begin: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
-        let evictions = Evictions::default();
-        let (mut now, mut count) = (begin, 0);
-        while now.duration_since(begin) < SignedDuration::from_hours(12) {
-            let next = made_at(now, |_| ());
+        let start: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
+        let evictions = EvictionBackoff::default();
+        let (mut now, mut count) = (start, 0);
+        while now.duration_since(start) < SignedDuration::from_hours(12) {
+            let next = pod_created_at(now, |_| ());
             now += second;
             while !evictions.is_due(&next, now) {
                 now += second;
             }
-            evictions.remember(&next, now);
+            evictions.record(&next, now);
             now += second;
             count += 1;
         }
@@ -323,15 +332,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_in_the_place_of_an_evicted_one_has_to_wait() {
-        let begin: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
-        let after = |seconds| begin + SignedDuration::from_secs(seconds);
-        let evictions = Evictions::default();
-        evictions.remember(&made_at(begin, |_| ()), after(5));
-        let check = |made: i64, change: fn(&mut Value), expected: bool| {
-            let pod = made_at(after(made), change);
-            let found = evictions.is_due(&pod, after(made + 3));
-            assert_eq!(found, expected, "{made}: {pod:?}");
+    fn only_the_replacement_of_an_evicted_pod_waits() {
+        let start: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
+        let after = |seconds| start + SignedDuration::from_secs(seconds);
+        let evictions = EvictionBackoff::default();
+        evictions.record(&pod_created_at(start, |_| ()), after(5));
+        let check = |created: i64, change: fn(&mut Value), expected: bool| {
+            let pod = pod_created_at(after(created), change);
+            let found = evictions.is_due(&pod, after(created + 3));
+            assert_eq!(found, expected, "{created}: {pod:?}");
         };
         check(15, |_| (), false);
         // It came with the other.
@@ -347,10 +356,10 @@ mod tests {
 
         // Its kernel is the same on every node.
         let kata = |pod: &mut Value| pod["spec"]["runtimeClassName"] = json!("kata");
-        let first = made_at(begin, kata);
-        assert!(note(&first).contains("node-redirection"));
-        evictions.remember(&first, after(5));
-        let elsewhere = made_at(after(15), |pod| {
+        let first = pod_created_at(start, kata);
+        assert!(event_note(&first).contains("node-redirection"));
+        evictions.record(&first, after(5));
+        let elsewhere = pod_created_at(after(15), |pod| {
             kata(pod);
             pod["spec"]["nodeName"] = json!("b");
         });
@@ -358,20 +367,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_evicted_is_remembered_from_look_to_look() {
-        let (notes, mut written) = mpsc::unbounded_channel();
+    async fn eviction_history_persists_across_runs() {
+        let (sender, mut requests) = mpsc::unbounded_channel();
         let client = stub::client(move |path, _| {
-            notes.send(path.contains("/events")).unwrap();
+            sender.send(path.contains("/events")).unwrap();
             (StatusCode::CREATED, json!({}))
         });
-        let evictions = Arc::new(Evictions::default());
-        let mut evicts = async |made: Timestamp| {
-            let pods = [("shop/web".to_owned(), Arc::new(made_at(made, |_| ())))];
+        let evictions = Arc::new(EvictionBackoff::default());
+        let mut evicts = async |created: Timestamp| {
+            let pods = [(
+                "shop/web".to_owned(),
+                Arc::new(pod_created_at(created, |_| ())),
+            )];
             let pods = pods.into_iter().collect();
-            let event = async { while written.recv().await != Some(true) {} };
+            let event = async { while requests.recv().await != Some(true) {} };
             tokio::select! {
-                kept = keep(client.clone(), pods, Arc::clone(&evictions)) => {
-                    kept.unwrap();
+                result = reconcile(client.clone(), pods, Arc::clone(&evictions)) => {
+                    result.unwrap();
                     false
                 }
                 () = event => true,
@@ -383,25 +395,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_is_evicted_first_and_by_its_uid() {
-        let (notes, mut written) = mpsc::unbounded_channel();
+    async fn oldest_pod_is_evicted_first_and_by_uid() {
+        let (sender, mut requests) = mpsc::unbounded_channel();
         let client = stub::client(move |path, sent| {
-            notes.send((path.to_owned(), sent)).unwrap();
+            sender.send((path.to_owned(), sent)).unwrap();
             (StatusCode::CREATED, json!({}))
         });
-        let lone = pod("a-lone", |pod| {
+        let unowned = pod("a-lone", |pod| {
             pod["metadata"]["ownerReferences"] = json!([]);
         });
-        let made = |name: &str, day: &str| {
+        let created = |name: &str, day: &str| {
             pod(name, |pod| {
                 pod["metadata"]["creationTimestamp"] = json!(format!("2026-01-{day}T03:04:05Z"));
             })
         };
-        let pods = [lone, made("a-young", "03"), made("b-late", "02")].into_iter();
-        let pods = pods.map(|pod| (key(&pod).unwrap(), Arc::new(pod)));
+        let pods = [unowned, created("a-young", "03"), created("b-late", "02")].into_iter();
+        let pods = pods.map(|pod| (cache_key(&pod).unwrap(), Arc::new(pod)));
         let (path, eviction) = tokio::select! {
-            kept = keep(client, pods.collect(), Arc::default()) => panic!("nobody was evicted: {kept:?}"),
-            first = written.recv() => first.unwrap(),
+            result = reconcile(client, pods.collect(), Arc::default()) => panic!("nobody was evicted: {result:?}"),
+            first = requests.recv() => first.unwrap(),
         };
         assert_eq!(path, "/api/v1/namespaces/shop/pods/b-late/eviction");
         let uid = &eviction["deleteOptions"]["preconditions"]["uid"];

@@ -16,107 +16,109 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::json;
 use tracing::info;
 
-use super::KeepError;
-use crate::identity::RequestedKey;
-use crate::k8s::cache::Objects;
-use crate::peer_ca::{InitError, Person, Secrets, person_certificate};
+use super::K8sReconcileError;
+use crate::identity::VerifiedCsr;
+use crate::k8s::cache::CachedObjects;
+use crate::peer_ca::{ClusterSecrets, InitError, K8sUser, user_certificate};
 
 /// Whom requests name as their signer.
 pub(super) const SIGNER: &str = "maille.dev/person";
 /// People and their scripts.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
 const APPROVED: &str = "Approved";
 const DENIED: &str = "Denied";
 const FAILED: &str = "Failed";
 
 /// `secrets` is the controller's own copy of the cluster's.
-pub(super) async fn keep(
+pub(super) async fn reconcile(
     client: Client,
     secrets: &Path,
-    requests: Objects<CertificateSigningRequest>,
-) -> Result<(), KeepError> {
+    requests: CachedObjects<CertificateSigningRequest>,
+) -> Result<(), K8sReconcileError> {
     let requests = requests.into_iter().map(|(_, request)| request);
-    let waiting: Vec<_> = requests.filter(|request| is_waiting(request)).collect();
-    if waiting.is_empty() {
+    let pending: Vec<_> = requests.filter(|request| is_pending(request)).collect();
+    if pending.is_empty() {
         return Ok(());
     }
-    let secrets = Secrets::load(secrets).map_err(InitError::from)?;
-    let all: Api<CertificateSigningRequest> = Api::all(client);
-    let answers = waiting
+    let secrets = ClusterSecrets::load(secrets).map_err(InitError::from)?;
+    let api: Api<CertificateSigningRequest> = Api::all(client);
+    let results = pending
         .iter()
-        .map(|request| answer(&all, &secrets, request));
-    let answers: Vec<_> = answers.collect();
-    let answers: Vec<_> = stream::iter(answers)
-        .buffer_unordered(AT_ONCE)
+        .map(|request| process(&api, &secrets, request));
+    let results: Vec<_> = results.collect();
+    let results: Vec<_> = stream::iter(results)
+        .buffer_unordered(MAX_CONCURRENT)
         .collect()
         .await;
-    let answered: Result<(), kube::Error> = answers.into_iter().collect();
-    Ok(answered?)
+    let result: Result<(), kube::Error> = results.into_iter().collect();
+    Ok(result?)
 }
 
-fn is_waiting(request: &CertificateSigningRequest) -> bool {
+fn is_pending(request: &CertificateSigningRequest) -> bool {
     let status = request.status.as_ref();
-    let has_one = status.is_some_and(|status| status.certificate.is_some());
-    !has_one && !has(request, DENIED) && !has(request, FAILED)
+    let has_certificate = status.is_some_and(|status| status.certificate.is_some());
+    !has_certificate && !has_condition(request, DENIED) && !has_condition(request, FAILED)
 }
 
-fn has(request: &CertificateSigningRequest, condition: &str) -> bool {
+fn has_condition(request: &CertificateSigningRequest, condition: &str) -> bool {
     let status = request.status.as_ref();
     let conditions = status.and_then(|status| status.conditions.as_ref());
     let mut conditions = conditions.into_iter().flatten();
-    conditions.any(|one| one.type_ == condition)
+    conditions.any(|item| item.type_ == condition)
 }
 
 /// Approves and signs, or denies with the reason. What somebody else has approved fails instead: it cannot be denied any more.
-async fn answer(
-    all: &Api<CertificateSigningRequest>,
-    secrets: &Secrets,
+async fn process(
+    api: &Api<CertificateSigningRequest>,
+    secrets: &ClusterSecrets,
     request: &CertificateSigningRequest,
 ) -> Result<(), kube::Error> {
-    let (name, made) = (request.name_any(), certificate(secrets, &request.spec));
-    let person = request.spec.username.as_deref().unwrap_or_default();
-    let approved = has(request, APPROVED);
-    let (decision, message) = match &made {
+    let (name, issued) = (request.name_any(), sign(secrets, &request.spec));
+    let user = request.spec.username.as_deref().unwrap_or_default();
+    let approved = has_condition(request, APPROVED);
+    let (decision, message) = match &issued {
         Ok(_) => (APPROVED, "the API server authenticated the requester"),
-        Err(why) if approved => (FAILED, why.as_str()),
-        Err(why) => (DENIED, why.as_str()),
+        Err(reason) if approved => (FAILED, reason.as_str()),
+        Err(reason) => (DENIED, reason.as_str()),
     };
     let condition =
         json!({"type": decision, "status": "True", "reason": "Maille", "message": message});
-    let written = async {
+    let update = async {
         let parameters = PatchParams::default();
         // Only over what was read: what is known here may be a moment old, and a certificate is never replaced.
         let mut version = request.resource_version();
         if !approved {
             let patch = json!({"metadata": {"resourceVersion": version}, "status": {"conditions": [condition]}});
             let patch = Patch::Merge(patch);
-            let decided = all.patch_approval(&name, &parameters, &patch).await?;
+            let decided = api.patch_approval(&name, &parameters, &patch).await?;
             version = decided.resource_version();
         }
-        let status = match &made {
+        let status = match &issued {
             Ok(certificate) => {
                 json!({"certificate": ByteString(certificate.clone().into_bytes())})
             }
             Err(_) if approved => {
-                let known = request.status.iter().flat_map(|status| &status.conditions);
-                let known = known.flatten().map(|one| json!(one));
-                json!({"conditions": known.chain([condition]).collect::<Vec<_>>()})
+                let existing = request.status.iter().flat_map(|status| &status.conditions);
+                let existing = existing.flatten().map(|item| json!(item));
+                json!({"conditions": existing.chain([condition]).collect::<Vec<_>>()})
             }
             Err(_) => return Ok(()),
         };
         let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
-        all.patch_status(&name, &parameters, &Patch::Merge(patch))
+        api.patch_status(&name, &parameters, &Patch::Merge(patch))
             .await?;
         Ok::<_, kube::Error>(())
     };
-    match written.await {
+    match update.await {
         // It has been answered meanwhile, or has gone.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         Ok(()) => {
             info!(
                 request = name,
-                person, decision, "processed a user's certificate signing request"
+                person = user,
+                decision,
+                "processed a user's certificate signing request"
             );
             Ok(())
         }
@@ -124,17 +126,17 @@ async fn answer(
     }
 }
 
-fn certificate(secrets: &Secrets, asked: &CertificateSigningRequestSpec) -> Result<String, String> {
-    let request = CertificateSigningRequestDer::from_pem_slice(&asked.request.0);
+fn sign(secrets: &ClusterSecrets, spec: &CertificateSigningRequestSpec) -> Result<String, String> {
+    let request = CertificateSigningRequestDer::from_pem_slice(&spec.request.0);
     let request = request.map_err(|error| error.to_string())?;
-    let key = RequestedKey::of(&request).map_err(|error| error.to_string())?;
-    let person = Person {
-        name: asked.username.clone().unwrap_or_default(),
-        uid: asked.uid.clone().unwrap_or_default(),
-        groups: asked.groups.clone().unwrap_or_default(),
-        extra: asked.extra.clone().unwrap_or_default(),
+    let key = VerifiedCsr::parse(&request).map_err(|error| error.to_string())?;
+    let user = K8sUser {
+        name: spec.username.clone().unwrap_or_default(),
+        uid: spec.uid.clone().unwrap_or_default(),
+        groups: spec.groups.clone().unwrap_or_default(),
+        extra: spec.extra.clone().unwrap_or_default(),
     };
-    person_certificate(secrets, &person, &key).map_err(|error| error.to_string())
+    user_certificate(secrets, &user, &key).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -150,9 +152,9 @@ mod tests {
 
     use super::*;
     use crate::k8s::stub;
-    use crate::peer_ca::{new_kek, new_secrets, write_copy};
+    use crate::peer_ca::{new_kek, new_secrets, write_bundle};
     use crate::pki::{self, P256Key};
-    use crate::telemetry::full_text;
+    use crate::telemetry::error_chain;
 
     fn request(name: &str, text: &str, status: Value) -> (String, Arc<CertificateSigningRequest>) {
         let spec = json!({"request": STANDARD.encode(text), "signerName": SIGNER, "username": "ann", "groups": ["shop"]});
@@ -165,93 +167,93 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_the_clusters_secrets_nobody_is_answered() {
-        let here = tempfile::tempdir().unwrap();
+    async fn no_request_is_processed_without_the_cluster_secrets() {
+        let dir = tempfile::tempdir().unwrap();
         let requests = [request("good", "", json!({}))];
         let client = stub::client(|path, _| panic!("{path} is called"));
-        let failure = keep(client, here.path(), requests.into_iter().collect()).await;
-        let text = full_text(&failure.unwrap_err());
+        let result = reconcile(client, dir.path(), requests.into_iter().collect()).await;
+        let text = error_chain(&result.unwrap_err());
         assert!(text.contains("no secrets found"), "{text}");
     }
 
     #[tokio::test]
-    async fn what_somebody_else_approved_and_nobody_can_sign_fails_once() {
-        let here = tempfile::tempdir().unwrap();
-        let secrets = here.path().join("secrets");
-        write_copy(&secrets, &new_secrets("mesh.local", &new_kek()).unwrap()).unwrap();
+    async fn externally_approved_invalid_request_fails_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let secrets = dir.path().join("secrets");
+        write_bundle(&secrets, &new_secrets("mesh.local", &new_kek()).unwrap()).unwrap();
         let approved = json!({"conditions": [{"type": APPROVED, "status": "True"}]});
-        let written = Arc::new(Mutex::new(Vec::new()));
-        let notes = Arc::clone(&written);
+        let patches = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&patches);
         let client = stub::client(move |path, patch| {
-            notes.lock().unwrap().push((path.to_owned(), patch));
-            let (_, known) = request("wrong", "", json!({}));
-            (StatusCode::OK, serde_json::to_value(&*known).unwrap())
+            recorded.lock().unwrap().push((path.to_owned(), patch));
+            let (_, existing) = request("wrong", "", json!({}));
+            (StatusCode::OK, serde_json::to_value(&*existing).unwrap())
         });
         let requests = [request("wrong", "nothing", approved)];
-        keep(client.clone(), &secrets, requests.into_iter().collect())
+        reconcile(client.clone(), &secrets, requests.into_iter().collect())
             .await
             .unwrap();
 
-        let (path, patch) = written.lock().unwrap().pop().unwrap();
+        let (path, patch) = patches.lock().unwrap().pop().unwrap();
         assert!(path.ends_with("/wrong/status"), "{path}");
         let status = &patch["status"];
         assert_eq!(status["conditions"][0]["type"], APPROVED);
         assert_eq!(status["conditions"][1]["type"], FAILED);
         let requests = [request("wrong", "nothing", status.clone())];
-        keep(client, &secrets, requests.into_iter().collect())
+        reconcile(client, &secrets, requests.into_iter().collect())
             .await
             .unwrap();
-        assert!(written.lock().unwrap().is_empty());
+        assert!(patches.lock().unwrap().is_empty());
     }
 
     #[tokio::test]
-    async fn who_asks_gets_a_certificate_in_the_name_that_the_api_server_knows() {
-        let here = tempfile::tempdir().unwrap();
-        let secrets = here.path().join("secrets");
-        write_copy(&secrets, &new_secrets("mesh.local", &new_kek()).unwrap()).unwrap();
+    async fn certificate_names_the_authenticated_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let secrets = dir.path().join("secrets");
+        write_bundle(&secrets, &new_secrets("mesh.local", &new_kek()).unwrap()).unwrap();
         let key = P256Key::generate().unwrap();
-        let asked = CertificateParams::default().serialize_request(&key);
-        let asked = asked.unwrap().pem().unwrap();
+        let csr = CertificateParams::default().serialize_request(&key);
+        let csr = csr.unwrap().pem().unwrap();
         let done = json!({"certificate": "eA=="});
         let requests = [
             request("a-wrong", "nothing", json!({})),
-            request("good", &asked, json!({})),
-            request("served", &asked, done),
+            request("good", &csr, json!({})),
+            request("served", &csr, done),
         ];
-        let written = Arc::new(Mutex::new(Vec::new()));
-        let notes = Arc::clone(&written);
+        let patches = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&patches);
         let client = stub::client(move |path, patch| {
             let name = path.split('/').nth(5).unwrap().to_owned();
-            let (_, known) = request(&name, "", json!({}));
-            let mut object = serde_json::to_value(&*known).unwrap();
+            let (_, existing) = request(&name, "", json!({}));
+            let mut object = serde_json::to_value(&*existing).unwrap();
             object["metadata"]["resourceVersion"] = json!("2");
-            notes.lock().unwrap().push((path.to_owned(), patch));
+            recorded.lock().unwrap().push((path.to_owned(), patch));
             (StatusCode::OK, object)
         });
-        keep(client, &secrets, requests.into_iter().collect())
+        reconcile(client, &secrets, requests.into_iter().collect())
             .await
             .unwrap();
 
-        let written = written.lock().unwrap();
-        let of = |end: &str| {
-            let mut found = written.iter().filter(|(path, _)| path.ends_with(end));
+        let patches = patches.lock().unwrap();
+        let patch_for = |suffix: &str| {
+            let mut found = patches.iter().filter(|(path, _)| path.ends_with(suffix));
             let (_, patch) = found.next().unwrap();
-            assert!(found.next().is_none(), "{end} is written twice");
+            assert!(found.next().is_none(), "{suffix} is written twice");
             patch
         };
-        assert_eq!(written.len(), 3, "{written:?}");
+        assert_eq!(patches.len(), 3, "{patches:?}");
         let decision = |patch: &Value| patch["status"]["conditions"][0]["type"].clone();
-        assert_eq!(decision(of("/a-wrong/approval")), DENIED);
-        assert_eq!(decision(of("/good/approval")), APPROVED);
-        let signed = of("/good/status");
+        assert_eq!(decision(patch_for("/a-wrong/approval")), DENIED);
+        assert_eq!(decision(patch_for("/good/approval")), APPROVED);
+        let signed = patch_for("/good/status");
         assert_eq!(signed["metadata"]["resourceVersion"], "2");
         let pem = signed["status"]["certificate"].as_str().unwrap();
         let chain = pki::parse_pem(&STANDARD.decode(pem).unwrap()).unwrap();
-        let facts = pki::parse(&chain[0]).unwrap();
-        assert_eq!(facts.key_sha256, pki::fingerprint(key.public_info()));
-        let person = Person::of(&facts).unwrap();
+        let info = pki::parse(&chain[0]).unwrap();
+        assert_eq!(info.key_sha256, pki::fingerprint(key.spki()));
+        let user = K8sUser::from_certificate(&info).unwrap();
         assert_eq!(
-            (person.name.as_str(), person.groups),
+            (user.name.as_str(), user.groups),
             ("ann", vec!["shop".to_owned()])
         );
     }

@@ -9,49 +9,49 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::json;
 
-use super::MANAGER;
-use super::backoff::Refusals;
-use crate::k8s::cache::Objects;
+use super::FIELD_MANAGER;
+use super::backoff::NamespaceBackoff;
+use crate::k8s::cache::CachedObjects;
 
 /// The ConfigMap's name.
-pub const ROOTS: &str = "maille-roots";
+pub const ROOTS_CONFIG_MAP: &str = "maille-roots";
 /// Its one key.
 const KEY: &str = "roots.pem";
 /// A thousand namespaces take a second or two, and the API server hardly notices.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
-pub(super) async fn keep(
+pub(super) async fn reconcile(
     client: Client,
     bundle: String,
-    namespaces: Objects<Namespace>,
-    written: Objects<ConfigMap>,
-    refusals: Arc<Refusals>,
+    namespaces: CachedObjects<Namespace>,
+    written: CachedObjects<ConfigMap>,
+    backoff: Arc<NamespaceBackoff>,
 ) -> Result<(), kube::Error> {
     if bundle.is_empty() {
         return Ok(());
     }
-    refusals
-        .all()
+    backoff
+        .deadlines()
         .retain(|name, _| namespaces.contains_key(name));
-    let lacking = namespaces.into_iter().filter(|(name, namespace)| {
-        let ending = namespace.metadata.deletion_timestamp.is_some();
-        let there = written
+    let outdated = namespaces.into_iter().filter(|(name, namespace)| {
+        let is_terminating = namespace.metadata.deletion_timestamp.is_some();
+        let current = written
             .get(name)
-            .and_then(|one| one.data.as_ref()?.get(KEY));
-        !ending && there != Some(&bundle) && !refusals.rests(name)
+            .and_then(|config_map| config_map.data.as_ref()?.get(KEY));
+        !is_terminating && current != Some(&bundle) && !backoff.is_backing_off(name)
     });
-    let writes = lacking.map(|(name, _)| {
+    let writes = outdated.map(|(name, _)| {
         let written = write(client.clone(), name.clone(), bundle.clone());
         async move { (name, written.await) }
     });
-    let all: Vec<_> = stream::iter(writes)
-        .buffer_unordered(AT_ONCE)
+    let results: Vec<_> = stream::iter(writes)
+        .buffer_unordered(MAX_CONCURRENT)
         .collect()
         .await;
     let mut failed = None;
-    for (name, written) in all {
+    for (name, written) in results {
         let what = "the root certificate ConfigMap, which sidecars in this namespace need to start";
-        if let Some(error) = refusals.remember(&name, written, what) {
+        if let Some(error) = backoff.record(&name, written, what) {
             failed.get_or_insert(error);
         }
     }
@@ -60,14 +60,17 @@ pub(super) async fn keep(
 
 async fn write(client: Client, namespace: String, bundle: String) -> Result<(), kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(client, &namespace);
-    let wanted = json!({
+    let desired = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": ROOTS, "labels": {"app.kubernetes.io/managed-by": MANAGER}},
+        "metadata": {"name": ROOTS_CONFIG_MAP, "labels": {"app.kubernetes.io/managed-by": FIELD_MANAGER}},
         "data": {KEY: bundle},
     });
-    let parameters = PatchParams::apply(MANAGER).force();
-    match maps.patch(ROOTS, &parameters, &Patch::Apply(wanted)).await {
+    let parameters = PatchParams::apply(FIELD_MANAGER).force();
+    match maps
+        .patch(ROOTS_CONFIG_MAP, &parameters, &Patch::Apply(desired))
+        .await
+    {
         // Its namespace has gone meanwhile, or is going.
         Err(kube::Error::Api(status))
             if status.code == 404 || status.message.contains("being terminated") =>
@@ -90,9 +93,9 @@ mod tests {
     use crate::k8s::stub;
 
     #[tokio::test]
-    async fn a_namespace_that_refuses_is_left_alone_for_a_while_and_hides_no_other_failure() {
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let notes = Arc::clone(&asked);
+    async fn rejecting_namespace_is_backed_off_without_hiding_other_errors() {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&requests);
         let client = stub::client(move |path, sent| {
             let namespace = path.split('/').nth(4).unwrap().to_owned();
             let code = match namespace.as_str() {
@@ -102,32 +105,42 @@ mod tests {
                 "broken" => StatusCode::INTERNAL_SERVER_ERROR,
                 _ => StatusCode::OK,
             };
-            notes.lock().unwrap().push(namespace);
-            let refusal = json!({"kind": "Status", "status": "Failure", "message": "no", "reason": "No", "code": code.as_u16()});
-            (code, if code.is_success() { sent } else { refusal })
+            recorded.lock().unwrap().push(namespace);
+            let rejection = json!({"kind": "Status", "status": "Failure", "message": "no", "reason": "No", "code": code.as_u16()});
+            (code, if code.is_success() { sent } else { rejection })
         });
-        let refusals = Arc::new(Refusals::default());
-        let look = async |names: &[&str]| {
+        let backoff = Arc::new(NamespaceBackoff::default());
+        let run = async |names: &[&str]| {
             let namespaces = names
                 .iter()
                 .map(|name| ((*name).to_owned(), Arc::new(Namespace::default())));
-            let (namespaces, refusals) = (namespaces.collect(), Arc::clone(&refusals));
+            let (namespaces, backoff) = (namespaces.collect(), Arc::clone(&backoff));
             let bundle = "roots".to_owned();
-            let kept = keep(client.clone(), bundle, namespaces, Objects::new(), refusals).await;
-            let mut asked = std::mem::take(&mut *asked.lock().unwrap());
-            asked.sort();
-            (kept.is_ok(), asked.join(" "))
+            let result = reconcile(
+                client.clone(),
+                bundle,
+                namespaces,
+                CachedObjects::new(),
+                backoff,
+            )
+            .await;
+            let mut requests = std::mem::take(&mut *requests.lock().unwrap());
+            requests.sort();
+            (result.is_ok(), requests.join(" "))
         };
         let all = ["managed", "shop"];
-        assert_eq!(look(&all).await, (true, "managed shop".to_owned()));
-        assert_eq!(look(&all).await, (true, "shop".to_owned()));
-        let broken = look(&["broken", "managed", "shop"]).await;
+        assert_eq!(run(&all).await, (true, "managed shop".to_owned()));
+        assert_eq!(run(&all).await, (true, "shop".to_owned()));
+        let broken = run(&["broken", "managed", "shop"]).await;
         assert_eq!(broken, (false, "broken shop".to_owned()));
         let now = Instant::now();
-        refusals.all().values_mut().for_each(|until| *until = now);
-        assert_eq!(look(&all).await, (true, "managed shop".to_owned()));
+        backoff
+            .deadlines()
+            .values_mut()
+            .for_each(|until| *until = now);
+        assert_eq!(run(&all).await, (true, "managed shop".to_owned()));
         for name in ["immutable", "policed"] {
-            assert_eq!(look(&[name]).await, (true, name.to_owned()));
+            assert_eq!(run(&[name]).await, (true, name.to_owned()));
         }
     }
 }

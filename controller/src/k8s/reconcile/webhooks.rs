@@ -9,36 +9,40 @@ use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::MANAGER;
+use super::FIELD_MANAGER;
 
 const INJECTOR: &str = "maille-injector";
 const VALIDATOR: &str = "maille-validator";
 
-pub(super) async fn keep(client: Client, bundle: String) -> Result<(), kube::Error> {
+pub(super) async fn reconcile(client: Client, bundle: String) -> Result<(), kube::Error> {
     if bundle.is_empty() {
         return Ok(());
     }
     let bundle = ByteString(bundle.into_bytes());
-    let injectors = |all: MutatingWebhookConfiguration| {
-        let webhooks = all.webhooks.into_iter().flatten();
-        webhooks.map(|one| (one.name, one.client_config)).collect()
+    let injectors = |config: MutatingWebhookConfiguration| {
+        let webhooks = config.webhooks.into_iter().flatten();
+        webhooks
+            .map(|webhook| (webhook.name, webhook.client_config))
+            .collect()
     };
-    keep_one(&client, INJECTOR, &bundle, injectors).await?;
-    let validators = |all: ValidatingWebhookConfiguration| {
-        let webhooks = all.webhooks.into_iter().flatten();
-        webhooks.map(|one| (one.name, one.client_config)).collect()
+    reconcile_one(&client, INJECTOR, &bundle, injectors).await?;
+    let validators = |config: ValidatingWebhookConfiguration| {
+        let webhooks = config.webhooks.into_iter().flatten();
+        webhooks
+            .map(|webhook| (webhook.name, webhook.client_config))
+            .collect()
     };
-    keep_one(&client, VALIDATOR, &bundle, validators).await
+    reconcile_one(&client, VALIDATOR, &bundle, validators).await
 }
 
 /// Whether the API server asks about new pods at all.
 pub(super) async fn has_injector(client: &Client) -> Result<bool, kube::Error> {
-    let all: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
-    all.get_opt(INJECTOR).await.map(|found| found.is_some())
+    let api: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
+    api.get_opt(INJECTOR).await.map(|found| found.is_some())
 }
 
 /// One that is not there, or not yet, is nobody's fault.
-async fn keep_one<K>(
+async fn reconcile_one<K>(
     client: &Client,
     name: &str,
     bundle: &ByteString,
@@ -47,13 +51,13 @@ async fn keep_one<K>(
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
 {
-    let all: Api<K> = Api::all(client.clone());
-    let Some(found) = all.get_opt(name).await? else {
+    let api: Api<K> = Api::all(client.clone());
+    let Some(found) = api.get_opt(name).await? else {
         return Ok(());
     };
-    let other =
+    let is_stale =
         |(_, config): &(String, WebhookClientConfig)| config.ca_bundle.as_ref() != Some(bundle);
-    let stale: Vec<_> = webhooks(found).into_iter().filter(other).collect();
+    let stale: Vec<_> = webhooks(found).into_iter().filter(is_stale).collect();
     if stale.is_empty() {
         return Ok(());
     }
@@ -62,9 +66,9 @@ where
         .map(|(webhook, _)| json!({"name": webhook, "clientConfig": {"caBundle": bundle}}))
         .collect();
     let parameters = PatchParams {
-        field_manager: Some(MANAGER.to_owned()),
+        field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
     let patch = Patch::Strategic(json!({"webhooks": changed}));
-    all.patch(name, &parameters, &patch).await.map(drop)
+    api.patch(name, &parameters, &patch).await.map(drop)
 }

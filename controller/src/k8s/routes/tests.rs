@@ -5,57 +5,57 @@ use serde_json::json;
 use super::*;
 
 /// Reads a route of the namespace `shop`.
-fn read_with(grants: &Grants, kind: Kind, spec: &Value) -> Route {
+fn parse_with(grants: &ReferenceGrants, kind: Kind, spec: &Value) -> RouteOutcome {
     let metadata = Metadata {
         name: "web.canary".to_owned(),
         namespace: "shop".to_owned(),
         ..Metadata::default()
     };
-    read(kind, &metadata, spec, grants)
+    parse(kind, &metadata, spec, grants)
 }
 
-fn taken(kind: Kind, spec: &Value) -> AnyObject {
-    match read_with(&Grants::default(), kind, spec) {
-        Route::Taken(object) => object,
+fn accepted(kind: Kind, spec: &Value) -> AnyObject {
+    match parse_with(&ReferenceGrants::default(), kind, spec) {
+        RouteOutcome::Accepted(object) => object,
         other => panic!("{other:?}"),
     }
 }
 
 /// What becomes of a route: parents, refused rules and refused backends in a line.
-fn check_with(grants: &Grants, kind: Kind, spec: &Value, expected: &str) {
-    let told = match read_with(grants, kind, spec) {
-        Route::Foreign => "foreign".to_owned(),
-        Route::Unknown => "unknown".to_owned(),
-        Route::Refused(problems) => {
-            let paths: Vec<&str> = problems.iter().map(|one| one.path.as_str()).collect();
+fn check_with(grants: &ReferenceGrants, kind: Kind, spec: &Value, expected: &str) {
+    let summary = match parse_with(grants, kind, spec) {
+        RouteOutcome::Foreign => "foreign".to_owned(),
+        RouteOutcome::AwaitingGrants => "unknown".to_owned(),
+        RouteOutcome::Rejected(problems) => {
+            let paths: Vec<&str> = problems.iter().map(|item| item.path.as_str()).collect();
             format!("refused: {}", paths.join(", "))
         }
-        Route::Taken(mut object) => line(&mut object),
+        RouteOutcome::Accepted(mut object) => summarize(&mut object),
     };
-    assert_eq!(told, expected, "{spec}");
+    assert_eq!(summary, expected, "{spec}");
 }
 
-fn line(object: &mut AnyObject) -> String {
-    let mut told = Vec::new();
-    change(object, Vec::new(), |rule, why, backends| {
-        if let Some(why) = why {
-            let (path, _) = why.split_once(": ").unwrap_or((why, ""));
-            told.push(format!("{rule} without {path}"));
+fn summarize(object: &mut AnyObject) -> String {
+    let mut summary = Vec::new();
+    edit_route(object, Vec::new(), |rule, reason, backends| {
+        if let Some(reason) = reason {
+            let (path, _) = reason.split_once(": ").unwrap_or((reason, ""));
+            summary.push(format!("{rule} without {path}"));
         }
-        let refused = backends.into_iter().filter_map(|(_, one)| {
-            one.refused
-                .map(|why| format!("{rule} to {}: {why:?}", one.name))
+        let rejected = backends.into_iter().filter_map(|(_, item)| {
+            item.refused
+                .map(|reason| format!("{rule} to {}: {reason:?}", item.name))
         });
-        told.extend(refused);
+        summary.extend(rejected);
     });
-    match told.is_empty() {
+    match summary.is_empty() {
         true => "as written".to_owned(),
-        false => told.join("; "),
+        false => summary.join("; "),
     }
 }
 
 fn check(spec: &Value, expected: &str) {
-    check_with(&Grants::default(), Kind::HttpRoute, spec, expected);
+    check_with(&ReferenceGrants::default(), Kind::HttpRoute, spec, expected);
 }
 
 /// With one parent, the service `web`.
@@ -70,7 +70,7 @@ fn backend(name: &str) -> Value {
 }
 
 #[test]
-fn what_an_api_server_completes_is_read_as_it_stands() {
+fn routes_with_api_server_defaults_are_accepted() {
     let any = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
     check(
         &route(json!([{"matches": any, "backendRefs": [backend("web")]}])),
@@ -120,7 +120,12 @@ fn rules_that_the_crds_accept_are_accepted() {
         check(&route(json!([rule])), "as written");
     }
     let call = route(json!([{"matches": [{"method": {"service": ".shop.Cart"}}]}]));
-    check_with(&Grants::default(), Kind::GrpcRoute, &call, "as written");
+    check_with(
+        &ReferenceGrants::default(),
+        Kind::GrpcRoute,
+        &call,
+        "as written",
+    );
 }
 
 #[test]
@@ -139,7 +144,7 @@ fn a_rule_that_http_cannot_express_fails_alone() {
 }
 
 #[test]
-fn what_no_api_server_would_ask_about_is_refused() {
+fn malformed_routes_are_rejected() {
     // Whoever reaches the webhook can ask about it all the same.
     check(&route(json!(["all"])), "refused: spec.rules[0]");
     let mut forged = route(json!([{"backendRefs": [backend("web")]}]));
@@ -148,7 +153,7 @@ fn what_no_api_server_would_ask_about_is_refused() {
 }
 
 #[test]
-fn parents_that_are_no_services_are_others_affair() {
+fn non_service_parents_are_ignored() {
     let gateway = json!({"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": "front"});
     let rules = json!([{"backendRefs": [backend("web")]}]);
     check(&json!({"parentRefs": [gateway], "rules": rules}), "foreign");
@@ -159,7 +164,7 @@ fn parents_that_are_no_services_are_others_affair() {
 }
 
 #[test]
-fn a_rule_that_the_mesh_cannot_do_stays_without_what_it_says() {
+fn unsupported_rule_is_retained_with_only_its_matches() {
     let other = json!({"type": "ExtensionRef", "extensionRef": {"group": "example.com", "kind": "Filter", "name": "one"}});
     let matches = json!([{"path": {"type": "PathPrefix", "value": "/a"}}]);
     let spec = route(json!([
@@ -175,7 +180,7 @@ fn a_rule_that_the_mesh_cannot_do_stays_without_what_it_says() {
 }
 
 #[test]
-fn a_backend_may_have_several_shares() {
+fn backend_may_appear_more_than_once() {
     let mark = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x-trial", "value": "yes"}]}});
     let mut marked = backend("web");
     marked["filters"] = json!([mark]);
@@ -184,7 +189,7 @@ fn a_backend_may_have_several_shares() {
 }
 
 #[test]
-fn a_backend_that_is_no_service_keeps_its_share_and_gets_nothing() {
+fn non_service_backend_is_retained_as_invalid() {
     let bucket =
         json!({"group": "storage.example.com", "kind": "Bucket", "name": "old.files", "weight": 3});
     let spec = route(json!([{"backendRefs": [backend("web"), bucket]}]));
@@ -192,12 +197,12 @@ fn a_backend_that_is_no_service_keeps_its_share_and_gets_nothing() {
 }
 
 #[test]
-fn of_conditions_on_one_header_the_first_counts() {
+fn first_match_on_a_header_wins() {
     let headers =
         json!([{"name": "Version", "value": "one"}, {"name": "version", "value": "other"}]);
     let spec = route(json!([{"matches": [{"headers": headers}], "backendRefs": [backend("web")]}]));
     for kind in [Kind::HttpRoute, Kind::GrpcRoute] {
-        let json = taken(kind, &spec).to_json();
+        let json = accepted(kind, &spec).to_json();
         assert!(json.contains("one") && !json.contains("other"), "{json}");
     }
 }
@@ -208,7 +213,7 @@ fn mirror(to: &Value) -> Value {
 }
 
 #[test]
-fn copies_go_where_requests_may_go() {
+fn mirror_backends_follow_the_same_rules_as_other_backends() {
     let with =
         |to: &Value| route(json!([{"filters": [mirror(to)], "backendRefs": [backend("web")]}]));
     let copy = json!({"group": "", "kind": "Service", "name": "copy", "port": 80});
@@ -218,22 +223,22 @@ fn copies_go_where_requests_may_go() {
     let mut other = copy;
     other["namespace"] = json!("bank");
     check(&with(&other), "unknown");
-    let mut grants = Grants::default();
-    grants.list(Vec::new());
+    let mut grants = ReferenceGrants::default();
+    grants.apply_list(Vec::new());
     let denied = "0 to copy: RefNotPermitted";
     check_with(&grants, Kind::HttpRoute, &with(&other), denied);
     check_with(&grants, Kind::GrpcRoute, &with(&other), denied);
 }
 
 #[test]
-fn who_routes_others_requests_elsewhere_needs_a_grant() {
+fn only_producer_routes_need_a_grant_for_another_namespace() {
     let mut other = backend("ledger");
     other["namespace"] = json!("bank");
     let rules = json!([{"backendRefs": [other]}]);
     let producer = route(rules.clone());
     let parent = json!({"group": "", "kind": "Service", "name": "ledger", "namespace": "bank"});
     let consumer = json!({"parentRefs": [parent], "rules": rules});
-    let mut grants = Grants::default();
+    let mut grants = ReferenceGrants::default();
     check(&producer, "unknown");
     check(&consumer, "as written");
     let grant = |from: &str, name: Value| {
@@ -257,26 +262,31 @@ fn who_routes_others_requests_elsewhere_needs_a_grant() {
         (Some(grant("shop", json!("vault"))), denied),
         (Some(grant("desk", Value::Null)), denied),
     ] {
-        grants.list(grant.into_iter().collect());
+        grants.apply_list(grant.into_iter().collect());
         check_with(&grants, Kind::HttpRoute, &producer, expected);
     }
 }
 
 #[test]
-fn calls_are_read_as_requests_are() {
+fn grpc_routes_are_parsed_like_http_routes() {
     let method = json!([{"method": {"type": "Exact", "service": "shop.Cart", "method": "Add"}}]);
     let other = json!({"type": "ExtensionRef", "extensionRef": {"group": "example.com", "kind": "Filter", "name": "one"}});
     let spec =
         route(json!([{"matches": method, "filters": [other], "backendRefs": [backend("web")]}]));
     let expected = "0 without spec.rules[0].filters[0].extensionRef";
-    check_with(&Grants::default(), Kind::GrpcRoute, &spec, expected);
+    check_with(
+        &ReferenceGrants::default(),
+        Kind::GrpcRoute,
+        &spec,
+        expected,
+    );
 }
 
 #[test]
-fn names_mean_something_to_tls_alone() {
+fn hostnames_matter_only_for_tls_routes() {
     let mut spec = route(json!([{"backendRefs": [backend("web")]}]));
     let check = |kind, spec: &Value, expected: &str| {
-        check_with(&Grants::default(), kind, spec, expected);
+        check_with(&ReferenceGrants::default(), kind, spec, expected);
     };
     check(Kind::TlsRoute, &spec, "refused: spec.hostnames");
     check(Kind::HttpRoute, &spec, "as written");

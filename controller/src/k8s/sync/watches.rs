@@ -7,56 +7,56 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use tokio_stream::StreamMap;
 
-use crate::k8s::pending::Watched;
-use crate::k8s::watch::Sight;
+use crate::k8s::pending::WatchedKind;
+use crate::k8s::watch::WatchEvent;
 
 /// Sights that wait to be taken: the changes of some thousand pods, and as many kilobytes. Where no proposal comes through, the rest waits at the API server.
-const AHEAD: usize = 8_192;
+const MAX_READ_AHEAD: usize = 8_192;
 
 /// One watch for each kind.
 #[derive(Default)]
-pub(super) struct Watches {
-    streams: StreamMap<Watched, BoxStream<'static, Vec<Sight>>>,
+pub(super) struct WatchSet {
+    streams: StreamMap<WatchedKind, BoxStream<'static, Vec<WatchEvent>>>,
     /// In the order in which they were read.
-    heard: Vec<Sight>,
+    buffer: Vec<WatchEvent>,
 }
 
-impl Watches {
+impl WatchSet {
     /// Begins to watch a kind, in place of the watch that it had.
-    pub(super) fn insert(&mut self, kind: Watched, watch: BoxStream<'static, Vec<Sight>>) {
+    pub(super) fn insert(&mut self, kind: WatchedKind, watch: BoxStream<'static, Vec<WatchEvent>>) {
         self.streams.insert(kind, watch);
     }
 
     /// All that they have said since the last time, or else what they say next. None: all have ended. Nothing is lost where it is given up.
-    pub(super) async fn next(&mut self) -> Option<Vec<Sight>> {
-        if self.heard.is_empty() {
+    pub(super) async fn next(&mut self) -> Option<Vec<WatchEvent>> {
+        if self.buffer.is_empty() {
             self.read().await?;
         }
-        while self.has_room() && self.read().now_or_never().flatten().is_some() {}
-        Some(std::mem::take(&mut self.heard))
+        while self.has_capacity() && self.read().now_or_never().flatten().is_some() {}
+        Some(std::mem::take(&mut self.buffer))
     }
 
     /// Reads on for as long as some work takes.
-    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn read_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
-            let has_room = self.has_room();
+            let has_capacity = self.has_capacity();
             tokio::select! {
                 biased;
-                done = &mut work => return done,
-                Some(()) = self.read(), if has_room => {}
+                output = &mut work => return output,
+                Some(()) = self.read(), if has_capacity => {}
             }
         }
     }
 
     async fn read(&mut self) -> Option<()> {
-        let (_, sights) = self.streams.next().await?;
-        self.heard.extend(sights);
+        let (_, events) = self.streams.next().await?;
+        self.buffer.extend(events);
         Some(())
     }
 
-    fn has_room(&self) -> bool {
-        self.heard.len() < AHEAD
+    fn has_capacity(&self) -> bool {
+        self.buffer.len() < MAX_READ_AHEAD
     }
 }
 
@@ -67,14 +67,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_more_is_read_ahead_than_there_is_room_for() {
-        let mut watches = Watches::default();
-        let says = stream::repeat_with(|| vec![Sight::NoKind(Watched::Pods)]);
-        watches.insert(Watched::Pods, says.take(AHEAD + 1).boxed());
-        let stuck = watches.during(std::future::pending::<()>());
+    async fn read_ahead_is_bounded() {
+        let mut watches = WatchSet::default();
+        let source = stream::repeat_with(|| vec![WatchEvent::KindNotServed(WatchedKind::Pods)]);
+        watches.insert(WatchedKind::Pods, source.take(MAX_READ_AHEAD + 1).boxed());
+        let stuck = watches.read_during(std::future::pending::<()>());
         assert!(stuck.now_or_never().is_none());
-        for expected in [Some(AHEAD), Some(1), None] {
-            assert_eq!(watches.next().await.map(|sights| sights.len()), expected);
+        for expected in [Some(MAX_READ_AHEAD), Some(1), None] {
+            assert_eq!(watches.next().await.map(|events| events.len()), expected);
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{
         foreign,
         node::{self, Node, NodeExt, Value},
         problem::Findings,
-        schema::{join, nearest},
+        schema::{join, suggest},
     },
     model::Kind,
 };
@@ -27,7 +27,7 @@ pub(super) fn normalize(spec: &mut Node, kind: Kind, findings: &mut Findings) ->
         findings,
     );
     if let Some(rules) = spec.get_mut("rules") {
-        drop_refusals(rules, "spec.rules", findings);
+        drop_refused(rules, "spec.rules", findings);
     } else if let (Kind::HttpRoute, Value::Map(entries)) = (kind, &mut spec.value) {
         // The default of the CRD: one rule that matches every request and has no backend.
         entries.push(node::entry("rules", &json!([{}])));
@@ -57,7 +57,7 @@ fn normalize_parent(parent: &mut Node, kind: Kind, path: &str, findings: &mut Fi
     let default_group = foreign::group(kind.api_version());
     parent.retain(|key, value| key.name != "group" || value.text() != Some(default_group));
     let parent_kind = parent.get("kind").map_or(Some("Gateway"), Node::text);
-    let is_other = parent_kind.is_some_and(|name| nearest(name, &["Service"]).is_none());
+    let is_other = parent_kind.is_some_and(|name| suggest(name, &["Service"]).is_none());
     let known = ["group", "kind", "name", "namespace", "port", "sectionName"];
     let mut names = parent.entries().iter().map(|(key, _)| key.name.as_str());
     if is_other && parent.get("name").is_some() && names.all(|name| known.contains(&name)) {
@@ -69,17 +69,17 @@ fn normalize_parent(parent: &mut Node, kind: Kind, path: &str, findings: &mut Fi
 }
 
 /// Removes the `refused` fields that `maille get` shows in routes from Kubernetes.
-fn drop_refusals(node: &mut Node, path: &str, findings: &mut Findings) {
+fn drop_refused(node: &mut Node, path: &str, findings: &mut Findings) {
     if let Value::List(items) = &mut node.value {
         for (index, item) in items.iter_mut().enumerate() {
-            drop_refusals(item, &format!("{path}[{index}]"), findings);
+            drop_refused(item, &format!("{path}[{index}]"), findings);
         }
         return;
     }
     ignore(node, path, "refused", "the controller writes it", findings);
     for name in ["backendRefs", "filters", "requestMirror", "backendRef"] {
         if let Some(child) = node.get_mut(name) {
-            drop_refusals(child, &join(path, name), findings);
+            drop_refused(child, &join(path, name), findings);
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     manifest::{
         node::{Node, NodeExt, Value},
         problem::Findings,
-        schema::{Shape, nearest, walk},
+        schema::{Shape, suggest, walk},
         schemas::{self, SERVICE_PORT},
     },
     model::{Kind, kinds::AppProtocol},
@@ -84,9 +84,9 @@ fn normalize_port(port: &mut Node, path: &str, findings: &mut Findings) -> bool 
     ignore(port, path, "nodePort", INTERNAL, findings);
     if let Some(name) = text(port, "appProtocol").filter(|name| !AppProtocol::NAMES.contains(name))
     {
-        let advice = nearest(name, &AppProtocol::NAMES).map_or_else(
+        let advice = suggest(name, &AppProtocol::NAMES).map_or_else(
             || "use `tcp` if the server speaks first".to_owned(),
-            |near| format!("did you mean `{near}`?"),
+            |suggestion| format!("did you mean `{suggestion}`?"),
         );
         let reason =
             format!("the mesh does not know `{name}`, so it detects the protocol; {advice}");

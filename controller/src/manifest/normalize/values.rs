@@ -9,26 +9,26 @@ use crate::manifest::{
 /// Gives keys and scalars their canonical form. `kubectl` and Helm read YAML 1.1, so they turn the
 /// key `on` into `true`, and accept `yes` as a boolean and `80.0` as an integer.
 pub(in crate::manifest) fn scalars(node: &mut Node, shape: &Shape) {
-    if let (Shape::Flag, Some(flag)) = (shape, node.boolean()) {
+    if let (Shape::Bool, Some(flag)) = (shape, node.boolean()) {
         node.value = Value::Bool(flag);
     }
     match (&mut node.value, shape) {
         (Value::Map(entries), Shape::Object(fields) | Shape::Tagged(fields, _)) => {
             for (key, value) in entries {
-                let is_meant = |field: &&Field| {
-                    field.name == key.name || field.misread() == Some(key.name.as_str())
+                let is_match = |field: &&Field| {
+                    field.name == key.name || field.yaml_1_1_alias() == Some(key.name.as_str())
                 };
-                if let Some(field) = fields.iter().find(is_meant) {
+                if let Some(field) = fields.iter().find(is_match) {
                     field.name.clone_into(&mut key.name);
                     scalars(value, &field.shape);
                 }
             }
         }
         (Value::List(items), Shape::List(item, _)) => {
-            items.iter_mut().for_each(|one| scalars(one, item));
+            items.iter_mut().for_each(|element| scalars(element, item));
         }
         (Value::Text(text), Shape::Duration) => {
-            if let Ok(duration) = duration::of_resource(text) {
+            if let Ok(duration) = duration::parse_resource(text) {
                 *text = duration.to_string();
             }
         }
@@ -68,8 +68,8 @@ pub(super) fn drop_nulls(
             }
         }
         (Value::List(items), Shape::List(item, _)) => {
-            for (index, one) in items.iter_mut().enumerate() {
-                drop_nulls(one, item, &format!("{path}[{index}]"), dropped);
+            for (index, element) in items.iter_mut().enumerate() {
+                drop_nulls(element, item, &format!("{path}[{index}]"), dropped);
             }
         }
         _ => {}

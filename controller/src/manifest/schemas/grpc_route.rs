@@ -7,7 +7,7 @@ use super::{
     optional, required,
 };
 use crate::manifest::{
-    format::Format,
+    format::StringFormat,
     schema::{Field, Shape},
 };
 
@@ -27,7 +27,7 @@ pub(super) const SPEC: &[Field] = &[
 const RULE: &[Field] = &[
     optional(
         "name",
-        Shape::Text(Format::Subdomain),
+        Shape::Text(StringFormat::Subdomain),
         "none",
         "The name of the rule, also used in metrics.",
     ),
@@ -75,13 +75,13 @@ const METHOD_MATCH: &[Field] = &[
     ),
     optional(
         "service",
-        Shape::Text(Format::Any),
+        Shape::Text(StringFormat::Any),
         "any service",
         "The gRPC service, including its package, such as `shop.Cart`.",
     ),
     optional(
         "method",
-        Shape::Text(Format::Any),
+        Shape::Text(StringFormat::Any),
         "any method",
         "The gRPC method, such as `Add`.",
     ),
@@ -91,7 +91,7 @@ pub(super) const FILTER: Shape = Shape::Tagged(
     &[
         required(
             "type",
-            Shape::Choice(&[
+            Shape::Enum(&[
                 "RequestHeaderModifier",
                 "ResponseHeaderModifier",
                 "RequestMirror",

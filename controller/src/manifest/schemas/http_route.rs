@@ -2,7 +2,7 @@
 
 use super::{optional, required};
 use crate::manifest::{
-    format::Format,
+    format::StringFormat,
     schema::{Field, PORT, Shape},
 };
 
@@ -22,23 +22,23 @@ pub(super) const SPEC: &[Field] = &[
 pub(super) const PARENT_REF: &[Field] = &[
     optional(
         "group",
-        Shape::Choice(&["", "core"]),
+        Shape::Enum(&["", "core"]),
         "core",
         "The API group. Only the core group is supported.",
     ),
     required(
         "kind",
-        Shape::Choice(&["Service"]),
+        Shape::Enum(&["Service"]),
         "The kind of the parent. Only `Service` is supported.",
     ),
     required(
         "name",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "The name of the Service.",
     ),
     optional(
         "namespace",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "the route's namespace",
         "The namespace of the Service. If it differs from the route's, this is a consumer route: it applies only to clients in the route's namespace, and for them replaces the routes in the Service's namespace.",
     ),
@@ -50,7 +50,7 @@ pub(super) const PARENT_REF: &[Field] = &[
     ),
     optional(
         "sectionName",
-        Shape::Text(Format::Subdomain),
+        Shape::Text(StringFormat::Subdomain),
         "all ports",
         "Restricts the route to the port with this name. If `port` is also set, both must match.",
     ),
@@ -59,7 +59,7 @@ pub(super) const PARENT_REF: &[Field] = &[
 const RULE: &[Field] = &[
     optional(
         "name",
-        Shape::Text(Format::Subdomain),
+        Shape::Text(StringFormat::Subdomain),
         "none",
         "The name of the rule, also used in metrics.",
     ),
@@ -110,7 +110,7 @@ const MATCH: &[Field] = &[
     ),
     optional(
         "method",
-        Shape::Text(Format::Method),
+        Shape::Text(StringFormat::Method),
         "any method",
         "The HTTP method, in upper case.",
     ),
@@ -119,19 +119,19 @@ const MATCH: &[Field] = &[
 const PATH_MATCH: &[Field] = &[
     optional(
         "type",
-        Shape::Choice(&["PathPrefix", "Exact", "RegularExpression"]),
+        Shape::Enum(&["PathPrefix", "Exact", "RegularExpression"]),
         "`PathPrefix`",
         "The match type. `PathPrefix` matches whole path segments. A regular expression (RE2 syntax) must match the whole path.",
     ),
     optional(
         "value",
-        Shape::Text(Format::PathValue),
+        Shape::Text(StringFormat::PathValue),
         "`/`",
         "The value to match.",
     ),
 ];
 
-pub(super) const MATCH_TYPE: Shape = Shape::Choice(&["Exact", "RegularExpression"]);
+pub(super) const MATCH_TYPE: Shape = Shape::Enum(&["Exact", "RegularExpression"]);
 
 pub(super) const HEADER_MATCH: &[Field] = &[
     optional(
@@ -142,12 +142,12 @@ pub(super) const HEADER_MATCH: &[Field] = &[
     ),
     required(
         "name",
-        Shape::Text(Format::HeaderName),
+        Shape::Text(StringFormat::HeaderName),
         "The header name (case-insensitive).",
     ),
     required(
         "value",
-        Shape::Text(Format::HeaderValue),
+        Shape::Text(StringFormat::HeaderValue),
         "The value to match.",
     ),
 ];
@@ -161,17 +161,21 @@ const QUERY_MATCH: &[Field] = &[
     ),
     required(
         "name",
-        Shape::Text(Format::Any),
+        Shape::Text(StringFormat::Any),
         "The parameter name (case-sensitive).",
     ),
-    required("value", Shape::Text(Format::Any), "The value to match."),
+    required(
+        "value",
+        Shape::Text(StringFormat::Any),
+        "The value to match.",
+    ),
 ];
 
 pub(super) const FILTER: Shape = Shape::Tagged(
     &[
         required(
             "type",
-            Shape::Choice(&[
+            Shape::Enum(&[
                 "RequestHeaderModifier",
                 "ResponseHeaderModifier",
                 "RequestRedirect",
@@ -226,31 +230,31 @@ pub(super) const FILTER: Shape = Shape::Tagged(
 pub(super) const CORS: &[Field] = &[
     optional(
         "allowOrigins",
-        Shape::List(&Shape::Text(Format::Origin), 0),
+        Shape::List(&Shape::Text(StringFormat::Origin), 0),
         "none",
         "The allowed origins, such as `https://shop.example`, `https://*.example:8443` or `*`.",
     ),
     optional(
         "allowCredentials",
-        Shape::Flag,
+        Shape::Bool,
         "`false`",
         "Whether requests may include credentials, such as cookies.",
     ),
     optional(
         "allowMethods",
-        Shape::List(&Shape::Text(Format::Method), 0),
+        Shape::List(&Shape::Text(StringFormat::Method), 0),
         "GET, HEAD, POST",
         "The allowed methods, or `*`.",
     ),
     optional(
         "allowHeaders",
-        Shape::List(&Shape::Text(Format::HeaderName), 0),
+        Shape::List(&Shape::Text(StringFormat::HeaderName), 0),
         "the CORS-safelisted headers",
         "The allowed request headers, or `*`.",
     ),
     optional(
         "exposeHeaders",
-        Shape::List(&Shape::Text(Format::HeaderName), 0),
+        Shape::List(&Shape::Text(StringFormat::HeaderName), 0),
         "the CORS-safelisted headers",
         "The response headers that scripts may read, or `*`.",
     ),
@@ -318,17 +322,21 @@ pub(super) const HEADER_MODIFIER: &[Field] = &[
     ),
     optional(
         "remove",
-        Shape::List(&Shape::Text(Format::HeaderName), 0),
+        Shape::List(&Shape::Text(StringFormat::HeaderName), 0),
         "none",
         "Names of headers to remove.",
     ),
 ];
 
 pub(super) const HEADER: &[Field] = &[
-    required("name", Shape::Text(Format::HeaderName), "The header name."),
+    required(
+        "name",
+        Shape::Text(StringFormat::HeaderName),
+        "The header name.",
+    ),
     required(
         "value",
-        Shape::Text(Format::HeaderValue),
+        Shape::Text(StringFormat::HeaderValue),
         "The header value.",
     ),
 ];
@@ -336,13 +344,13 @@ pub(super) const HEADER: &[Field] = &[
 pub(super) const REDIRECT: &[Field] = &[
     optional(
         "scheme",
-        Shape::Choice(&["http", "https"]),
+        Shape::Enum(&["http", "https"]),
         "same as the request",
         "The scheme of the redirect location.",
     ),
     optional(
         "hostname",
-        Shape::Text(Format::Hostname),
+        Shape::Text(StringFormat::Hostname),
         "same as the request",
         "The host of the redirect location.",
     ),
@@ -369,7 +377,7 @@ pub(super) const REDIRECT: &[Field] = &[
 pub(super) const URL_REWRITE: &[Field] = &[
     optional(
         "hostname",
-        Shape::Text(Format::Hostname),
+        Shape::Text(StringFormat::Hostname),
         "unchanged",
         "Replaces the `Host` header.",
     ),
@@ -385,18 +393,18 @@ pub(super) const PATH_MODIFIER: Shape = Shape::Tagged(
     &[
         required(
             "type",
-            Shape::Choice(&["ReplaceFullPath", "ReplacePrefixMatch"]),
+            Shape::Enum(&["ReplaceFullPath", "ReplacePrefixMatch"]),
             "The type. Set the field of the same name, and no other.",
         ),
         optional(
             "replaceFullPath",
-            Shape::Text(Format::FullPath),
+            Shape::Text(StringFormat::FullPath),
             "none",
             "The new path. In a redirect it may include a query, which replaces the request's.",
         ),
         optional(
             "replacePrefixMatch",
-            Shape::Text(Format::PathPrefix),
+            Shape::Text(StringFormat::PathPrefix),
             "none",
             "The new prefix. Every match of the rule must be a `PathPrefix`.",
         ),
@@ -409,24 +417,24 @@ pub(super) const PATH_MODIFIER: Shape = Shape::Tagged(
 
 pub(super) const GROUP: Field = optional(
     "group",
-    Shape::Choice(&["", "core"]),
+    Shape::Enum(&["", "core"]),
     "core",
     "The API group. Only the core group is supported.",
 );
 pub(super) const KIND: Field = optional(
     "kind",
-    Shape::Choice(&["Service"]),
+    Shape::Enum(&["Service"]),
     "`Service`",
     "The kind of the backend. Only `Service` is supported.",
 );
 pub(super) const NAME: Field = required(
     "name",
-    Shape::Text(Format::Label),
+    Shape::Text(StringFormat::Label),
     "The name of the Service.",
 );
 pub(super) const NAMESPACE: Field = optional(
     "namespace",
-    Shape::Text(Format::Label),
+    Shape::Text(StringFormat::Label),
     "the route's namespace",
     "The namespace of the Service.",
 );

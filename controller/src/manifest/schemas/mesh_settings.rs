@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     manifest::{
-        format::Format,
+        format::StringFormat,
         schema::{Field, PORT, Shape},
     },
     model::kinds::AccessLog,
@@ -24,7 +24,7 @@ pub(super) const SPEC: &[Field] = &[
     ),
     optional(
         "defaultAuthorization",
-        Shape::Choice(&["Allow", "Audit", "Deny"]),
+        Shape::Enum(&["Allow", "Audit", "Deny"]),
         "`Allow`",
         "The action for ports to which no `Allow` AuthorizationPolicy applies. `Audit` allows the traffic and counts what `Deny` would reject.",
     ),
@@ -60,7 +60,7 @@ pub(super) const SPEC: &[Field] = &[
     ),
 ];
 
-const MODE: Shape = Shape::Choice(&["Permissive", "Strict"]);
+const MODE: Shape = Shape::Enum(&["Permissive", "Strict"]);
 
 const MTLS: &[Field] = &[
     optional(
@@ -80,12 +80,12 @@ const MTLS: &[Field] = &[
 const OVERRIDE: &[Field] = &[
     required(
         "namespace",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "The namespace to which the override applies.",
     ),
     optional(
         "matchLabels",
-        Shape::Map(Format::LabelKey, Format::LabelValue),
+        Shape::Map(StringFormat::LabelKey, StringFormat::LabelValue),
         "all workloads in the namespace",
         "Restricts the override to workloads with these labels.",
     ),
@@ -105,13 +105,13 @@ const OVERRIDE: &[Field] = &[
 const VIP_RANGE: &[Field] = &[
     optional(
         "v4",
-        Shape::Text(Format::Cidr4),
+        Shape::Text(StringFormat::Cidr4),
         "`240.0.0.0/4`",
         "The IPv4 range, with at least 256 addresses (a /24).",
     ),
     optional(
         "v6",
-        Shape::Text(Format::Cidr6),
+        Shape::Text(StringFormat::Cidr6),
         "`fd4d:6169:6c6c:65::/64`",
         "The IPv6 range, with at least 65,536 addresses (a /112).",
     ),
@@ -140,7 +140,7 @@ const DNS: &[Field] = &[optional(
     "The time to live of DNS responses, up to 1h.",
 )];
 
-const LINES: Shape = Shape::Choice(&AccessLog::NAMES);
+const LINES: Shape = Shape::Enum(&AccessLog::NAMES);
 
 const ACCESS_LOG: &[Field] = &[
     optional(
@@ -160,12 +160,12 @@ const ACCESS_LOG: &[Field] = &[
 const ACCESS_LOG_OVERRIDE: &[Field] = &[
     required(
         "namespace",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "The namespace to which the override applies.",
     ),
     optional(
         "matchLabels",
-        Shape::Map(Format::LabelKey, Format::LabelValue),
+        Shape::Map(StringFormat::LabelKey, StringFormat::LabelValue),
         "all workloads in the namespace",
         "Restricts the override to workloads with these labels.",
     ),

@@ -2,7 +2,7 @@
 
 use super::{TARGET_REF, optional, required};
 use crate::manifest::{
-    format::Format,
+    format::StringFormat,
     schema::{Field, PORT, Shape},
 };
 
@@ -21,13 +21,13 @@ pub(super) const SPEC: &[Field] = &[
     ),
     optional(
         "action",
-        Shape::Choice(&["Allow", "Deny"]),
+        Shape::Enum(&["Allow", "Deny"]),
         "`Allow`",
         "The action to take when a rule matches.",
     ),
     optional(
         "audit",
-        Shape::Flag,
+        Shape::Bool,
         "`false`",
         "Audit mode. Traffic that the policy would deny is allowed, counted and recorded in the access log.",
     ),
@@ -41,7 +41,7 @@ pub(super) const SPEC: &[Field] = &[
 
 const LABEL_SELECTOR: &[Field] = &[required(
     "matchLabels",
-    Shape::Map(Format::LabelKey, Format::LabelValue),
+    Shape::Map(StringFormat::LabelKey, StringFormat::LabelValue),
     "Labels that a workload must all have.",
 )];
 
@@ -63,13 +63,13 @@ const RULE: &[Field] = &[
 const SOURCE: &[Field] = &[
     optional(
         "identities",
-        Shape::List(&Shape::Text(Format::IdentityPattern), 0),
+        Shape::List(&Shape::Text(StringFormat::IdentityPattern), 0),
         "any",
         "Client SPIFFE IDs, exact or with one trailing `*`.",
     ),
     optional(
         "namespaces",
-        Shape::List(&Shape::Text(Format::Label), 0),
+        Shape::List(&Shape::Text(StringFormat::Label), 0),
         "any",
         "Namespaces of the client's identity.",
     ),
@@ -84,13 +84,13 @@ const OPERATION: &[Field] = &[
     ),
     optional(
         "methods",
-        Shape::List(&Shape::Text(Format::Method), 0),
+        Shape::List(&Shape::Text(StringFormat::Method), 0),
         "all",
         "HTTP methods. On an opaque connection, a rule with methods or paths matches only in a `Deny` policy.",
     ),
     optional(
         "paths",
-        Shape::List(&Shape::Text(Format::PathPattern), 0),
+        Shape::List(&Shape::Text(StringFormat::PathPattern), 0),
         "all",
         "Request paths, exact or with one trailing `*`.",
     ),

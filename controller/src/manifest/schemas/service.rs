@@ -3,7 +3,7 @@
 use super::{optional, required};
 use crate::{
     manifest::{
-        format::Format,
+        format::StringFormat,
         schema::{Field, PORT, Shape},
     },
     model::kinds::AppProtocol,
@@ -12,13 +12,13 @@ use crate::{
 pub(super) const SPEC: &[Field] = &[
     optional(
         "type",
-        Shape::Choice(&["ClusterIP"]),
+        Shape::Enum(&["ClusterIP"]),
         "`ClusterIP`",
         "The Service type. `ClusterIP` is a virtual IP inside the mesh. `NodePort` and `LoadBalancer` are treated the same, with a warning.",
     ),
     optional(
         "selector",
-        Shape::Map(Format::LabelKey, Format::LabelValue),
+        Shape::Map(StringFormat::LabelKey, StringFormat::LabelValue),
         "none (the Service has no endpoints)",
         "Labels that a workload must have to be an endpoint.",
     ),
@@ -29,19 +29,19 @@ pub(super) const SPEC: &[Field] = &[
     ),
     optional(
         "publishNotReadyAddresses",
-        Shape::Flag,
+        Shape::Bool,
         "`false`",
         "Whether unhealthy endpoints receive traffic too.",
     ),
     optional(
         "sessionAffinity",
-        Shape::Choice(&["None", "ClientIP"]),
+        Shape::Enum(&["None", "ClientIP"]),
         "`None`",
         "`ClientIP` sends all traffic from one client address to the same endpoint, like the `ringHash` balancer. A `TrafficPolicy` that sets a balancer takes precedence.",
     ),
     optional(
         "trafficDistribution",
-        Shape::Choice(&["PreferClose", "PreferSameZone", "PreferSameNode"]),
+        Shape::Enum(&["PreferClose", "PreferSameZone", "PreferSameNode"]),
         "by the `locality` of the client's sidecar",
         "Locality preference. `PreferSameZone` prefers endpoints in the client's zone. `PreferSameNode` prefers the client's Kubernetes node, then its zone. `PreferClose` is the older name of `PreferSameZone`.",
     ),
@@ -50,7 +50,7 @@ pub(super) const SPEC: &[Field] = &[
 pub(in crate::manifest) const SERVICE_PORT: &[Field] = &[
     optional(
         "name",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "none",
         "The port name. Required if the Service has several ports.",
     ),
@@ -63,13 +63,13 @@ pub(in crate::manifest) const SERVICE_PORT: &[Field] = &[
     ),
     optional(
         "appProtocol",
-        Shape::Choice(&AppProtocol::NAMES),
+        Shape::Enum(&AppProtocol::NAMES),
         "detected automatically",
         "The application protocol. Set `tcp` for protocols in which the server speaks first. Any other value is ignored with a warning.",
     ),
     optional(
         "protocol",
-        Shape::Choice(&["TCP"]),
+        Shape::Enum(&["TCP"]),
         "`TCP`",
         "The transport protocol. `UDP` and `SCTP` ports are ignored with a warning.",
     ),

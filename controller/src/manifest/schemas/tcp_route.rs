@@ -5,7 +5,7 @@ use super::{
     optional, required,
 };
 use crate::manifest::{
-    format::Format,
+    format::StringFormat,
     schema::{Field, Shape},
 };
 
@@ -25,7 +25,7 @@ pub(super) const SPEC: &[Field] = &[
 pub(super) const RULE: &[Field] = &[
     optional(
         "name",
-        Shape::Text(Format::Subdomain),
+        Shape::Text(StringFormat::Subdomain),
         "none",
         "The name of the rule.",
     ),

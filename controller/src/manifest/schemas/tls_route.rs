@@ -2,7 +2,7 @@
 
 use super::{http_route::PARENT_REF, required, tcp_route::RULE};
 use crate::manifest::{
-    format::Format,
+    format::StringFormat,
     schema::{Field, Shape},
 };
 
@@ -14,7 +14,7 @@ pub(super) const SPEC: &[Field] = &[
     ),
     required(
         "hostnames",
-        Shape::List(&Shape::Text(Format::ServerName), 1),
+        Shape::List(&Shape::Text(StringFormat::ServerName), 1),
         "The server names (SNI) to match, such as `db.example`. `*.example` matches every name with that suffix.",
     ),
     required(

@@ -2,7 +2,7 @@
 
 use super::{TARGET_REF, optional, required};
 use crate::manifest::{
-    format::Format,
+    format::StringFormat,
     schema::{Field, Shape},
 };
 
@@ -60,7 +60,7 @@ pub(super) const LIMITS_FIELD: Field = optional(
 pub(super) const BALANCER: &[Field] = &[
     optional(
         "type",
-        Shape::Choice(&[
+        Shape::Enum(&[
             "peakEwma",
             "leastRequest",
             "roundRobin",
@@ -72,7 +72,7 @@ pub(super) const BALANCER: &[Field] = &[
     ),
     optional(
         "hashHeader",
-        Shape::Text(Format::HeaderName),
+        Shape::Text(StringFormat::HeaderName),
         "the client's address",
         "The request header to hash, for `ringHash` and `maglev`.",
     ),

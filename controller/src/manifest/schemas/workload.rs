@@ -3,7 +3,7 @@
 use super::{optional, required};
 use crate::{
     manifest::{
-        format::Format,
+        format::StringFormat,
         schema::{Field, PORT, Shape},
     },
     model::kinds::{AccessLog, AppProtocol},
@@ -12,7 +12,7 @@ use crate::{
 pub(super) const SPEC: &[Field] = &[
     optional(
         "addresses",
-        Shape::List(&Shape::Text(Format::Address), 0),
+        Shape::List(&Shape::Text(StringFormat::Address), 0),
         "none (reachable only through its sidecar)",
         "Addresses at which the workload is reached in plaintext while no sidecar has registered it.",
     ),
@@ -24,13 +24,13 @@ pub(super) const SPEC: &[Field] = &[
     ),
     optional(
         "serviceAccount",
-        Shape::Text(Format::Subdomain),
+        Shape::Text(StringFormat::Subdomain),
         "any",
         "The service account that its sidecar's identity must have.",
     ),
     optional(
         "locality",
-        Shape::Text(Format::Locality),
+        Shape::Text(StringFormat::Locality),
         "none",
         "The locality of the workload. Clients prefer nearby endpoints.",
     ),
@@ -42,7 +42,7 @@ pub(super) const SPEC: &[Field] = &[
     ),
     optional(
         "accessLog",
-        Shape::Choice(&AccessLog::NAMES),
+        Shape::Enum(&AccessLog::NAMES),
         "see MeshSettings",
         "The access log format. The sidecar logs each inbound request and opaque connection to standard output.",
     ),
@@ -51,14 +51,14 @@ pub(super) const SPEC: &[Field] = &[
 const WORKLOAD_PORT: &[Field] = &[
     optional(
         "name",
-        Shape::Text(Format::PortName),
+        Shape::Text(StringFormat::PortName),
         "none",
         "The port name, which a Service's `targetPort` can refer to.",
     ),
     required("port", PORT, "The port number."),
     optional(
         "appProtocol",
-        Shape::Choice(&AppProtocol::NAMES),
+        Shape::Enum(&AppProtocol::NAMES),
         "detected automatically",
         "The application protocol.",
     ),
@@ -67,7 +67,7 @@ const WORKLOAD_PORT: &[Field] = &[
 const UPSTREAM: &[Field] = &[
     required(
         "listen",
-        Shape::Text(Format::SocketAddress),
+        Shape::Text(StringFormat::SocketAddress),
         "The loopback address and port to listen on.",
     ),
     required(
@@ -80,12 +80,12 @@ const UPSTREAM: &[Field] = &[
 const UPSTREAM_SERVICE: &[Field] = &[
     required(
         "name",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "The name of the Service.",
     ),
     optional(
         "namespace",
-        Shape::Text(Format::Label),
+        Shape::Text(StringFormat::Label),
         "the workload's namespace",
         "The namespace of the Service.",
     ),

@@ -6,8 +6,8 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     manifest::{
-        format::Format,
-        schema::{Absent, Field, Shape},
+        format::StringFormat,
+        schema::{Field, Presence, Shape},
         schemas,
     },
     model::{AnyObject, Kind},
@@ -18,17 +18,17 @@ fn value(shape: Shape) -> BoxedStrategy<Value> {
     match shape {
         Shape::Object(fields) => object(fields, &[]),
         Shape::Tagged(fields, variants) => object(fields, variants),
-        Shape::List(item, least) => prop::collection::vec(value(*item), least..least + 2)
+        Shape::List(item, min) => prop::collection::vec(value(*item), min..min + 2)
             .prop_map(Value::from)
             .boxed(),
         Shape::Map(..) => Just(json!({"app": "web"})).boxed(),
         Shape::Text(format) => Just(Value::from(sample(format))).boxed(),
-        Shape::Flag => any::<bool>().prop_map(Value::from).boxed(),
-        Shape::Integer(least, most) => {
-            let (least, most) = (i64::try_from(least).unwrap(), i64::try_from(most).unwrap());
-            (least..=most).prop_map(Value::from).boxed()
+        Shape::Bool => any::<bool>().prop_map(Value::from).boxed(),
+        Shape::Integer(min, max) => {
+            let (min, max) = (i64::try_from(min).unwrap(), i64::try_from(max).unwrap());
+            (min..=max).prop_map(Value::from).boxed()
         }
-        Shape::Choice(words) => prop::sample::select(words.to_vec())
+        Shape::Enum(words) => prop::sample::select(words.to_vec())
             .prop_map(Value::from)
             .boxed(),
         Shape::Duration => prop::sample::select(vec!["10s", "1h30m", "250ms"])
@@ -47,13 +47,13 @@ fn object(
     fields: &'static [Field],
     variants: &'static [(&'static str, &'static str)],
 ) -> BoxedStrategy<Value> {
-    let mut all = Just(Map::new()).boxed();
+    let mut strategy = Just(Map::new()).boxed();
     for field in fields {
-        let may_miss = field.absent != Absent::Refused;
-        let there = any::<bool>().prop_map(move |there| there || !may_miss);
-        all = (all, there, value(field.shape))
-            .prop_map(|(mut map, there, value)| {
-                if there {
+        let is_optional = field.presence != Presence::Required;
+        let is_present = any::<bool>().prop_map(move |is_present| is_present || !is_optional);
+        strategy = (strategy, is_present, value(field.shape))
+            .prop_map(|(mut map, is_present, value)| {
+                if is_present {
                     map.insert(field.name.to_owned(), value);
                 }
                 map
@@ -61,7 +61,7 @@ fn object(
             .boxed();
     }
     if variants.is_empty() {
-        return all.prop_map(Value::Object).boxed();
+        return strategy.prop_map(Value::Object).boxed();
     }
     let chosen = |variant: &(&'static str, &'static str)| {
         let field = fields.iter().find(|field| field.name == variant.1).unwrap();
@@ -73,36 +73,38 @@ fn object(
     prop::strategy::Union::new(variants.iter().map(chosen)).boxed()
 }
 
-const fn sample(format: Format) -> &'static str {
+const fn sample(format: StringFormat) -> &'static str {
     match format {
-        Format::Any | Format::ApiGroup | Format::Label | Format::Subdomain | Format::LabelKey => {
-            "some"
-        }
-        Format::LabelValue
-        | Format::AnnotationKey
-        | Format::PortName
-        | Format::HeaderName
-        | Format::HeaderValue
-        | Format::Hostname => "some",
-        Format::Path
-        | Format::FullPath
-        | Format::PathPrefix
-        | Format::PathValue
-        | Format::PathPattern => "/some",
-        Format::Method => "GET",
-        Format::ServerName => "*.example",
-        Format::Origin => "https://*.example:8443",
-        Format::Address => "192.0.2.1",
-        Format::SocketAddress => "[::1]:80",
-        Format::Cidr4 => "10.0.0.0/16",
-        Format::Cidr6 => "fd00::/64",
-        Format::IdentityPattern => "spiffe://test.mesh/ns/a/sa/b",
-        Format::Locality => "eu/a",
+        StringFormat::Any
+        | StringFormat::ApiGroup
+        | StringFormat::Label
+        | StringFormat::Subdomain
+        | StringFormat::LabelKey => "some",
+        StringFormat::LabelValue
+        | StringFormat::AnnotationKey
+        | StringFormat::PortName
+        | StringFormat::HeaderName
+        | StringFormat::HeaderValue
+        | StringFormat::Hostname => "some",
+        StringFormat::Path
+        | StringFormat::FullPath
+        | StringFormat::PathPrefix
+        | StringFormat::PathValue
+        | StringFormat::PathPattern => "/some",
+        StringFormat::Method => "GET",
+        StringFormat::ServerName => "*.example",
+        StringFormat::Origin => "https://*.example:8443",
+        StringFormat::Address => "192.0.2.1",
+        StringFormat::SocketAddress => "[::1]:80",
+        StringFormat::Cidr4 => "10.0.0.0/16",
+        StringFormat::Cidr6 => "fd00::/64",
+        StringFormat::IdentityPattern => "spiffe://test.mesh/ns/a/sa/b",
+        StringFormat::Locality => "eu/a",
     }
 }
 
 #[test]
-fn what_passes_the_tables_reads_as_its_type_and_comes_back() {
+fn valid_documents_deserialize_and_round_trip() {
     for kind in Kind::ALL {
         let config = ProptestConfig {
             cases: 60,
@@ -132,7 +134,7 @@ const OBSERVED: [&str; 4] = ["clusterIPs", "exposure", "internalTrafficPolicy", 
 
 /// serde names the fields that it knows when it meets another.
 #[test]
-fn the_types_have_no_field_that_the_tables_lack() {
+fn the_types_have_no_field_that_the_schemas_lack() {
     let known = |kind: Kind, path: &[&str]| -> Vec<String> {
         let mut inner = json!({"zzz": 1});
         for step in path.iter().rev() {
@@ -163,14 +165,14 @@ fn the_types_have_no_field_that_the_tables_lack() {
         path: &[&str],
         known: &dyn Fn(Kind, &[&str]) -> Vec<String>,
     ) {
-        let mut wanted: Vec<String> = fields.iter().map(|field| field.name.to_owned()).collect();
+        let mut expected: Vec<String> = fields.iter().map(|field| field.name.to_owned()).collect();
         let mut actual = known(kind, path);
         actual.retain(|field| !OBSERVED.contains(&field.as_str()));
         // A backend has one type in all routes, and of a connection there is nothing to change.
         actual.retain(|field| !kind.routes_connections() || field != "filters");
-        wanted.sort();
+        expected.sort();
         actual.sort();
-        assert_eq!(wanted, actual, "{kind} {path:?}");
+        assert_eq!(expected, actual, "{kind} {path:?}");
         for field in fields {
             let (step, shape) = match field.shape {
                 Shape::List(item, _) => (format!("{}[]", field.name), *item),

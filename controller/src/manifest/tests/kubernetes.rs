@@ -1,6 +1,6 @@
 //! Manifests as `kubectl` and Helm write them.
 
-use super::{lines, ours, read, route, service, shown};
+use super::{custom, lines, read, report, route, service};
 use crate::manifest::{problem::MAX_PROBLEMS, read_bytes};
 
 const PORT: &str = "selector: {app: a}, ports: [{port: 80}]";
@@ -10,21 +10,21 @@ const BACKEND: &str = "  - backendRefs: [{name: a, port: 80}]\n";
 #[track_caller]
 fn check(text: &str, plain: &str, warnings: &[&str]) {
     let objects = |text: &str| {
-        let reading = read([("mesh.yaml", text)]);
-        assert!(reading.problems.is_empty(), "{}", lines(&reading));
-        let objects = reading.objects.iter().map(|one| one.object.to_json());
+        let parsed = read([("mesh.yaml", text)]);
+        assert!(parsed.problems.is_empty(), "{}", lines(&parsed));
+        let objects = parsed.objects.iter().map(|item| item.object.to_json());
         objects.collect::<Vec<_>>()
     };
     assert_eq!(objects(text), objects(plain), "{text}");
-    let reading = read([("mesh.yaml", text)]);
-    let paths: Vec<&str> = reading.warnings.iter().map(|one| &*one.path).collect();
-    assert_eq!(paths, warnings, "{}", lines(&reading));
+    let parsed = read([("mesh.yaml", text)]);
+    let paths: Vec<&str> = parsed.warnings.iter().map(|item| &*item.path).collect();
+    assert_eq!(paths, warnings, "{}", lines(&parsed));
 }
 
 #[track_caller]
-fn check_shows(text: &str, expected: &str) {
-    let shown = shown(text);
-    assert!(shown.contains(expected), "{text}\n{shown}");
+fn check_reports(text: &str, expected: &str) {
+    let output = report(text);
+    assert!(output.contains(expected), "{text}\n{output}");
 }
 
 fn web() -> String {
@@ -45,8 +45,8 @@ fn empty_values_count_as_unset() {
     );
     check(&route(""), &route("  - {}\n"), &["spec.rules[0]"]);
     check(
-        &ours("AuthorizationPolicy", "{audit: yes, rules: [{from: }]}"),
-        &ours("AuthorizationPolicy", "{audit: true, rules: [{}]}"),
+        &custom("AuthorizationPolicy", "{audit: yes, rules: [{from: }]}"),
+        &custom("AuthorizationPolicy", "{audit: true, rules: [{}]}"),
         &["spec.rules[0].from"],
     );
 }
@@ -70,7 +70,7 @@ fn a_field_without_effect_gets_a_warning() {
     check(&text, &route(BACKEND), &["spec.parentRefs[0]"]);
     let text = route(&format!("{BACKEND}    refused: why\n"));
     check(&text, &route(BACKEND), &["spec.rules[0].refused"]);
-    let settings = ours("MeshSettings", "{}").replace("name: p", "name: default");
+    let settings = custom("MeshSettings", "{}").replace("name: p", "name: default");
     let text = settings.replace("name: default", "name: default, namespace: shop");
     check(&text, &settings, &["metadata.namespace"]);
 }
@@ -80,14 +80,14 @@ fn names_follow_the_rules_of_kubernetes() {
     let name = format!("shop.{}", "a".repeat(100));
     let metadata = format!("name: {name}, annotations: {{Example.com/a: b}}");
     let text = route(BACKEND).replace("name: r", &metadata);
-    assert_eq!(shown(&text), format!("object HTTPRoute default/{name}"));
-    check_shows(
+    assert_eq!(report(&text), format!("object HTTPRoute default/{name}"));
+    check_reports(
         &web().replace("name: web", "name: a.b"),
         "`a.b` is not a valid name",
     );
     let parents = "name: web, sectionName: a}, {kind: Service, name: web, sectionName: b";
     let text = route(BACKEND).replace("name: web", parents);
-    assert_eq!(shown(&text), "object HTTPRoute default/r");
+    assert_eq!(report(&text), "object HTTPRoute default/r");
 }
 
 #[test]
@@ -131,11 +131,11 @@ fn objects_that_do_not_concern_the_mesh_are_skipped_with_one_line() {
             "HTTPRoute r: none of its",
         ),
     ] {
-        let shown = shown(&text);
+        let output = report(&text);
         let start = format!("warning mesh.yaml:1:1: skipped {expected}");
         assert!(
-            shown.starts_with(&start) && !shown.contains('\n'),
-            "{shown}"
+            output.starts_with(&start) && !output.contains('\n'),
+            "{output}"
         );
     }
 }
@@ -147,13 +147,16 @@ fn misspellings_are_still_errors() {
             "{apiVersion: apps/v1, kind: Deploymnt}".to_owned(),
             "did you mean `Deployment`?",
         ),
-        (ours("TrafficPolcy", "{}"), "did you mean `TrafficPolicy`?"),
         (
-            ours("AuthorizationPolcy", "{}").replace("maille.dev", "maille.io"),
+            custom("TrafficPolcy", "{}"),
+            "did you mean `TrafficPolicy`?",
+        ),
+        (
+            custom("AuthorizationPolcy", "{}").replace("maille.dev", "maille.io"),
             "did you mean `AuthorizationPolicy`?",
         ),
         (
-            ours("AuthorizationPolicy", "{}").replace("maille.dev", "security.istio.io"),
+            custom("AuthorizationPolicy", "{}").replace("maille.dev", "security.istio.io"),
             "requires apiVersion",
         ),
         (route(BACKEND).replace("/v1", "/v2"), "requires apiVersion"),
@@ -183,15 +186,15 @@ fn misspellings_are_still_errors() {
         ),
         (web() + &web(), "separate objects with `---`"),
     ] {
-        assert!(shown(&text).starts_with("error "), "{text}");
-        check_shows(&text, expected);
+        assert!(report(&text).starts_with("error "), "{text}");
+        check_reports(&text, expected);
     }
 }
 
 #[test]
 fn kubernetes_and_files_store_the_same_duration() {
     let spec = serde_json::json!({"targetRef": {"name": "web"}, "timeout": "1.5s"});
-    let text = ours("TrafficPolicy", &spec.to_string());
+    let text = custom("TrafficPolicy", &spec.to_string());
     let applied = read([("mesh.yaml", text.as_str())])
         .objects
         .remove(0)

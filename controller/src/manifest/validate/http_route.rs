@@ -1,8 +1,8 @@
 //! `HTTPRoute` as a whole.
 
-use super::{Subject, parents};
+use super::{ObjectValidator, parents};
 use crate::{
-    manifest::format::Format,
+    manifest::format::StringFormat,
     model::kinds::{
         HttpRouteSpec,
         http_route::{
@@ -13,87 +13,87 @@ use crate::{
 };
 
 /// Rules of one route, as Gateway API has it.
-const RULES: usize = 16;
+const MAX_RULES: usize = 16;
 /// Matches of one rule, as Gateway API has it.
-const MATCHES: usize = 64;
+const MAX_MATCHES: usize = 64;
 /// Statuses that redirect.
-const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
+const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 
-pub(super) fn check(spec: &HttpRouteSpec, namespace: &str, subject: &mut Subject<'_>) {
-    parents::check(&spec.parent_refs, namespace, subject);
+pub(super) fn check(spec: &HttpRouteSpec, namespace: &str, validator: &mut ObjectValidator<'_>) {
+    parents::check(&spec.parent_refs, namespace, validator);
     let matches = spec.rules.iter().map(|rule| rule.matches.len());
-    check_counts(&matches.collect::<Vec<_>>(), subject);
+    check_counts(&matches.collect::<Vec<_>>(), validator);
     for (index, rule) in spec.rules.iter().enumerate() {
-        check_rule(rule, &format!("spec.rules[{index}]"), subject);
+        check_rule(rule, &format!("spec.rules[{index}]"), validator);
     }
 }
 
 /// How many rules there are, and how many matches each has.
-pub(super) fn check_counts(matches: &[usize], subject: &mut Subject<'_>) {
+pub(super) fn check_counts(matches: &[usize], validator: &mut ObjectValidator<'_>) {
     let rules = matches.len();
-    if rules > RULES {
+    if rules > MAX_RULES {
         let message = format!(
-            "a route can have at most {RULES} rules, found {rules}; split it into several routes"
+            "a route can have at most {MAX_RULES} rules, found {rules}; split it into several routes"
         );
-        subject.error("spec.rules", message);
+        validator.error("spec.rules", message);
     }
     for (index, count) in matches
         .iter()
         .enumerate()
-        .filter(|(_, count)| **count > MATCHES)
+        .filter(|(_, count)| **count > MAX_MATCHES)
     {
         let message = format!(
-            "a rule can have at most {MATCHES} matches, found {count}; split it into several rules"
+            "a rule can have at most {MAX_MATCHES} matches, found {count}; split it into several rules"
         );
-        subject.error(format!("spec.rules[{index}].matches"), message);
+        validator.error(format!("spec.rules[{index}].matches"), message);
     }
 }
 
-fn check_rule(rule: &Rule, at: &str, subject: &mut Subject<'_>) {
+fn check_rule(rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {
     for (index, condition) in rule.matches.iter().enumerate() {
-        check_match(condition, &format!("{at}.matches[{index}]"), subject);
+        check_match(condition, &format!("{at}.matches[{index}]"), validator);
     }
-    check_filters(rule, at, subject);
-    check_backends(rule, at, "its requests get a 500 response", subject);
+    check_filters(rule, at, validator);
+    check_backends(rule, at, "its requests get a 500 response", validator);
     if let Some(timeouts) = rule.timeouts
-        && let (Some(whole), Some(one)) = (timeouts.request, timeouts.backend_request)
-        && !whole.is_zero()
-        && one > whole
+        && let (Some(total), Some(attempt)) = (timeouts.request, timeouts.backend_request)
+        && !total.is_zero()
+        && attempt > total
     {
         let message = format!(
-            "the per-attempt timeout {one} exceeds the request timeout {whole}; shorten it"
+            "the per-attempt timeout {attempt} exceeds the request timeout {total}; shorten it"
         );
-        subject.error(format!("{at}.timeouts.backendRequest"), message);
+        validator.error(format!("{at}.timeouts.backendRequest"), message);
     }
 }
 
-fn check_match(condition: &Match, at: &str, subject: &mut Subject<'_>) {
+fn check_match(condition: &Match, at: &str, validator: &mut ObjectValidator<'_>) {
     if let Some(path) = &condition.path {
-        check_path(path, &format!("{at}.path.value"), subject);
+        check_path(path, &format!("{at}.path.value"), validator);
     }
     check_values(
         &condition.headers,
         &format!("{at}.headers"),
         str::to_lowercase,
-        subject,
+        validator,
     );
     check_values(
         &condition.query_params,
         &format!("{at}.queryParams"),
         str::to_owned,
-        subject,
+        validator,
     );
 }
 
-fn check_path(path: &PathMatch, at: &str, subject: &mut Subject<'_>) {
+fn check_path(path: &PathMatch, at: &str, validator: &mut ObjectValidator<'_>) {
     if path.match_type == PathMatchType::RegularExpression {
         return;
     }
-    if let Err(message) = Format::Path.check(&path.value) {
-        subject.error(at, message);
+    if let Err(message) = StringFormat::Path.check(&path.value) {
+        validator.error(at, message);
     } else if path.value.contains('*') {
         let message = "`*` matches only a literal asterisk; for a wildcard, use a PathPrefix without it, or a RegularExpression";
-        subject.warning(at, message);
+        validator.warning(at, message);
     }
 }
 
@@ -101,31 +101,31 @@ pub(super) fn check_values(
     values: &[ValueMatch],
     at: &str,
     fold: fn(&str) -> String,
-    subject: &mut Subject<'_>,
+    validator: &mut ObjectValidator<'_>,
 ) {
     let names = values
         .iter()
         .enumerate()
         .map(|(index, value)| (format!("{at}[{index}].name"), fold(&value.name)));
-    subject.no_twice(names, "name");
+    validator.reject_duplicates(names, "name");
     for (index, value) in values.iter().enumerate() {
         if value.name.is_empty() {
-            subject.error(format!("{at}[{index}].name"), "the name is empty; set one");
+            validator.error(format!("{at}[{index}].name"), "the name is empty; set one");
         }
     }
 }
 
-pub(super) fn check_filters(rule: &Rule, at: &str, subject: &mut Subject<'_>) {
+pub(super) fn check_filters(rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {
     let is_single =
         |(_, filter): &(usize, &Filter)| !matches!(filter, Filter::RequestMirror { .. });
     let types = rule.filters.iter().enumerate().filter(is_single);
-    subject.no_twice(
+    validator.reject_duplicates(
         types.map(|(index, filter)| (format!("{at}.filters[{index}]"), filter.type_name())),
         "filter type",
     );
     let has = |name: &str| rule.filters.iter().any(|filter| filter.type_name() == name);
     if has("RequestRedirect") && has("URLRewrite") {
-        subject.error(
+        validator.error(
             format!("{at}.filters"),
             "RequestRedirect and URLRewrite are mutually exclusive; remove one",
         );
@@ -133,39 +133,39 @@ pub(super) fn check_filters(rule: &Rule, at: &str, subject: &mut Subject<'_>) {
     if has("RequestRedirect") && !rule.backend_refs.is_empty() {
         let message =
             "a rule with a redirect cannot have backends; remove `backendRefs` or the redirect";
-        subject.error(format!("{at}.backendRefs"), message);
+        validator.error(format!("{at}.backendRefs"), message);
     }
     if has("RequestRedirect") && has("RequestMirror") {
         let message = "RequestMirror has no effect, because redirected requests are not forwarded";
-        subject.warning(format!("{at}.filters"), message);
+        validator.warning(format!("{at}.filters"), message);
     }
     for (index, filter) in rule.filters.iter().enumerate() {
-        check_filter(filter, rule, &format!("{at}.filters[{index}]"), subject);
+        check_filter(filter, rule, &format!("{at}.filters[{index}]"), validator);
     }
 }
 
-fn check_filter(filter: &Filter, rule: &Rule, at: &str, subject: &mut Subject<'_>) {
+fn check_filter(filter: &Filter, rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {
     match filter {
         Filter::RequestHeaderModifier {
             request_header_modifier: modifier,
         } => {
-            check_header_names(modifier, &format!("{at}.requestHeaderModifier"), subject);
+            check_header_names(modifier, &format!("{at}.requestHeaderModifier"), validator);
         }
         Filter::ResponseHeaderModifier {
             response_header_modifier: modifier,
         } => {
-            check_header_names(modifier, &format!("{at}.responseHeaderModifier"), subject);
+            check_header_names(modifier, &format!("{at}.responseHeaderModifier"), validator);
         }
         Filter::RequestRedirect {
             request_redirect: redirect,
         } => {
-            check_redirect(redirect, rule, &format!("{at}.requestRedirect"), subject);
+            check_redirect(redirect, rule, &format!("{at}.requestRedirect"), validator);
         }
         Filter::UrlRewrite {
             url_rewrite: rewrite,
         } => {
             if rewrite.hostname.is_none() && rewrite.path.is_none() {
-                subject.warning(
+                validator.warning(
                     format!("{at}.urlRewrite"),
                     "this rewrite changes nothing; set `hostname` or `path`",
                 );
@@ -174,43 +174,43 @@ fn check_filter(filter: &Filter, rule: &Rule, at: &str, subject: &mut Subject<'_
                 && replace_full_path.contains('?')
             {
                 let message = "a rewrite cannot change the query; remove `?` and what follows it";
-                subject.error(format!("{at}.urlRewrite.path.replaceFullPath"), message);
+                validator.error(format!("{at}.urlRewrite.path.replaceFullPath"), message);
             }
             check_prefix(
                 rewrite.path.as_ref(),
                 rule,
                 &format!("{at}.urlRewrite.path"),
-                subject,
+                validator,
             );
         }
         Filter::RequestMirror {
             request_mirror: mirror,
-        } => check_mirror(mirror, &format!("{at}.requestMirror"), subject),
-        Filter::Cors { cors } => super::cors::check(cors, rule, &format!("{at}.cors"), subject),
+        } => check_mirror(mirror, &format!("{at}.requestMirror"), validator),
+        Filter::Cors { cors } => super::cors::check(cors, rule, &format!("{at}.cors"), validator),
     }
 }
 
-fn check_mirror(mirror: &RequestMirror, at: &str, subject: &mut Subject<'_>) {
+fn check_mirror(mirror: &RequestMirror, at: &str, validator: &mut ObjectValidator<'_>) {
     if mirror.percent.is_some() && mirror.fraction.is_some() {
         let message = "`percent` and `fraction` are mutually exclusive; remove one";
-        subject.error(format!("{at}.fraction"), message);
+        validator.error(format!("{at}.fraction"), message);
     }
-    if let Some(part) = mirror
+    if let Some(fraction) = mirror
         .fraction
-        .filter(|part| part.numerator > part.denominator)
+        .filter(|fraction| fraction.numerator > fraction.denominator)
     {
         let message = format!(
             "the fraction {}/{} is greater than 1; use a numerator of at most {}",
-            part.numerator, part.denominator, part.denominator
+            fraction.numerator, fraction.denominator, fraction.denominator
         );
-        subject.error(format!("{at}.fraction.numerator"), message);
+        validator.error(format!("{at}.fraction.numerator"), message);
     }
 }
 
 fn check_header_names(
     modifier: &crate::model::kinds::http_route::HeaderModifier,
     at: &str,
-    subject: &mut Subject<'_>,
+    validator: &mut ObjectValidator<'_>,
 ) {
     let set = modifier
         .set
@@ -227,14 +227,14 @@ fn check_header_names(
         .iter()
         .enumerate()
         .map(|(index, name)| (format!("{at}.remove[{index}]"), name));
-    let all: Vec<(String, String)> = set
+    let names: Vec<(String, String)> = set
         .chain(add)
         .chain(remove)
         .map(|(path, name)| (path, name.to_lowercase()))
         .collect();
-    for (path, name) in &all {
-        if let Some(why) = kept_header(name) {
-            subject.error(path, format!("`{name}` {why}"));
+    for (path, name) in &names {
+        if let Some(reason) = protected_header(name) {
+            validator.error(path, format!("`{name}` {reason}"));
         }
     }
     for (field, headers) in [("set", &modifier.set), ("add", &modifier.add)] {
@@ -245,20 +245,20 @@ fn check_header_names(
             .filter(|(_, header)| header.value.is_empty())
         {
             let message = "the value is empty; set one, or list the header in `remove`";
-            subject.error(format!("{at}.{field}[{index}].value"), message);
+            validator.error(format!("{at}.{field}[{index}].value"), message);
         }
     }
-    if all.is_empty() {
-        subject.warning(
+    if names.is_empty() {
+        validator.warning(
             at,
             "this filter changes nothing; specify `set`, `add` or `remove`",
         );
     }
-    subject.no_twice(all, "header");
+    validator.reject_duplicates(names, "header");
 }
 
 /// Headers that a route may not change.
-fn kept_header(name: &str) -> Option<&'static str> {
+fn protected_header(name: &str) -> Option<&'static str> {
     match name {
         "host" => Some("cannot be modified here; use a URLRewrite filter with `hostname`"),
         "connection" | "transfer-encoding" | "content-length" | "upgrade" | "te" | "trailer"
@@ -270,12 +270,12 @@ fn kept_header(name: &str) -> Option<&'static str> {
     }
 }
 
-fn check_redirect(redirect: &Redirect, rule: &Rule, at: &str, subject: &mut Subject<'_>) {
+fn check_redirect(redirect: &Redirect, rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {
     if let Some(code) = redirect
         .status_code
-        .filter(|code| !REDIRECTS.contains(code))
+        .filter(|code| !REDIRECT_STATUSES.contains(code))
     {
-        subject.error(
+        validator.error(
             format!("{at}.statusCode"),
             format!("{code} is not a supported redirect status; use 301, 302, 303, 307 or 308"),
         );
@@ -286,15 +286,25 @@ fn check_redirect(redirect: &Redirect, rule: &Rule, at: &str, subject: &mut Subj
         && redirect.port.is_none();
     if unchanged {
         // Behind a POST that is meant at times: a 303 has its client ask the same place by GET.
-        subject.warning(
+        validator.warning(
             at,
             "this redirect points to the original URL; set `scheme`, `hostname`, `path` or `port`",
         );
     }
-    check_prefix(redirect.path.as_ref(), rule, &format!("{at}.path"), subject);
+    check_prefix(
+        redirect.path.as_ref(),
+        rule,
+        &format!("{at}.path"),
+        validator,
+    );
 }
 
-fn check_prefix(path: Option<&PathModifier>, rule: &Rule, at: &str, subject: &mut Subject<'_>) {
+fn check_prefix(
+    path: Option<&PathModifier>,
+    rule: &Rule,
+    at: &str,
+    validator: &mut ObjectValidator<'_>,
+) {
     let prefix = |condition: &Match| {
         condition
             .path
@@ -305,36 +315,41 @@ fn check_prefix(path: Option<&PathModifier>, rule: &Rule, at: &str, subject: &mu
         && !rule.matches.iter().all(prefix)
     {
         let message = "ReplacePrefixMatch requires every match of the rule to be a PathPrefix; use ReplaceFullPath";
-        subject.error(at, message);
+        validator.error(at, message);
     }
 }
 
 /// `without`: what becomes of requests where there is no backend.
-pub(super) fn check_backends(rule: &Rule, at: &str, without: &str, subject: &mut Subject<'_>) {
+pub(super) fn check_backends(
+    rule: &Rule,
+    at: &str,
+    consequence: &str,
+    validator: &mut ObjectValidator<'_>,
+) {
     let redirects = rule
         .filters
         .iter()
         .any(|filter| matches!(filter, Filter::RequestRedirect { .. }));
     if rule.backend_refs.is_empty() && !redirects {
-        subject.warning(at, format!("this rule has no backend, so {without}"));
+        validator.warning(at, format!("this rule has no backend, so {consequence}"));
     }
     if !rule.backend_refs.is_empty() && rule.backend_refs.iter().all(|backend| backend.weight == 0)
     {
         let message = "all weights are 0, so no backend would receive traffic; set at least one weight to 1 or more";
-        subject.error(format!("{at}.backendRefs"), message);
+        validator.error(format!("{at}.backendRefs"), message);
     }
     for (index, backend) in rule.backend_refs.iter().enumerate() {
         for (position, filter) in backend.filters.iter().enumerate() {
-            let here = format!("{at}.backendRefs[{index}].filters[{position}]");
+            let filter_path = format!("{at}.backendRefs[{index}].filters[{position}]");
             let headers = matches!(
                 filter,
                 Filter::RequestHeaderModifier { .. } | Filter::ResponseHeaderModifier { .. }
             );
             if headers {
-                check_filter(filter, rule, &here, subject);
+                check_filter(filter, rule, &filter_path, validator);
             } else {
-                subject.error(
-                    here,
+                validator.error(
+                    filter_path,
                     format!(
                         "a {} filter is not allowed on a backend; move it to the rule",
                         filter.type_name()

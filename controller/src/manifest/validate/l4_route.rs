@@ -1,27 +1,27 @@
 //! `TLSRoute` and `TCPRoute` as a whole.
 
-use super::{Subject, http_route::check_backends, parents};
+use super::{ObjectValidator, http_route::check_backends, parents};
 use crate::model::kinds::{TcpRouteSpec, TlsRouteSpec, http_route::Rule, tcp_route::TcpRule};
 
-pub(super) fn tcp_route(spec: &TcpRouteSpec, namespace: &str, subject: &mut Subject<'_>) {
-    parents::check(&spec.parent_refs, namespace, subject);
-    check_rules(&spec.rules, subject);
+pub(super) fn tcp_route(spec: &TcpRouteSpec, namespace: &str, validator: &mut ObjectValidator<'_>) {
+    parents::check(&spec.parent_refs, namespace, validator);
+    check_rules(&spec.rules, validator);
 }
 
-pub(super) fn tls_route(spec: &TlsRouteSpec, namespace: &str, subject: &mut Subject<'_>) {
-    parents::check(&spec.parent_refs, namespace, subject);
+pub(super) fn tls_route(spec: &TlsRouteSpec, namespace: &str, validator: &mut ObjectValidator<'_>) {
+    parents::check(&spec.parent_refs, namespace, validator);
     let names = spec.hostnames.iter().enumerate();
-    subject.no_twice(
+    validator.reject_duplicates(
         names.map(|(index, name)| (format!("spec.hostnames[{index}]"), name)),
         "name",
     );
-    check_rules(&spec.rules, subject);
+    check_rules(&spec.rules, validator);
 }
 
-fn check_rules(rules: &[TcpRule], subject: &mut Subject<'_>) {
+fn check_rules(rules: &[TcpRule], validator: &mut ObjectValidator<'_>) {
     if rules.len() > 1 {
         let message = "only one rule is allowed, because the first rule matches every connection; use one rule with several backends";
-        subject.error("spec.rules[1]", message);
+        validator.error("spec.rules[1]", message);
     }
     for (index, rule) in rules.iter().enumerate() {
         let rule = Rule {
@@ -29,6 +29,6 @@ fn check_rules(rules: &[TcpRule], subject: &mut Subject<'_>) {
             ..Rule::default()
         };
         let at = format!("spec.rules[{index}]");
-        check_backends(&rule, &at, "its connections are rejected", subject);
+        check_backends(&rule, &at, "its connections are rejected", validator);
     }
 }

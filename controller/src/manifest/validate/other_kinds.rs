@@ -1,6 +1,6 @@
 //! `Service`, `Workload`, `AuthorizationPolicy` and `MeshSettings` as wholes.
 
-use super::{Subject, traffic_policy};
+use super::{ObjectValidator, traffic_policy};
 use crate::model::kinds::{
     Action, AuthorizationPolicySpec, Duration, MeshSettingsSpec, ServiceSpec, WorkloadSpec,
     mesh_settings::VipRange,
@@ -10,54 +10,55 @@ use crate::model::kinds::{
 const LEAF_LIFETIME: (Duration, Duration) =
     (Duration::from_secs(600), Duration::from_secs(48 * 3600));
 /// Longer, and a changed address would not be noticed for too long.
-const DNS_TTL_MOST: Duration = Duration::from_secs(3600);
+const MAX_DNS_TTL: Duration = Duration::from_secs(3600);
 
-pub(super) fn service(spec: &ServiceSpec, subject: &mut Subject<'_>) {
+pub(super) fn service(spec: &ServiceSpec, validator: &mut ObjectValidator<'_>) {
     let ports = || spec.ports.iter().enumerate();
-    subject.no_twice(
+    validator.reject_duplicates(
         ports().map(|(index, port)| (format!("spec.ports[{index}].port"), port.port)),
         "port",
     );
     let names = ports().filter(|(_, port)| !port.name.is_empty());
-    subject.no_twice(
+    validator.reject_duplicates(
         names.map(|(index, port)| (format!("spec.ports[{index}].name"), &port.name)),
         "port name",
     );
     if spec.ports.len() > 1 {
         for (index, _) in ports().filter(|(_, port)| port.name.is_empty()) {
-            subject.error(
+            validator.error(
                 format!("spec.ports[{index}]"),
                 "each port needs a name when a Service has several ports; add `name`",
             );
         }
     }
     if spec.selector.is_empty() {
-        subject.warning(
+        validator.warning(
             "spec",
             "there is no selector, so this Service has no endpoints",
         );
     }
 }
 
-pub(super) fn workload(spec: &WorkloadSpec, subject: &mut Subject<'_>) {
+pub(super) fn workload(spec: &WorkloadSpec, validator: &mut ObjectValidator<'_>) {
     let ports = || spec.ports.iter().enumerate();
-    subject.no_twice(
+    validator.reject_duplicates(
         ports().map(|(index, port)| (format!("spec.ports[{index}].port"), port.port)),
         "port",
     );
     let names = ports().filter(|(_, port)| !port.name.is_empty());
-    subject.no_twice(
+    validator.reject_duplicates(
         names.map(|(index, port)| (format!("spec.ports[{index}].name"), &port.name)),
         "port name",
     );
     let addresses = spec.addresses.iter().enumerate();
-    subject.no_twice(
+    validator.reject_duplicates(
         addresses.map(|(index, address)| (format!("spec.addresses[{index}]"), address)),
         "address",
     );
     let upstreams = || spec.upstreams.iter().enumerate();
-    subject.no_twice(
-        upstreams().map(|(index, up)| (format!("spec.upstreams[{index}].listen"), up.listen)),
+    validator.reject_duplicates(
+        upstreams()
+            .map(|(index, upstream)| (format!("spec.upstreams[{index}].listen"), upstream.listen)),
         "address",
     );
     for (index, upstream) in upstreams() {
@@ -66,7 +67,7 @@ pub(super) fn workload(spec: &WorkloadSpec, subject: &mut Subject<'_>) {
                 "{} is reachable from other hosts, which could then send requests with this workload's identity; listen on 127.0.0.1 or [::1] unless this is intended",
                 upstream.listen
             );
-            subject.warning(format!("spec.upstreams[{index}].listen"), message);
+            validator.warning(format!("spec.upstreams[{index}].listen"), message);
         }
     }
     for (index, address) in spec.addresses.iter().enumerate() {
@@ -74,14 +75,17 @@ pub(super) fn workload(spec: &WorkloadSpec, subject: &mut Subject<'_>) {
             let message = format!(
                 "{address} is not a unicast address; use the address at which other hosts reach this workload"
             );
-            subject.error(format!("spec.addresses[{index}]"), message);
+            validator.error(format!("spec.addresses[{index}]"), message);
         }
     }
 }
 
-pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut Subject<'_>) {
+pub(super) fn authorization_policy(
+    spec: &AuthorizationPolicySpec,
+    validator: &mut ObjectValidator<'_>,
+) {
     if spec.selector.is_some() && spec.target_ref.is_some() {
-        subject.error(
+        validator.error(
             "spec.targetRef",
             "`selector` and `targetRef` are mutually exclusive; remove one",
         );
@@ -92,14 +96,14 @@ pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut
         .is_some_and(|selector| selector.match_labels.is_empty())
     {
         let message = "an empty selector matches nothing; add a label, or remove `selector` to select the whole namespace";
-        subject.error("spec.selector.matchLabels", message);
+        validator.error("spec.selector.matchLabels", message);
     }
     match (spec.action, spec.rules.is_empty()) {
         (Action::Deny, true) => {
-            subject.error("spec", "a Deny policy without rules denies nothing; add a rule (`{}` matches everything), or delete the policy");
+            validator.error("spec", "a Deny policy without rules denies nothing; add a rule (`{}` matches everything), or delete the policy");
         }
         (Action::Allow, true) if !spec.audit => {
-            subject.warning(
+            validator.warning(
                 "spec",
                 "an Allow policy without rules allows no traffic to the workloads that it selects",
             );
@@ -107,71 +111,71 @@ pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut
         _ => {}
     }
     for (index, rule) in spec.rules.iter().enumerate() {
-        for (at, source) in rule.from.iter().enumerate() {
+        for (position, source) in rule.from.iter().enumerate() {
             if source.identities.is_empty() && source.namespaces.is_empty() {
                 let message = "an empty source would match every client; specify identities or namespaces, or remove `from`";
-                subject.error(format!("spec.rules[{index}].from[{at}]"), message);
+                validator.error(format!("spec.rules[{index}].from[{position}]"), message);
             }
         }
-        for (at, operation) in rule.to.iter().enumerate() {
+        for (position, operation) in rule.to.iter().enumerate() {
             if operation.ports.is_empty()
                 && operation.methods.is_empty()
                 && operation.paths.is_empty()
             {
                 let message = "an empty operation would match everything; specify ports, methods or paths, or remove `to`";
-                subject.error(format!("spec.rules[{index}].to[{at}]"), message);
+                validator.error(format!("spec.rules[{index}].to[{position}]"), message);
             }
         }
     }
 }
 
-pub(super) fn mesh_settings(spec: &MeshSettingsSpec, subject: &mut Subject<'_>) {
-    vip_range(&spec.vip_range, subject);
+pub(super) fn mesh_settings(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>) {
+    vip_range(&spec.vip_range, validator);
     let overrides = spec.mtls.overrides.iter().enumerate();
-    let places = overrides.map(|(index, part)| {
-        let mut ports = part.ports.clone();
+    let scopes = overrides.map(|(index, item)| {
+        let mut ports = item.ports.clone();
         ports.sort_unstable();
         (
             format!("spec.mtls.overrides[{index}]"),
-            (&part.namespace, &part.match_labels, ports),
+            (&item.namespace, &item.match_labels, ports),
         )
     });
-    subject.no_twice(places, "override");
+    validator.reject_duplicates(scopes, "override");
     let overrides = spec.access_log.overrides.iter().enumerate();
-    let places = overrides.map(|(index, part)| {
+    let scopes = overrides.map(|(index, item)| {
         (
             format!("spec.accessLog.overrides[{index}]"),
-            (&part.namespace, &part.match_labels),
+            (&item.namespace, &item.match_labels),
         )
     });
-    subject.no_twice(places, "override");
+    validator.reject_duplicates(scopes, "override");
     if let Some(lifetime) = spec.identity.leaf_lifetime
         && !(LEAF_LIFETIME.0..=LEAF_LIFETIME.1).contains(&lifetime)
     {
         let message = format!("{lifetime} is out of range; use 10m to 48h");
-        subject.error("spec.identity.leafLifetime", message);
+        validator.error("spec.identity.leafLifetime", message);
     }
     if let Some(ttl) = spec.dns.ttl
-        && ttl > DNS_TTL_MOST
+        && ttl > MAX_DNS_TTL
     {
-        subject.error(
+        validator.error(
             "spec.dns.ttl",
             format!("{ttl} is out of range; use at most 1h"),
         );
     }
     let defaults = &spec.defaults;
-    traffic_policy::balancer(defaults.balancer.as_ref(), "spec.defaults", subject);
+    traffic_policy::balancer(defaults.balancer.as_ref(), "spec.defaults", validator);
     traffic_policy::retries(
         defaults.retries.as_ref(),
         defaults.timeout,
         "spec.defaults",
-        subject,
+        validator,
     );
-    traffic_policy::ejection(defaults.ejection.as_ref(), "spec.defaults", subject);
-    traffic_policy::connect_timeout(defaults.connect_timeout, "spec.defaults", subject);
+    traffic_policy::ejection(defaults.ejection.as_ref(), "spec.defaults", validator);
+    traffic_policy::connect_timeout(defaults.connect_timeout, "spec.defaults", validator);
 }
 
-fn vip_range(range: &VipRange, subject: &mut Subject<'_>) {
+fn vip_range(range: &VipRange, validator: &mut ObjectValidator<'_>) {
     if let Some(v4) = range.v4 {
         let usable =
             !v4.addr().is_loopback() && !v4.addr().is_multicast() && !v4.addr().is_unspecified();
@@ -179,7 +183,7 @@ fn vip_range(range: &VipRange, subject: &mut Subject<'_>) {
             let message = format!(
                 "{v4} cannot be used for virtual IPs; choose an unused range from /4 to /24, for example 240.0.0.0/4"
             );
-            subject.error("spec.vipRange.v4", message);
+            validator.error("spec.vipRange.v4", message);
         }
     }
     if let Some(v6) = range.v6 {
@@ -189,7 +193,7 @@ fn vip_range(range: &VipRange, subject: &mut Subject<'_>) {
             let message = format!(
                 "{v6} cannot be used for virtual IPs; choose an unused range from /8 to /112, for example a /64 within fd00::/8"
             );
-            subject.error("spec.vipRange.v6", message);
+            validator.error("spec.vipRange.v6", message);
         }
     }
 }

@@ -3,34 +3,37 @@
 use regex::RegexBuilder;
 use xds_api::re2;
 
-use super::Subject;
+use super::ObjectValidator;
 use crate::model::AnyObject;
 
 /// Regular expressions in one route: as many as Gateway API allows matches. The leader compiles
 /// them before it handles the next change in Kubernetes.
-const EXPRESSIONS: usize = 128;
+const MAX_REGEXES: usize = 128;
 /// Bytes of one expression's text. The parser allocates about a hundred times as much.
-const TEXT_BYTES: usize = 64 << 10;
+const MAX_TEXT_BYTES: usize = 64 << 10;
 /// Bytes of one compiled expression. `[^/]{1,255}` takes about a quarter of this.
-const COMPILED_BYTES: usize = 512 << 10;
+const MAX_COMPILED_BYTES: usize = 512 << 10;
 /// Bytes of all compiled expressions in a route. Every client of the Service holds them.
-const ROUTE_BYTES: usize = 8 << 20;
+const MAX_ROUTE_BYTES: usize = 8 << 20;
 
-pub(super) fn check(object: &AnyObject, subject: &mut Subject<'_>) {
+pub(super) fn check(object: &AnyObject, validator: &mut ObjectValidator<'_>) {
     let expressions = object.regular_expressions();
     let count = expressions.len();
-    if count > EXPRESSIONS {
+    if count > MAX_REGEXES {
         let message = format!(
-            "a route can have at most {EXPRESSIONS} regular expressions, found {count}; split it into several routes"
+            "a route can have at most {MAX_REGEXES} regular expressions, found {count}; split it into several routes"
         );
-        return subject.error("spec.rules", message);
+        return validator.error("spec.rules", message);
     }
     for (path, text) in expressions {
-        if let Err(message) = compile(text, COMPILED_BYTES.min(ROUTE_BYTES / count)) {
-            subject.error(path, message);
-        } else if ["&&[", "--[", "~~["].iter().any(|one| text.contains(one)) {
+        if let Err(message) = compile(text, MAX_COMPILED_BYTES.min(MAX_ROUTE_BYTES / count)) {
+            validator.error(path, message);
+        } else if ["&&[", "--[", "~~["]
+            .iter()
+            .any(|operator| text.contains(operator))
+        {
             let message = "RE2 has no operations on character classes, and reads `&&`, `--` and `~~` as literals; list the characters in one class";
-            subject.warning(path, message);
+            validator.warning(path, message);
         }
     }
 }
@@ -40,7 +43,7 @@ fn compile(text: &str, limit: usize) -> Result<(), String> {
         "the regular expression is too large; use smaller repetition counts, or split the route"
             .to_owned()
     };
-    if text.len() > TEXT_BYTES {
+    if text.len() > MAX_TEXT_BYTES {
         return Err(too_large());
     }
     match RegexBuilder::new(&re2::translate(text))
@@ -64,10 +67,10 @@ fn compile(text: &str, limit: usize) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::{Reading, read};
+    use crate::manifest::{ParsedManifests, read};
 
     /// Reads a route that has `count` header matches with one expression.
-    fn route(expression: &str, count: usize) -> Reading {
+    fn route(expression: &str, count: usize) -> ParsedManifests {
         let header =
             |number| format!("{{type: RegularExpression, name: n{number}, value: '{expression}'}}");
         let headers: Vec<String> = (0..count).map(header).collect();
@@ -81,21 +84,21 @@ mod tests {
     #[test]
     fn an_expression_of_megabytes_is_not_parsed() {
         // The parser would reject it with a message that quotes it.
-        let rejected = compile(&"(".repeat(TEXT_BYTES + 1), COMPILED_BYTES);
-        assert!(rejected.is_err_and(|why| why.len() < 100));
+        let rejected = compile(&"(".repeat(MAX_TEXT_BYTES + 1), MAX_COMPILED_BYTES);
+        assert!(rejected.is_err_and(|message| message.len() < 100));
     }
 
     #[test]
-    fn more_expressions_than_a_route_may_have_are_not_parsed() {
-        assert_eq!(route("(", EXPRESSIONS).problems.len(), EXPRESSIONS);
-        assert_eq!(route("(", EXPRESSIONS + 1).problems.len(), 1);
+    fn expressions_above_the_route_limit_are_not_parsed() {
+        assert_eq!(route("(", MAX_REGEXES).problems.len(), MAX_REGEXES);
+        assert_eq!(route("(", MAX_REGEXES + 1).problems.len(), 1);
     }
 
     #[test]
     fn the_expressions_of_a_route_share_a_size_limit() {
         let large = "[^/]{1,255}";
         assert_eq!(route(large, 1).problems.len(), 0);
-        assert_eq!(route(large, EXPRESSIONS).problems.len(), EXPRESSIONS);
+        assert_eq!(route(large, MAX_REGEXES).problems.len(), MAX_REGEXES);
     }
 
     #[test]

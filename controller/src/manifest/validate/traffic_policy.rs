@@ -1,34 +1,34 @@
 //! `TrafficPolicy` as a whole, and the same fields as defaults in `MeshSettings`.
 
-use super::Subject;
+use super::ObjectValidator;
 use crate::model::kinds::{
     Duration, TrafficPolicySpec,
     traffic_policy::{Balancer, Ejection, Retries},
 };
 
-pub(super) fn policy(spec: &TrafficPolicySpec, subject: &mut Subject<'_>) {
-    balancer(spec.balancer.as_ref(), "spec", subject);
-    retries(spec.retries.as_ref(), spec.timeout, "spec", subject);
-    ejection(spec.ejection.as_ref(), "spec", subject);
-    connect_timeout(spec.connect_timeout, "spec", subject);
-    let nothing = spec.balancer.is_none()
+pub(super) fn policy(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
+    balancer(spec.balancer.as_ref(), "spec", validator);
+    retries(spec.retries.as_ref(), spec.timeout, "spec", validator);
+    ejection(spec.ejection.as_ref(), "spec", validator);
+    connect_timeout(spec.connect_timeout, "spec", validator);
+    let is_empty = spec.balancer.is_none()
         && spec.retries.is_none()
         && spec.timeout.is_none()
         && spec.connect_timeout.is_none()
         && spec.ejection.is_none()
         && spec.limits.is_none();
-    if nothing {
-        subject.warning("spec", "this policy sets nothing");
+    if is_empty {
+        validator.warning("spec", "this policy sets nothing");
     }
 }
 
-pub(super) fn balancer(balancer: Option<&Balancer>, at: &str, subject: &mut Subject<'_>) {
+pub(super) fn balancer(balancer: Option<&Balancer>, at: &str, validator: &mut ObjectValidator<'_>) {
     if balancer
-        .is_some_and(|balancer| balancer.hash_header.is_some() && !balancer.algorithm.hashes())
+        .is_some_and(|balancer| balancer.hash_header.is_some() && !balancer.algorithm.uses_hash())
     {
         let message =
             "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";
-        subject.error(format!("{at}.balancer.hashHeader"), message);
+        validator.error(format!("{at}.balancer.hashHeader"), message);
     }
 }
 
@@ -36,34 +36,35 @@ pub(super) fn retries(
     retries: Option<&Retries>,
     timeout: Option<Duration>,
     at: &str,
-    subject: &mut Subject<'_>,
+    validator: &mut ObjectValidator<'_>,
 ) {
     let Some(retries) = retries else { return };
     let conditions = retries.on.iter().enumerate();
     let conditions =
         conditions.map(|(index, on)| (format!("{at}.retries.on[{index}]"), format!("{on:?}")));
-    subject.no_twice(conditions, "condition");
+    validator.reject_duplicates(conditions, "condition");
     if retries.per_try_timeout.is_some_and(Duration::is_zero) {
         let message = "the timeout must be greater than 0s; remove `perTryTimeout` to disable it";
-        subject.error(format!("{at}.retries.perTryTimeout"), message);
+        validator.error(format!("{at}.retries.perTryTimeout"), message);
     }
-    if let (Some(one), Some(all)) = (retries.per_try_timeout, timeout)
-        && !all.is_zero()
-        && one > all
+    if let (Some(attempt), Some(total)) = (retries.per_try_timeout, timeout)
+        && !total.is_zero()
+        && attempt > total
     {
-        let message =
-            format!("the per-attempt timeout {one} exceeds the request timeout {all}; shorten it");
-        subject.error(format!("{at}.retries.perTryTimeout"), message);
+        let message = format!(
+            "the per-attempt timeout {attempt} exceeds the request timeout {total}; shorten it"
+        );
+        validator.error(format!("{at}.retries.perTryTimeout"), message);
     }
     if let Some(backoff) = retries.backoff {
         if backoff.base.is_zero() {
-            subject.error(
+            validator.error(
                 format!("{at}.retries.backoff.base"),
                 "the backoff must be at least 1ms",
             );
         }
         if backoff.max.is_some_and(|max| max < backoff.base) {
-            subject.error(
+            validator.error(
                 format!("{at}.retries.backoff.max"),
                 "the maximum backoff is shorter than `base`; increase it",
             );
@@ -74,11 +75,11 @@ pub(super) fn retries(
         .is_some_and(|budget| budget.percent == 0 && budget.min_concurrency == Some(0));
     if no_budget && retries.attempts > 0 {
         let message = "a budget with `percent: 0` and `minConcurrency: 0` allows no retries; set `attempts: 0` if this is intended";
-        subject.error(format!("{at}.retries.budget"), message);
+        validator.error(format!("{at}.retries.budget"), message);
     }
 }
 
-pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, subject: &mut Subject<'_>) {
+pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, validator: &mut ObjectValidator<'_>) {
     let Some(ejection) = ejection else { return };
     for (name, value) in [
         ("interval", ejection.interval),
@@ -86,7 +87,7 @@ pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, subject: &mut Subj
         ("maxTime", ejection.max_time),
     ] {
         if value.is_some_and(Duration::is_zero) {
-            subject.error(
+            validator.error(
                 format!("{at}.ejection.{name}"),
                 "the duration must be at least 1ms; remove the field to use the default",
             );
@@ -95,22 +96,26 @@ pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, subject: &mut Subj
     if let (Some(base), Some(max)) = (ejection.base_time, ejection.max_time)
         && max < base
     {
-        subject.error(
+        validator.error(
             format!("{at}.ejection.maxTime"),
             format!("{max} is shorter than `baseTime` ({base}); increase it"),
         );
     }
     if ejection.max_percent == Some(0) && ejection.consecutive_errors > 0 {
-        subject.warning(
+        validator.warning(
             format!("{at}.ejection.maxPercent"),
             "with `maxPercent: 0`, no endpoint is ever ejected",
         );
     }
 }
 
-pub(super) fn connect_timeout(timeout: Option<Duration>, at: &str, subject: &mut Subject<'_>) {
+pub(super) fn connect_timeout(
+    timeout: Option<Duration>,
+    at: &str,
+    validator: &mut ObjectValidator<'_>,
+) {
     if timeout.is_some_and(Duration::is_zero) {
-        subject.error(
+        validator.error(
             format!("{at}.connectTimeout"),
             "the timeout must be greater than 0s; remove the field to use the default",
         );

@@ -3,33 +3,33 @@
 use std::net::IpAddr;
 
 use crate::model::{
-    Applied, Instance, InstanceEntry, Refusal, RefusalCode, State,
-    command::{EndInstances, ReportHealth},
-    limits::{INSTANCE_ADDRESSES, INSTANCE_LABELS, INSTANCE_PORTS},
+    ApplyResult, Instance, InstanceEntry, Rejection, RejectionCode, State,
+    command::{RemoveInstances, ReportHealth},
+    limits::{MAX_INSTANCE_ADDRESSES, MAX_INSTANCE_LABELS, MAX_INSTANCE_PORTS},
     references::service_account,
 };
 
 impl State {
-    pub(super) fn register(&mut self, instance: &Instance) -> Result<Applied, Refusal> {
-        check_instance(instance)?;
-        if let Some(known) = self.mesh.instances.get(&instance.name) {
-            if known.instance == *instance {
-                return Ok(Applied::default());
+    pub(super) fn register(&mut self, instance: &Instance) -> Result<ApplyResult, Rejection> {
+        validate_instance(instance)?;
+        if let Some(existing) = self.mesh.instances.get(&instance.name) {
+            if existing.instance == *instance {
+                return Ok(ApplyResult::default());
             }
-            check_takeover(&known.instance, instance)?;
+            check_takeover(&existing.instance, instance)?;
         }
-        self.check_account(instance)?;
+        self.check_service_account(instance)?;
         self.mesh.put_instance(instance.clone(), self.log_index);
         self.touch_mesh();
-        Ok(Applied::default())
+        Ok(ApplyResult::default())
     }
 
-    pub(super) fn report_health(&mut self, command: &ReportHealth) -> Applied {
+    pub(super) fn report_health(&mut self, command: &ReportHealth) -> ApplyResult {
         let mut skipped = 0;
         let mut changed = false;
         for change in &command.changes {
             let entry = self.mesh.instances.get(&change.name);
-            let Some(entry) = entry.filter(|entry| reports(&entry.instance, change.generation))
+            let Some(entry) = entry.filter(|entry| is_owned_by(&entry.instance, change.generation))
             else {
                 skipped += 1;
                 continue;
@@ -58,38 +58,38 @@ impl State {
         if changed {
             self.touch_mesh();
         }
-        Applied {
+        ApplyResult {
             skipped,
-            ..Applied::default()
+            ..ApplyResult::default()
         }
     }
 
-    pub(super) fn end_instances(&mut self, command: &EndInstances) -> Applied {
+    pub(super) fn remove_instances(&mut self, command: &RemoveInstances) -> ApplyResult {
         let mut skipped = 0;
-        for end in &command.ends {
+        for end in &command.removals {
             let entry = self.mesh.instances.get(&end.name);
-            if entry.is_some_and(|entry| reports(&entry.instance, end.generation)) {
-                self.mesh.take_instance(&end.name);
+            if entry.is_some_and(|entry| is_owned_by(&entry.instance, end.generation)) {
+                self.mesh.remove_instance(&end.name);
                 self.touch_mesh();
             } else {
                 skipped += 1;
             }
         }
-        Applied {
+        ApplyResult {
             skipped,
-            ..Applied::default()
+            ..ApplyResult::default()
         }
     }
 
     /// A `Workload` may say which service account its sidecar must have.
-    fn check_account(&self, instance: &Instance) -> Result<(), Refusal> {
+    fn check_service_account(&self, instance: &Instance) -> Result<(), Rejection> {
         let workload = self.mesh.workloads.get(&instance.name);
-        let wanted = workload.and_then(|entry| entry.object.spec.service_account.as_deref());
-        match (wanted, service_account(&instance.identity)) {
-            (Some(wanted), proved) if proved != Some(wanted) => Err(Refusal::new(
-                RefusalCode::Conflict,
+        let required = workload.and_then(|entry| entry.object.spec.service_account.as_deref());
+        match (required, service_account(&instance.identity)) {
+            (Some(required), actual) if actual != Some(required) => Err(Rejection::new(
+                RejectionCode::Conflict,
                 format!(
-                    "Workload {} requires the service account `{wanted}`, but the sidecar authenticated as {}; give it a token for `{wanted}`, or change the Workload",
+                    "Workload {} requires the service account `{required}`, but the sidecar authenticated as {}; give it a token for `{required}`, or change the Workload",
                     instance.name, instance.identity
                 ),
             )),
@@ -99,47 +99,47 @@ impl State {
 }
 
 /// Whether the process of this generation may say how an instance is. Of a pod only Kubernetes may.
-fn reports(instance: &Instance, generation: u64) -> bool {
+fn is_owned_by(instance: &Instance, generation: u64) -> bool {
     instance.source.is_none() && instance.generation == generation
 }
 
 /// A name belongs to an identity until it is withdrawn or its lease ends; within it, to the newest process.
-fn check_takeover(known: &Instance, new: &Instance) -> Result<(), Refusal> {
-    if known.source.is_some() {
+fn check_takeover(existing: &Instance, new: &Instance) -> Result<(), Rejection> {
+    if existing.source.is_some() {
         let message = format!(
             "{} is a Kubernetes pod; register under another workload name",
             new.name
         );
-        return Err(Refusal::new(RefusalCode::Conflict, message));
+        return Err(Rejection::new(RejectionCode::Conflict, message));
     }
-    if known.identity != new.identity {
+    if existing.identity != new.identity {
         let message = format!(
             "{} is already registered by {}; withdraw that registration, or register under another workload name",
-            new.name, known.identity
+            new.name, existing.identity
         );
-        return Err(Refusal::new(RefusalCode::Conflict, message));
+        return Err(Rejection::new(RejectionCode::Conflict, message));
     }
-    if known.generation > new.generation {
+    if existing.generation > new.generation {
         let message = format!(
             "a newer process has registered as {}; stop this one",
             new.name
         );
-        return Err(Refusal::new(RefusalCode::Superseded, message));
+        return Err(Rejection::new(RejectionCode::Superseded, message));
     }
     Ok(())
 }
 
-pub(super) fn check_instance(instance: &Instance) -> Result<(), Refusal> {
-    let invalid = |message: String| Err(Refusal::new(RefusalCode::Invalid, message));
+pub(super) fn validate_instance(instance: &Instance) -> Result<(), Rejection> {
+    let invalid = |message: String| Err(Rejection::new(RejectionCode::Invalid, message));
     let name = &instance.name;
     if name.namespace.is_empty() || name.name.is_empty() {
         return invalid("an instance needs a namespace and a name".to_owned());
     }
     // A pod's sidecar asks who may call it before anybody knows where it is.
-    let least = usize::from(instance.source.is_none());
-    if !(least..=INSTANCE_ADDRESSES).contains(&instance.addresses.len()) {
+    let min = usize::from(instance.source.is_none());
+    if !(min..=MAX_INSTANCE_ADDRESSES).contains(&instance.addresses.len()) {
         return invalid(format!(
-            "{name} needs {least} to {INSTANCE_ADDRESSES} addresses, not {}",
+            "{name} needs {min} to {MAX_INSTANCE_ADDRESSES} addresses, not {}",
             instance.addresses.len()
         ));
     }
@@ -150,9 +150,9 @@ pub(super) fn check_instance(instance: &Instance) -> Result<(), Refusal> {
     {
         return invalid(format!("{name}: `{address}` is not an IP address"));
     }
-    if instance.ports.len() > INSTANCE_PORTS || instance.labels.len() > INSTANCE_LABELS {
+    if instance.ports.len() > MAX_INSTANCE_PORTS || instance.labels.len() > MAX_INSTANCE_LABELS {
         return invalid(format!(
-            "{name} can have at most {INSTANCE_PORTS} ports and {INSTANCE_LABELS} labels"
+            "{name} can have at most {MAX_INSTANCE_PORTS} ports and {MAX_INSTANCE_LABELS} labels"
         ));
     }
     let is_port = |port: u32| (1..=u32::from(u16::MAX)).contains(&port);

@@ -3,13 +3,13 @@
 use prost::Message;
 
 use crate::model::{
-    Applied, IssuanceRecord, Refusal, RefusalCode, Root, RootPhase, State, TokenPurpose,
+    ApplyResult, IssuanceRecord, Rejection, RejectionCode, Root, RootPhase, State, TokenPurpose,
     command::Issue,
 };
 
 impl State {
     /// All or none: a certificate that is not on the record must not be handed out.
-    pub(super) fn issue(&mut self, command: &Issue) -> Result<Applied, Refusal> {
+    pub(super) fn issue(&mut self, command: &Issue) -> Result<ApplyResult, Rejection> {
         let mut next = self.clone();
         let mut first_record = 0;
         let roots = self.mesh.roots.iter();
@@ -18,21 +18,24 @@ impl State {
         let signing: Vec<[u8; 32]> = signing.map(Root::sha256).collect();
         for certificate in &command.certificates {
             let record = IssuanceRecord::decode(certificate.record.clone()).map_err(|error| {
-                Refusal::new(
-                    RefusalCode::Invalid,
+                Rejection::new(
+                    RejectionCode::Invalid,
                     format!("the issuance record cannot be read: {error}"),
                 )
             })?;
             let root = &record.root_sha256;
             if !root.is_empty() && !signing.iter().any(|known| known[..] == root[..]) {
                 let message = "this controller's signing certificate is not from the active root CA; retry in a moment";
-                return Err(Refusal::new(RefusalCode::Conflict, message));
+                return Err(Rejection::new(RejectionCode::Conflict, message));
             }
             let revocation = next
                 .mesh
-                .revocation(&certificate.renewed, &record.spiffe_id);
+                .revocation(&certificate.renewed_sha256, &record.spiffe_id);
             if let Some(revocation) = revocation {
-                return Err(Refusal::new(RefusalCode::Revoked, revocation.refusal()));
+                return Err(Rejection::new(
+                    RejectionCode::Revoked,
+                    revocation.rejection_message(),
+                ));
             }
             if !certificate.token.is_empty() {
                 let token =
@@ -42,7 +45,7 @@ impl State {
                         "token {} grants {}, not {}",
                         token.id, token.spiffe_id, record.spiffe_id
                     );
-                    return Err(Refusal::new(RefusalCode::Invalid, message));
+                    return Err(Rejection::new(RejectionCode::Invalid, message));
                 }
             }
             let number = next.issuance.append(record);
@@ -51,9 +54,9 @@ impl State {
             }
         }
         *self = next;
-        Ok(Applied {
+        Ok(ApplyResult {
             first_record,
-            ..Applied::default()
+            ..ApplyResult::default()
         })
     }
 }

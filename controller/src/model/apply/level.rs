@@ -1,14 +1,14 @@
 //! What not every controller reads is not agreed on: one from before would end, or have another mesh than the others.
 
 use crate::model::{
-    Command, Kind, ObjectProblem, Refusal, RefusalCode, State, command::StageObjects,
-    kinds::feature_levels, limits::PROBLEMS,
+    Command, Kind, ObjectProblem, Rejection, RejectionCode, State, command::StageObjects,
+    kinds::feature_levels, limits::MAX_PROBLEMS,
 };
 
 impl State {
     /// Where an object, as JSON, says what not every controller reads yet, and what to do about it.
     pub fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
-        let (path, level) = feature_levels::newer(kind, json, self.mesh.level)?;
+        let (path, level) = feature_levels::unsupported_field(kind, json, self.mesh.level)?;
         let members = self.members.values();
         let older = members.filter(|member| member.max_level < level);
         let older: Vec<&str> = older.map(|member| member.name.as_str()).collect();
@@ -27,7 +27,7 @@ impl State {
     ///
     /// # Errors
     /// One may not.
-    pub fn check_level(&self, command: &Command) -> Result<(), Refusal> {
+    pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         let (Command::WriteObjects(write) | Command::StageObjects(StageObjects { write, .. })) =
             command
         else {
@@ -45,15 +45,15 @@ impl State {
                 message,
             })
         });
-        let problems: Vec<ObjectProblem> = problems.take(PROBLEMS).collect();
+        let problems: Vec<ObjectProblem> = problems.take(MAX_PROBLEMS).collect();
         if problems.is_empty() {
             return Ok(());
         }
         let message =
             "the objects use features that not all controllers support; nothing was written";
-        Err(Refusal {
+        Err(Rejection {
             problems,
-            ..Refusal::new(RefusalCode::Relations, message)
+            ..Rejection::new(RejectionCode::BrokenReferences, message)
         })
     }
 }

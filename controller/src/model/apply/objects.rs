@@ -3,34 +3,38 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::model::{
-    AnyObject, Applied, Kind, Mesh, Name, ObjectKey, ObjectOutcome, Outcome, Refusal, RefusalCode,
-    State,
+    AnyObject, ApplyResult, Kind, Mesh, Name, ObjectKey, ObjectOutcome, Rejection, RejectionCode,
+    State, WriteOutcome,
     command::{DeleteObject, PutObject, WriteObjects},
-    limits::{OBJECT_BYTES, OBJECTS_PER_WRITE, PROBLEMS},
+    limits::{MAX_OBJECT_BYTES, MAX_OBJECTS_PER_WRITE, MAX_PROBLEMS},
     references,
     rollout::Rollout,
     vip::RangeFull,
 };
 
 /// What a write would make of the mesh, checked but for virtual addresses.
-pub(super) struct Written {
+pub(super) struct StagedWrite {
     pub(super) mesh: Mesh,
     pub(super) outcomes: Vec<ObjectOutcome>,
     /// What is not as it was.
-    pub(super) touched: Vec<ObjectKey>,
+    pub(super) changed_keys: Vec<ObjectKey>,
 }
 
-impl Written {
-    fn of(&self, kind: Kind) -> impl Iterator<Item = &ObjectKey> {
-        self.touched.iter().filter(move |key| key.kind() == kind)
+impl StagedWrite {
+    fn changed_of_kind(&self, kind: Kind) -> impl Iterator<Item = &ObjectKey> {
+        self.changed_keys
+            .iter()
+            .filter(move |key| key.kind() == kind)
     }
 
     pub(super) fn services(&self) -> Vec<Name> {
-        self.of(Kind::Service).map(|key| key.name.clone()).collect()
+        self.changed_of_kind(Kind::Service)
+            .map(|key| key.name.clone())
+            .collect()
     }
 
     pub(super) fn has_settings(&self) -> bool {
-        self.of(Kind::MeshSettings).next().is_some()
+        self.changed_of_kind(Kind::MeshSettings).next().is_some()
     }
 }
 
@@ -39,18 +43,18 @@ impl State {
         &mut self,
         command: &WriteObjects,
         author: &Arc<str>,
-    ) -> Result<Applied, Refusal> {
-        self.check_sources(command)?;
-        let written = self.written(command, author)?;
-        self.check_rollout(&written)?;
-        let (services, ranges_changed) = (written.services(), written.has_settings());
-        let mut mesh = written.mesh;
-        if !written.touched.is_empty() {
+    ) -> Result<ApplyResult, Rejection> {
+        self.check_not_k8s_managed(command)?;
+        let staged = self.stage_write(command, author)?;
+        self.check_rollout(&staged)?;
+        let (services, ranges_changed) = (staged.services(), staged.has_settings());
+        let mut mesh = staged.mesh;
+        if !staged.changed_keys.is_empty() {
             let mut pool = self.vip_pool.clone();
-            let settled = pool.settle(&mut mesh, &services, ranges_changed, self.log_index);
+            let settled = pool.reconcile(&mut mesh, &services, ranges_changed, self.log_index);
             // What Kubernetes has may go without; that is no reason to refuse anything else.
             if let Err(full) = settled
-                && mesh.unaddressed() > self.mesh.unaddressed()
+                && mesh.unaddressed_count() > self.mesh.unaddressed_count()
             {
                 return Err(range_full(full));
             }
@@ -58,103 +62,107 @@ impl State {
             self.mesh = mesh;
             self.touch_mesh();
         }
-        Ok(Applied {
-            objects: written.outcomes,
-            ..Applied::default()
+        Ok(ApplyResult {
+            objects: staged.outcomes,
+            ..ApplyResult::default()
         })
     }
 
     /// The mesh with a write in it.
-    pub(super) fn written(
+    pub(super) fn stage_write(
         &self,
         command: &WriteObjects,
         author: &Arc<str>,
-    ) -> Result<Written, Refusal> {
+    ) -> Result<StagedWrite, Rejection> {
         check_sizes(command)?;
-        let mut write = Write {
+        let mut writer = ObjectWriter {
             mesh: self.mesh.clone(),
             index: self.log_index,
             author,
             outcomes: Vec::new(),
         };
         for put in &command.puts {
-            write.put(put)?;
+            writer.put(put)?;
         }
         for delete in &command.deletes {
-            write.delete(delete)?;
+            writer.delete(delete)?;
         }
-        let Write { mesh, outcomes, .. } = write;
-        let touched: Vec<ObjectKey> = changed(&outcomes)
+        let ObjectWriter { mesh, outcomes, .. } = writer;
+        let changed_keys: Vec<ObjectKey> = changed(&outcomes)
             .map(|outcome| outcome.key.clone())
             .collect();
-        fit(&self.mesh, &mesh, &touched)?;
-        Ok(Written {
+        check_references(&self.mesh, &mesh, &changed_keys)?;
+        Ok(StagedWrite {
             mesh,
             outcomes,
-            touched,
+            changed_keys,
         })
     }
 
     /// What is being rolled out is not written beside it, and still fits afterwards.
-    fn check_rollout(&self, written: &Written) -> Result<(), Refusal> {
+    fn check_rollout(&self, staged: &StagedWrite) -> Result<(), Rejection> {
         let Some(rollout) = self.mesh.rollout() else {
             return Ok(());
         };
-        let (id, touched) = (rollout.id(), &written.touched);
-        if let Some(key) = rollout.keys().find(|key| touched.contains(key)) {
+        let (id, changed_keys) = (rollout.id(), &staged.changed_keys);
+        if let Some(key) = rollout.keys().find(|key| changed_keys.contains(key)) {
             let message =
                 format!("{key} is part of rollout {id}; finish or abort the rollout first");
-            return Err(Refusal::new(RefusalCode::Conflict, message));
+            return Err(Rejection::new(RejectionCode::Conflict, message));
         }
-        let mut with = Rollout::clone(rollout);
-        with.rebase(&written.mesh);
-        let fits = fit(rollout.mesh(), with.mesh(), touched);
-        fits.map_err(|refusal| Refusal {
+        let mut rebased = Rollout::clone(rollout);
+        rebased.rebase(&staged.mesh);
+        let result = check_references(rollout.mesh(), rebased.mesh(), changed_keys);
+        result.map_err(|rejection| Rejection {
             message: format!(
                 "the objects conflict with rollout {id}, so nothing was written; finish or abort the rollout first"
             ),
-            ..refusal
+            ..rejection
         })
     }
 }
 
 /// No virtual address is left.
-fn range_full(full: RangeFull) -> Refusal {
+fn range_full(full: RangeFull) -> Rejection {
     let message = format!(
         "MeshSettings {} has too few free virtual IPs for all Services; widen the range, or wait until released addresses can be reused",
         full.0
     );
-    Refusal::new(RefusalCode::Exhausted, message)
+    Rejection::new(RejectionCode::Exhausted, message)
 }
 
 /// Whether what was touched fits to the rest.
-fn fit(older: &Mesh, newer: &Mesh, touched: &[ObjectKey]) -> Result<(), Refusal> {
-    let mut problems = references::check(older, newer, touched);
+fn check_references(
+    older: &Mesh,
+    newer: &Mesh,
+    changed_keys: &[ObjectKey],
+) -> Result<(), Rejection> {
+    let mut problems = references::check(older, newer, changed_keys);
     let count = problems.len();
     if count == 0 {
         return Ok(());
     }
     // The answer is remembered.
-    problems.truncate(PROBLEMS);
-    let message = match count > PROBLEMS {
+    problems.truncate(MAX_PROBLEMS);
+    let message = match count > MAX_PROBLEMS {
         true => format!("the objects do not fit together in {count} places; nothing was written"),
         false => "the objects do not fit together; nothing was written".to_owned(),
     };
-    Err(Refusal {
+    Err(Rejection {
         problems,
-        ..Refusal::new(RefusalCode::Relations, message)
+        ..Rejection::new(RejectionCode::BrokenReferences, message)
     })
 }
 
-struct Write<'a> {
+struct ObjectWriter<'a> {
     mesh: Mesh,
     index: u64,
     author: &'a Arc<str>,
     outcomes: Vec<ObjectOutcome>,
 }
 
-impl Write<'_> {
-    fn put(&mut self, put: &PutObject) -> Result<(), Refusal> {
+impl ObjectWriter<'_> {
+    fn put(&mut self, put: &PutObject) -> Result<(), Rejection> {
         let stored = self.mesh.stored(&put.key);
         check_expected(
             &put.key,
@@ -162,12 +170,12 @@ impl Write<'_> {
             stored.map(|stored| stored.changed_at),
         )?;
         if stored.is_some_and(|stored| **stored.json == *put.json) {
-            self.outcome(&put.key, Outcome::Unchanged);
+            self.push_outcome(&put.key, WriteOutcome::Unchanged);
             return Ok(());
         }
         let object = AnyObject::from_json(put.key.kind(), &put.json).map_err(|error| {
-            Refusal::new(
-                RefusalCode::Invalid,
+            Rejection::new(
+                RejectionCode::Invalid,
                 format!("{}: {}", put.key, with_source(&error)),
             )
         })?;
@@ -177,32 +185,32 @@ impl Write<'_> {
                 "{}: its metadata names {}/{}",
                 put.key, metadata.namespace, metadata.name
             );
-            return Err(Refusal::new(RefusalCode::Invalid, message));
+            return Err(Rejection::new(RejectionCode::Invalid, message));
         }
         let existed = self.mesh.put(object, &put.json, self.index, self.author);
-        self.outcome(
+        self.push_outcome(
             &put.key,
             if existed {
-                Outcome::Configured
+                WriteOutcome::Configured
             } else {
-                Outcome::Created
+                WriteOutcome::Created
             },
         );
         Ok(())
     }
 
-    fn delete(&mut self, delete: &DeleteObject) -> Result<(), Refusal> {
+    fn delete(&mut self, delete: &DeleteObject) -> Result<(), Rejection> {
         let Some(stored) = self.mesh.stored(&delete.key) else {
             let message = format!("there is no {}", delete.key);
-            return Err(Refusal::new(RefusalCode::NotFound, message));
+            return Err(Rejection::new(RejectionCode::NotFound, message));
         };
         check_expected(&delete.key, delete.expected, Some(stored.changed_at))?;
-        self.mesh.take(&delete.key);
-        self.outcome(&delete.key, Outcome::Deleted);
+        self.mesh.remove(&delete.key);
+        self.push_outcome(&delete.key, WriteOutcome::Deleted);
         Ok(())
     }
 
-    fn outcome(&mut self, key: &ObjectKey, outcome: Outcome) {
+    fn push_outcome(&mut self, key: &ObjectKey, outcome: WriteOutcome) {
         self.outcomes.push(ObjectOutcome {
             key: key.clone(),
             outcome: outcome as i32,
@@ -213,28 +221,28 @@ impl Write<'_> {
 fn changed(outcomes: &[ObjectOutcome]) -> impl Iterator<Item = &ObjectOutcome> {
     outcomes
         .iter()
-        .filter(|outcome| outcome.outcome() != Outcome::Unchanged)
+        .filter(|outcome| outcome.outcome() != WriteOutcome::Unchanged)
 }
 
-fn check_sizes(command: &WriteObjects) -> Result<(), Refusal> {
+fn check_sizes(command: &WriteObjects) -> Result<(), Rejection> {
     let count = command.puts.len() + command.deletes.len();
-    if count > OBJECTS_PER_WRITE {
+    if count > MAX_OBJECTS_PER_WRITE {
         let message = format!(
-            "one write can change at most {OBJECTS_PER_WRITE} objects, found {count}; apply them in batches"
+            "one write can change at most {MAX_OBJECTS_PER_WRITE} objects, found {count}; apply them in batches"
         );
-        return Err(Refusal::new(RefusalCode::Exhausted, message));
+        return Err(Rejection::new(RejectionCode::Exhausted, message));
     }
     if let Some(put) = command
         .puts
         .iter()
-        .find(|put| put.json.len() > OBJECT_BYTES)
+        .find(|put| put.json.len() > MAX_OBJECT_BYTES)
     {
         let message = format!(
-            "{} is {} bytes, above the limit of {OBJECT_BYTES}; split it",
+            "{} is {} bytes, above the limit of {MAX_OBJECT_BYTES}; split it",
             put.key,
             put.json.len()
         );
-        return Err(Refusal::new(RefusalCode::Exhausted, message));
+        return Err(Rejection::new(RejectionCode::Exhausted, message));
     }
     let mut seen = BTreeSet::new();
     let keys = command
@@ -244,8 +252,8 @@ fn check_sizes(command: &WriteObjects) -> Result<(), Refusal> {
         .chain(command.deletes.iter().map(|delete| &delete.key));
     for key in keys {
         if !seen.insert(key) {
-            return Err(Refusal::new(
-                RefusalCode::Invalid,
+            return Err(Rejection::new(
+                RejectionCode::Invalid,
                 format!("{key} appears twice in one write; remove one"),
             ));
         }
@@ -257,7 +265,7 @@ fn check_expected(
     key: &ObjectKey,
     expected: Option<u64>,
     actual: Option<u64>,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     match expected {
         None => Ok(()),
         Some(expected) if actual.unwrap_or(0) == expected => Ok(()),
@@ -270,7 +278,7 @@ fn check_expected(
                 }
                 None => format!("{key} does not exist, but was expected at index {expected}"),
             };
-            Err(Refusal::new(RefusalCode::Conflict, message))
+            Err(Rejection::new(RejectionCode::Conflict, message))
         }
     }
 }

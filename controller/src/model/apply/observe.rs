@@ -4,80 +4,80 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::model::{
-    AnyObject, Applied, Instance, Kind, Mesh, Name, ObjectKey, Refusal, RefusalCode, State,
+    AnyObject, ApplyResult, Instance, Kind, Mesh, Name, ObjectKey, Rejection, RejectionCode, State,
     command::{PutObject, WriteObjects},
-    k8s_sync::{Observe, ObservedObject, Source, Writer},
-    limits::OBJECT_BYTES,
+    k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject},
+    limits::MAX_OBJECT_BYTES,
 };
 
-use super::instances::check_instance;
+use super::instances::validate_instance;
 
 impl State {
     pub(super) fn observe(
         &mut self,
         command: &Observe,
         author: &Arc<str>,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<ApplyResult, Rejection> {
         if command.term < self.observed_term {
             let message = format!(
                 "a controller has already synced Kubernetes in term {}; term {} is stale",
                 self.observed_term, command.term
             );
-            return Err(Refusal::new(RefusalCode::Superseded, message));
+            return Err(Rejection::new(RejectionCode::Superseded, message));
         }
-        let mut next = Observed {
+        let mut next = BatchApplier {
             state: self.clone(),
             author,
             services: BTreeSet::new(),
-            settings: false,
+            settings_changed: false,
             changed: false,
             skipped: 0,
         };
         next.state.observed_term = command.term;
-        next.take(command);
-        let (services, settings) = (next.services, next.settings);
+        next.apply_batch(command);
+        let (services, settings_changed) = (next.services, next.settings_changed);
         let (changed, skipped) = (next.changed, next.skipped);
         let mut state = next.state;
         let services: Vec<Name> = services.into_iter().collect();
         // A service for which none is left goes without, and holds up nothing else.
         state
             .vip_pool
-            .settle(&mut state.mesh, &services, settings, self.log_index)
+            .reconcile(&mut state.mesh, &services, settings_changed, self.log_index)
             .ok();
         if changed {
             state.touch_mesh();
         }
         *self = state;
-        Ok(Applied {
+        Ok(ApplyResult {
             skipped,
-            ..Applied::default()
+            ..ApplyResult::default()
         })
     }
 
     /// Whether no more services are without a virtual address by these `MeshSettings`, as JSON, than now. Others are not taken: somebody would lose theirs.
-    pub fn has_addresses(&self, settings: &str) -> bool {
-        let Ok(object) = AnyObject::from_json(Kind::MeshSettings, settings) else {
+    pub fn has_enough_vips(&self, json: &str) -> bool {
+        let Ok(object) = AnyObject::from_json(Kind::MeshSettings, json) else {
             return false;
         };
         let unaddressed = |mut mesh: Mesh| {
             let mut pool = self.vip_pool.clone();
-            pool.settle(&mut mesh, &[], true, self.log_index).ok();
-            mesh.unaddressed()
+            pool.reconcile(&mut mesh, &[], true, self.log_index).ok();
+            mesh.unaddressed_count()
         };
         let mut next = self.mesh.clone();
-        next.put(object, settings, self.log_index, &Arc::from(""));
+        next.put(object, json, self.log_index, &Arc::from(""));
         unaddressed(next) <= unaddressed(self.mesh.clone())
     }
 
     /// What a person writes may not be what Kubernetes says.
-    pub(super) fn check_sources(&self, write: &WriteObjects) -> Result<(), Refusal> {
+    pub(super) fn check_not_k8s_managed(&self, write: &WriteObjects) -> Result<(), Rejection> {
         let puts = write.puts.iter().map(|PutObject { key, .. }| key);
         let mut keys = puts.chain(write.deletes.iter().map(|delete| &delete.key));
-        let of_kubernetes = |key: &&ObjectKey| {
-            let writer = self.writer(key.kind(), &key.name.namespace);
-            writer == Some(Writer::Kubernetes)
+        let is_k8s_managed = |key: &&ObjectKey| {
+            let writer = self.managed_by(key.kind(), &key.name.namespace);
+            writer == Some(ManagedBy::Kubernetes)
         };
-        keys.find(of_kubernetes).map_or(Ok(()), |key| {
+        keys.find(is_k8s_managed).map_or(Ok(()), |key| {
             let (kind, Name { namespace, name }) = (key.kind(), &key.name);
             let message = match kind {
                 Kind::Service => format!(
@@ -88,91 +88,92 @@ impl State {
                     "every {kind} in the namespace `{namespace}` is managed by Kubernetes; apply `{name}` with kubectl"
                 ),
             };
-            Err(Refusal::new(RefusalCode::Conflict, message))
+            Err(Rejection::new(RejectionCode::Conflict, message))
         })
     }
 }
 
 /// The state as it grows by one observation.
-struct Observed<'a> {
+struct BatchApplier<'a> {
     state: State,
     author: &'a Arc<str>,
     /// Services that came, went or changed.
     services: BTreeSet<Name>,
     /// Whether the mesh's settings did.
-    settings: bool,
+    settings_changed: bool,
     changed: bool,
     skipped: u32,
 }
 
-impl Observed<'_> {
-    fn take(&mut self, command: &Observe) {
+impl BatchApplier<'_> {
+    fn apply_batch(&mut self, command: &Observe) {
         for namespace in &command.namespaces {
-            self.claim(namespace);
+            self.claim_namespace(namespace);
         }
         for object in &command.objects {
-            let taken = self.put(object);
-            self.count(taken);
+            let applied = self.put(object);
+            self.count(applied);
         }
-        for key in &command.gone_objects {
-            let taken = self.remove(key);
-            self.count(taken);
+        for key in &command.deleted_objects {
+            let applied = self.remove(key);
+            self.count(applied);
         }
         for pod in &command.pods {
-            let taken = self.put_pod(pod);
-            self.count(taken);
+            let applied = self.put_pod(pod);
+            self.count(applied);
         }
-        for name in &command.gone_pods {
-            let taken = self.remove_pod(name);
-            self.count(taken);
+        for name in &command.deleted_pods {
+            let applied = self.remove_pod(name);
+            self.count(applied);
         }
-        for namespace in &command.gone_namespaces {
-            self.release(namespace);
+        for namespace in &command.deleted_namespaces {
+            self.release_namespace(namespace);
         }
     }
 
-    fn count(&mut self, taken: Option<()>) {
-        match taken {
+    fn count(&mut self, applied: Option<()>) {
+        match applied {
             Some(()) => self.changed = true,
             None => self.skipped += 1,
         }
     }
 
     /// A namespace in which people have written what would be observed stays theirs.
-    fn claim(&mut self, namespace: &str) {
+    fn claim_namespace(&mut self, namespace: &str) {
         let mesh = &mut self.state.mesh;
-        if mesh.is_of_kubernetes(namespace) {
+        if mesh.is_k8s_namespace(namespace) {
             return;
         }
         let first = Name::new(namespace, "");
         let mut services = mesh.services.range(first..);
-        let written = services
+        let has_services = services
             .next()
             .is_some_and(|(name, _)| name.namespace == namespace);
-        match written {
+        match has_services {
             true => self.skipped += 1,
             false => {
-                mesh.kubernetes.insert(namespace.to_owned());
+                mesh.k8s_namespaces.insert(namespace.to_owned());
                 self.changed = true;
             }
         }
     }
 
-    fn release(&mut self, namespace: &str) {
-        if self.state.mesh.kubernetes.remove(namespace).is_none() {
+    fn release_namespace(&mut self, namespace: &str) {
+        if self.state.mesh.k8s_namespaces.remove(namespace).is_none() {
             self.skipped += 1;
             return;
         }
         self.changed = true;
         let first = || Name::new(namespace, "");
-        let here = |name: &&Name| name.namespace == namespace;
+        let in_namespace = |name: &&Name| name.namespace == namespace;
         let observed = self.state.observed.keys();
-        let objects = observed.filter(|key| here(&&key.name) && key.kind() != Kind::MeshSettings);
+        let objects =
+            observed.filter(|key| in_namespace(&&key.name) && key.kind() != Kind::MeshSettings);
         for key in objects.cloned().collect::<Vec<_>>() {
             self.remove(&key);
         }
         let instances = self.state.mesh.instances.range(first()..);
-        let instances = instances.map(|(name, _)| name).take_while(here);
+        let instances = instances.map(|(name, _)| name).take_while(in_namespace);
         for name in instances.cloned().collect::<Vec<_>>() {
             self.remove_pod(&name);
         }
@@ -180,9 +181,9 @@ impl Observed<'_> {
 
     fn put(&mut self, observed: &ObservedObject) -> Option<()> {
         let ObservedObject { key, json, source } = observed;
-        self.state.may_observe(key).then_some(())?;
-        if is_older(source, self.state.observed.get(key))
-            || json.len() > OBJECT_BYTES
+        self.state.may_sync(key).then_some(())?;
+        if is_stale(source, self.state.observed.get(key))
+            || json.len() > MAX_OBJECT_BYTES
             || self.state.too_new(key.kind(), json).is_some()
         {
             return None;
@@ -191,7 +192,7 @@ impl Observed<'_> {
         let metadata = object.metadata();
         let named = Name::new(metadata.namespace.as_str(), metadata.name.as_str());
         (named == key.name).then_some(())?;
-        if key.kind() == Kind::MeshSettings && !self.state.has_addresses(json) {
+        if key.kind() == Kind::MeshSettings && !self.state.has_enough_vips(json) {
             return None;
         }
         let index = self.state.log_index;
@@ -203,7 +204,7 @@ impl Observed<'_> {
 
     fn remove(&mut self, key: &ObjectKey) -> Option<()> {
         self.state.observed.remove(key)?;
-        self.state.mesh.take(key);
+        self.state.mesh.remove(key);
         self.touch(key);
         Some(())
     }
@@ -211,7 +212,7 @@ impl Observed<'_> {
     fn touch(&mut self, key: &ObjectKey) {
         match key.kind() {
             Kind::Service => drop(self.services.insert(key.name.clone())),
-            Kind::MeshSettings => self.settings = true,
+            Kind::MeshSettings => self.settings_changed = true,
             _ => {}
         }
     }
@@ -220,26 +221,26 @@ impl Observed<'_> {
     fn put_pod(&mut self, pod: &Instance) -> Option<()> {
         let source = pod.source.as_ref()?;
         let mesh = &mut self.state.mesh;
-        mesh.is_of_kubernetes(&pod.name.namespace).then_some(())?;
-        let known = mesh.instances.get(&pod.name);
-        if let Some(known) = known {
-            let before = known.instance.source.as_ref()?;
-            (!is_older(source, Some(before))).then_some(())?;
+        mesh.is_k8s_namespace(&pod.name.namespace).then_some(())?;
+        let existing = mesh.instances.get(&pod.name);
+        if let Some(existing) = existing {
+            let existing_source = existing.instance.source.as_ref()?;
+            (!is_stale(source, Some(existing_source))).then_some(())?;
         }
-        check_instance(pod).ok()?;
+        validate_instance(pod).ok()?;
         mesh.put_instance(pod.clone(), self.state.log_index);
         Some(())
     }
 
     fn remove_pod(&mut self, name: &Name) -> Option<()> {
-        let known = self.state.mesh.instances.get(name)?;
-        known.instance.source.as_ref()?;
-        self.state.mesh.take_instance(name);
+        let existing = self.state.mesh.instances.get(name)?;
+        existing.instance.source.as_ref()?;
+        self.state.mesh.remove_instance(name);
         Some(())
     }
 }
 
 /// Whether something newer of the same object is known.
-fn is_older(source: &Source, known: Option<&Source>) -> bool {
-    known.is_some_and(|known| known.uid == source.uid && known.version > source.version)
+fn is_stale(source: &K8sSource, existing: Option<&K8sSource>) -> bool {
+    existing.is_some_and(|existing| existing.uid == source.uid && existing.version > source.version)
 }

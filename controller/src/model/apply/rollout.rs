@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::model::{
-    Applied, Refusal, RefusalCode, State,
+    ApplyResult, Rejection, RejectionCode, State,
     command::{MoveRollout, RolloutStep, StageObjects},
-    limits::STAGED_OBJECTS,
+    limits::MAX_STAGED_OBJECTS,
     rollout::{Rollout, RolloutRow},
 };
 
@@ -14,105 +14,107 @@ impl State {
         &mut self,
         command: &StageObjects,
         author: &Arc<str>,
-    ) -> Result<Applied, Refusal> {
-        if let Some(under_way) = self.mesh.rollout() {
+    ) -> Result<ApplyResult, Rejection> {
+        if let Some(current) = self.mesh.rollout() {
             return Err(conflict(format!(
                 "rollout {} by {} is in progress at {}%; finish or abort it first",
-                under_way.id(),
-                under_way.author(),
-                under_way.share()
+                current.id(),
+                current.author(),
+                current.percent()
             )));
         }
-        self.check_sources(&command.write)?;
-        let written = self.written(&command.write, author)?;
-        let outcomes = Applied {
-            objects: written.outcomes.clone(),
-            ..Applied::default()
+        self.check_not_k8s_managed(&command.write)?;
+        let staged = self.stage_write(&command.write, author)?;
+        let outcomes = ApplyResult {
+            objects: staged.outcomes.clone(),
+            ..ApplyResult::default()
         };
-        if written.touched.is_empty() {
+        if staged.changed_keys.is_empty() {
             return Ok(outcomes);
         }
-        if written.touched.len() > STAGED_OBJECTS {
-            let text = format!(
-                "a rollout can change at most {STAGED_OBJECTS} objects, found {}; roll them out in batches",
-                written.touched.len()
+        if staged.changed_keys.len() > MAX_STAGED_OBJECTS {
+            let message = format!(
+                "a rollout can change at most {MAX_STAGED_OBJECTS} objects, found {}; roll them out in batches",
+                staged.changed_keys.len()
             );
-            return Err(Refusal::new(RefusalCode::Exhausted, text));
+            return Err(Rejection::new(RejectionCode::Exhausted, message));
         }
         let mut pool = self.vip_pool.clone();
-        let mut settled = written.mesh.clone();
-        let services = written.services();
-        let ranges = written.has_settings();
-        pool.settle(&mut settled, &services, ranges, self.log_index)
+        let mut settled = staged.mesh.clone();
+        let services = staged.services();
+        let ranges_changed = staged.has_settings();
+        pool.reconcile(&mut settled, &services, ranges_changed, self.log_index)
             .ok();
         // Who went without an address before is not in the way.
-        if settled.vips != self.mesh.vips || settled.unaddressed() != self.mesh.unaddressed() {
-            let text = "adding or removing a Service, or changing MeshSettings' vipRange, cannot be staged because virtual IPs change for all clients at once; apply it without `--staged`";
-            return Err(Refusal::new(RefusalCode::Invalid, text));
+        if settled.vips != self.mesh.vips
+            || settled.unaddressed_count() != self.mesh.unaddressed_count()
+        {
+            let message = "adding or removing a Service, or changing MeshSettings' vipRange, cannot be staged because virtual IPs change for all clients at once; apply it without `--staged`";
+            return Err(Rejection::new(RejectionCode::Invalid, message));
         }
         let row = RolloutRow {
             id: self.log_index,
             salt: command.salt,
-            through: command.through,
-            share: command.share,
+            max_bucket: command.max_bucket,
+            percent: command.percent,
             author: author.to_string(),
             write: command.write.clone(),
         };
         let rollout = Rollout::new(row, &self.mesh)
-            .map_err(|error| Refusal::new(RefusalCode::Invalid, error.to_string()))?;
+            .map_err(|error| Rejection::new(RejectionCode::Invalid, error.to_string()))?;
         self.mesh.rollout = Some(Arc::new(rollout));
         self.touch_mesh();
         Ok(outcomes)
     }
 
-    pub(super) fn move_rollout(&mut self, command: &MoveRollout) -> Result<Applied, Refusal> {
+    pub(super) fn move_rollout(&mut self, command: &MoveRollout) -> Result<ApplyResult, Rejection> {
         let rollout = match &self.mesh.rollout {
             Some(rollout) if rollout.id() == command.id => Arc::clone(rollout),
             Some(other) => {
-                let text = format!(
+                let message = format!(
                     "rollout {} has ended; rollout {} is in progress",
                     command.id,
                     other.id()
                 );
-                return Err(Refusal::new(RefusalCode::NotFound, text));
+                return Err(Rejection::new(RejectionCode::NotFound, message));
             }
             None => {
-                let text = format!("rollout {} is not in progress", command.id);
-                return Err(Refusal::new(RefusalCode::NotFound, text));
+                let message = format!("rollout {} is not in progress", command.id);
+                return Err(Rejection::new(RejectionCode::NotFound, message));
             }
         };
         match command.step() {
-            RolloutStep::Widen if command.through < rollout.through() => {
+            RolloutStep::Widen if command.max_bucket < rollout.max_bucket() => {
                 return Err(conflict(format!(
                     "rollout {} is already at {}%; it can only be widened, finished or aborted",
                     rollout.id(),
-                    rollout.share()
+                    rollout.percent()
                 )));
             }
             RolloutStep::Widen => {
                 let mut wider = Rollout::clone(&rollout);
-                wider.row.through = command.through;
-                wider.row.share = command.share;
+                wider.row.max_bucket = command.max_bucket;
+                wider.row.percent = command.percent;
                 self.mesh.rollout = Some(Arc::new(wider));
             }
             RolloutStep::Abort => self.mesh.rollout = None,
             RolloutStep::Finish => {
                 let author = rollout.author().into();
                 self.mesh.rollout = None;
-                let written = self.write_objects(&rollout.row.write, &author);
-                match written {
+                let staged = self.write_objects(&rollout.row.write, &author);
+                match staged {
                     Ok(_) => self.touch_mesh(),
                     Err(_) => self.mesh.rollout = Some(rollout),
                 }
-                return written;
+                return staged;
             }
         }
         self.touch_mesh();
-        Ok(Applied::default())
+        Ok(ApplyResult::default())
     }
 
     /// Makes the rollout's mesh anew where this entry has changed what it stands on.
-    pub(super) fn follow_base(&mut self) {
+    pub(super) fn rebase_rollout(&mut self) {
         if self.mesh.index != self.log_index {
             return;
         }
@@ -123,6 +125,6 @@ impl State {
     }
 }
 
-fn conflict(text: String) -> Refusal {
-    Refusal::new(RefusalCode::Conflict, text)
+fn conflict(message: String) -> Rejection {
+    Rejection::new(RejectionCode::Conflict, message)
 }

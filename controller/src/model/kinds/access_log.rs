@@ -36,10 +36,10 @@ impl AccessLog {
     pub const NAMES: [&str; 3] = ["none", "apache", "json"];
 
     /// What one of these names means.
-    pub fn named(name: &str) -> Option<Self> {
-        let all = [Self::None, Self::Apache, Self::Json];
-        let place = Self::NAMES.iter().position(|one| *one == name)?;
-        all.get(place).copied()
+    pub fn from_name(name: &str) -> Option<Self> {
+        let formats = [Self::None, Self::Apache, Self::Json];
+        let index = Self::NAMES.iter().position(|known| *known == name)?;
+        formats.get(index).copied()
     }
 }
 

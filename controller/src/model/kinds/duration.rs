@@ -138,7 +138,7 @@ mod tests {
         check("1h30m", Some((5_400_000, "1h30m")));
         check("90m", Some((5_400_000, "1h30m")));
         check("99999h", Some((359_996_400_000, "99999h")));
-        for wrong in [
+        for invalid in [
             "",
             "10",
             "s",
@@ -151,7 +151,7 @@ mod tests {
             "١s",
             "1sm",
         ] {
-            check(wrong, None);
+            check(invalid, None);
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{AnyObject, Kind};
 
-struct Field {
+struct GatedField {
     kind: Kind,
     /// Names from the object on; lists on the way are passed through. A new kind has `spec` here.
     path: &'static str,
@@ -16,52 +16,52 @@ struct Field {
 }
 
 /// A release adds its own, and takes out what came with a level that is the lowest by then.
-const FIELDS: &[Field] = &[Field {
+const FIELDS: &[GatedField] = &[GatedField {
     kind: Kind::Service,
     path: "spec.exposure",
     level: 2,
 }];
 
-fn after(kind: Kind, level: u32) -> impl Iterator<Item = &'static Field> {
-    let newer = move |field: &&Field| field.kind == kind && field.level > level;
+fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
+    let is_newer = move |field: &&GatedField| field.kind == kind && field.level > level;
     let fields = FIELDS.iter();
     #[cfg(test)]
     let fields = fields.chain(tests::FIELDS);
-    fields.filter(newer)
+    fields.filter(is_newer)
 }
 
 /// A field that an object, as JSON, has and that not every controller knows at this level: its path, and the level that it came with.
-pub fn newer(kind: Kind, json: &str, level: u32) -> Option<(&'static str, u32)> {
-    let mut fields = after(kind, level).peekable();
+pub fn unsupported_field(kind: Kind, json: &str, level: u32) -> Option<(&'static str, u32)> {
+    let mut fields = fields_after(kind, level).peekable();
     // Mostly there is none, and nothing to be read.
     fields.peek()?;
     let mut object: Value = serde_json::from_str(json).ok()?;
-    let field = fields.find(|field| take(&mut object, field.path))?;
+    let field = fields.find(|field| remove_path(&mut object, field.path))?;
     Some((field.path, field.level))
 }
 
 /// An object, as JSON, without the fields that not every controller knows at this level; none where it has no such field.
-pub fn older(kind: Kind, json: &str, level: u32) -> Option<String> {
-    newer(kind, json, level)?;
+pub fn downgrade(kind: Kind, json: &str, level: u32) -> Option<String> {
+    unsupported_field(kind, json, level)?;
     let mut object: Value = serde_json::from_str(json).ok()?;
-    for field in after(kind, level) {
-        take(&mut object, field.path);
+    for field in fields_after(kind, level) {
+        remove_path(&mut object, field.path);
     }
     let object = AnyObject::from_json(kind, &object.to_string()).ok()?;
     Some(object.to_json())
 }
 
 /// Answers whether it was there.
-fn take(value: &mut Value, path: &str) -> bool {
+fn remove_path(value: &mut Value, path: &str) -> bool {
     match (value, path.split_once('.')) {
         (Value::Array(items), _) => {
-            let taken = items.iter_mut().map(|item| take(item, path));
-            taken.fold(false, |any, taken| any | taken)
+            let removed = items.iter_mut().map(|item| remove_path(item, path));
+            removed.fold(false, |any, removed| any | removed)
         }
         (Value::Object(fields), None) => fields.remove(path).is_some(),
-        (Value::Object(fields), Some((name, rest))) => {
-            fields.get_mut(name).is_some_and(|inner| take(inner, rest))
-        }
+        (Value::Object(fields), Some((name, rest))) => fields
+            .get_mut(name)
+            .is_some_and(|inner| remove_path(inner, rest)),
         _ => false,
     }
 }
@@ -74,10 +74,11 @@ mod tests {
     use super::*;
 
     /// Unit tests treat the label `next-level` as a field that the next release adds.
-    pub(super) const FIELDS: &[Field] = &[next_level(Kind::Service), next_level(Kind::Workload)];
+    pub(super) const FIELDS: &[GatedField] =
+        &[next_level(Kind::Service), next_level(Kind::Workload)];
 
-    const fn next_level(kind: Kind) -> Field {
-        Field {
+    const fn next_level(kind: Kind) -> GatedField {
+        GatedField {
             kind,
             path: "metadata.labels.next-level",
             level: LEVEL + 1,
@@ -86,20 +87,20 @@ mod tests {
 
     #[test]
     fn a_field_is_found_in_every_item_of_a_list() {
-        let check = |path: &str, there: bool, left: Value| {
+        let check = |path: &str, is_present: bool, remaining: Value| {
             let mut object =
                 json!({"spec": {"ports": [{"port": 1}, {"port": 2, "note": ""}, {"note": "a"}]}});
-            assert_eq!(take(&mut object, path), there, "{path}");
-            assert_eq!(object["spec"], left, "{path}");
+            assert_eq!(remove_path(&mut object, path), is_present, "{path}");
+            assert_eq!(object["spec"], remaining, "{path}");
         };
-        let all = json!({"ports": [{"port": 1}, {"port": 2, "note": ""}, {"note": "a"}]});
+        let original = json!({"ports": [{"port": 1}, {"port": 2, "note": ""}, {"note": "a"}]});
         check(
             "spec.ports.note",
             true,
             json!({"ports": [{"port": 1}, {"port": 2}, {}]}),
         );
         check("spec.ports", true, json!({}));
-        check("spec.note", false, all.clone());
-        check("spec.ports.port.note", false, all);
+        check("spec.note", false, original.clone());
+        check("spec.ports.port.note", false, original);
     }
 }

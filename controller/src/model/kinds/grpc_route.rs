@@ -48,7 +48,7 @@ pub struct GrpcRule {
 
 impl GrpcRule {
     /// What it does with what it matches, as a rule of an `HTTPRoute` without matches.
-    pub fn forward(&self) -> Rule {
+    pub fn to_http_rule(&self) -> Rule {
         Rule {
             name: self.name.clone(),
             filters: self.filters.clone(),

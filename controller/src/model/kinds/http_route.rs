@@ -57,12 +57,12 @@ impl ParentRef {
     }
 
     /// Whether requests to this port of the service are meant.
-    pub fn concerns(&self, port: &ServicePort) -> bool {
-        self.port.is_none_or(|wanted| wanted == port.port)
+    pub fn matches_port(&self, port: &ServicePort) -> bool {
+        self.port.is_none_or(|expected| expected == port.port)
             && self
                 .section_name
                 .as_ref()
-                .is_none_or(|wanted| *wanted == port.name)
+                .is_none_or(|expected| *expected == port.name)
     }
 }
 

@@ -108,7 +108,7 @@ pub struct ServicePort {
     pub app_protocol: Option<AppProtocol>,
     /// The transport; TCP is the only one.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub protocol: Transport,
+    pub protocol: TransportProtocol,
 }
 
 impl ServicePort {
@@ -122,7 +122,7 @@ impl ServicePort {
 
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Transport {
+pub enum TransportProtocol {
     /// The only one that the mesh carries.
     #[default]
     #[serde(rename = "TCP")]

@@ -64,7 +64,7 @@ pub enum Algorithm {
 
 impl Algorithm {
     /// Whether it uses a hash.
-    pub const fn hashes(self) -> bool {
+    pub const fn uses_hash(self) -> bool {
         matches!(self, Self::RingHash | Self::Maglev)
     }
 }

@@ -2,12 +2,12 @@
 
 use imbl::{OrdMap, ordmap::DiffItem};
 
-use super::{Mesh, Table};
+use super::{Mesh, ObjectTable};
 use crate::model::{Name, ObjectKey, kinds::Spec};
 
 /// One difference.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Change {
+pub enum MeshChange {
     /// An object came, went or changed.
     Object(ObjectKey),
     /// An instance came, went or changed.
@@ -26,21 +26,21 @@ pub enum Change {
 
 impl Mesh {
     /// What differs in `newer`. Takes time by what differs, not by what there is, where one mesh was made from the other.
-    pub fn diff(&self, newer: &Self) -> Vec<Change> {
+    pub fn diff(&self, newer: &Self) -> Vec<MeshChange> {
         let mut changes = Vec::new();
         if self.incarnation != newer.incarnation {
-            changes.push(Change::Incarnation);
+            changes.push(MeshChange::Incarnation);
         }
         if self.level != newer.level {
-            changes.push(Change::Level);
+            changes.push(MeshChange::Level);
         }
         if self.roots_changed_at != newer.roots_changed_at
             || self.trust_domain != newer.trust_domain
         {
-            changes.push(Change::Roots);
+            changes.push(MeshChange::Roots);
         }
         if self.revocations != newer.revocations || self.revoked_at != newer.revoked_at {
-            changes.push(Change::Revocations);
+            changes.push(MeshChange::Revocations);
         }
         diff_table(&self.settings, &newer.settings, &mut changes);
         diff_table(&self.services, &newer.services, &mut changes);
@@ -59,15 +59,19 @@ impl Mesh {
             &mut changes,
         );
         diff_table(&self.workloads, &newer.workloads, &mut changes);
-        changes.extend(changed_names(&self.vips, &newer.vips).map(Change::Vip));
-        changes.extend(changed_names(&self.instances, &newer.instances).map(Change::Instance));
+        changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
+        changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes
     }
 }
 
-fn diff_table<S: Spec>(older: &Table<S>, newer: &Table<S>, changes: &mut Vec<Change>) {
+fn diff_table<S: Spec>(
+    older: &ObjectTable<S>,
+    newer: &ObjectTable<S>,
+    changes: &mut Vec<MeshChange>,
+) {
     changes.extend(
-        changed_names(older, newer).map(|name| Change::Object(ObjectKey::new(S::KIND, name))),
+        changed_names(older, newer).map(|name| MeshChange::Object(ObjectKey::new(S::KIND, name))),
     );
 }
 

@@ -1,35 +1,35 @@
 //! What Gateway API's conditions say of a route at each of its parents.
 
-use super::routes::{Fault, RouteFault, faults, parent_path, refused_rules};
+use super::routes::{RouteError, RouteErrorKind, parent_path, rejected_rules, route_errors};
 use crate::model::{Mesh, ObjectKey, kinds::http_route::BackendRefusal};
 
 /// One of Gateway API's conditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct RouteCondition {
     /// `type`.
     pub kind: &'static str,
     /// `status`.
-    pub holds: bool,
+    pub is_true: bool,
     /// Why it holds, or does not.
     pub reason: &'static str,
     /// What is wrong; empty where nothing is.
     pub message: String,
 }
 
-impl Condition {
-    fn good(kind: &'static str) -> Self {
+impl RouteCondition {
+    fn ok(kind: &'static str) -> Self {
         Self {
             kind,
-            holds: true,
+            is_true: true,
             reason: kind,
             message: String::new(),
         }
     }
 
-    fn bad(kind: &'static str, reason: &'static str, message: String) -> Self {
+    fn failed(kind: &'static str, reason: &'static str, message: String) -> Self {
         Self {
             kind,
-            holds: false,
+            is_true: false,
             reason,
             message,
         }
@@ -37,31 +37,31 @@ impl Condition {
 }
 
 /// The conditions of a route, parent by parent.
-pub fn conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<Condition>> {
-    let faults = faults(mesh, key);
-    let refused = refused_rules(mesh, key);
+pub fn route_conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<RouteCondition>> {
+    let errors = route_errors(mesh, key);
+    let rejected = rejected_rules(mesh, key);
     let rules = mesh.rules_of(key).len();
     let parents = 0..mesh.parents_of(key).len();
     parents
         .map(|index| {
-            let at = parent_path(index);
-            let mut at_parent = faults.iter().filter(|fault| fault.path.starts_with(&at));
-            let fault = at_parent.find(|fault| counts(mesh, key, index, fault));
-            let accepted = accepted(fault, &refused, rules);
-            let partly = accepted.holds && !refused.is_empty();
-            let mut all = vec![accepted, resolved(&faults)];
-            all.extend(partly.then(|| partially_invalid(&refused)));
-            all
+            let path = parent_path(index);
+            let mut at_parent = errors.iter().filter(|error| error.path.starts_with(&path));
+            let error = at_parent.find(|error| affects_parent(mesh, key, index, error));
+            let accepted = accepted(error, &rejected, rules);
+            let is_partial = accepted.is_true && !rejected.is_empty();
+            let mut conditions = vec![accepted, resolved(&errors)];
+            conditions.extend(is_partial.then(|| partially_invalid(&rejected)));
+            conditions
         })
         .collect()
 }
 
 /// A conflict counts only where the route holds at no port of the parent.
-fn counts(mesh: &Mesh, key: &ObjectKey, parent: usize, fault: &RouteFault) -> bool {
-    fault.fault != Fault::Conflict || !holds_somewhere(mesh, key, parent)
+fn affects_parent(mesh: &Mesh, key: &ObjectKey, parent: usize, error: &RouteError) -> bool {
+    error.kind != RouteErrorKind::Conflict || !is_effective_on_any_port(mesh, key, parent)
 }
 
-fn holds_somewhere(mesh: &Mesh, key: &ObjectKey, parent: usize) -> bool {
+fn is_effective_on_any_port(mesh: &Mesh, key: &ObjectKey, parent: usize) -> bool {
     let parent = &mesh.parents_of(key)[parent];
     let service = parent.service(&key.name);
     let spec = mesh
@@ -69,69 +69,76 @@ fn holds_somewhere(mesh: &Mesh, key: &ObjectKey, parent: usize) -> bool {
         .get(&service)
         .map(|entry| &entry.object.spec);
     let ports = spec.into_iter().flat_map(|spec| &spec.ports);
-    let mut concerned = ports.filter(|port| parent.concerns(port));
-    concerned.any(|port| {
-        let holding = mesh.routes_at(&service, port.port, &key.name.namespace);
-        holding.contains(&key)
+    let mut matching = ports.filter(|port| parent.matches_port(port));
+    matching.any(|port| {
+        let effective = mesh.routes_at(&service, port.port, &key.name.namespace);
+        effective.contains(&key)
     })
 }
 
-fn accepted(fault: Option<&RouteFault>, refused: &[(usize, String)], rules: usize) -> Condition {
+fn accepted(
+    error: Option<&RouteError>,
+    rejected: &[(usize, String)],
+    rules: usize,
+) -> RouteCondition {
     let kind = "Accepted";
-    match fault {
-        Some(fault) => {
-            let reason = match fault.fault {
-                Fault::Protocol => "NotAllowedByListeners",
-                Fault::Conflict => "Conflicted",
+    match error {
+        Some(error) => {
+            let reason = match error.kind {
+                RouteErrorKind::Protocol => "NotAllowedByListeners",
+                RouteErrorKind::Conflict => "Conflicted",
                 _ => "NoMatchingParent",
             };
-            Condition::bad(kind, reason, fault.message.clone())
+            RouteCondition::failed(kind, reason, error.message.clone())
         }
-        None if !refused.is_empty() && refused.len() == rules => {
-            let message = format!("{}; matching requests fail with an error", listed(refused));
-            Condition::bad(kind, "UnsupportedValue", message)
+        None if !rejected.is_empty() && rejected.len() == rules => {
+            let message = format!(
+                "{}; matching requests fail with an error",
+                join_reasons(rejected)
+            );
+            RouteCondition::failed(kind, "UnsupportedValue", message)
         }
-        None => Condition::good(kind),
+        None => RouteCondition::ok(kind),
     }
 }
 
-fn resolved(faults: &[RouteFault]) -> Condition {
+fn resolved(errors: &[RouteError]) -> RouteCondition {
     let kind = "ResolvedRefs";
-    let backends = faults
+    let backends = errors
         .iter()
-        .filter(|fault| fault.path.contains("backendRef"));
-    let backends: Vec<&RouteFault> = backends.collect();
+        .filter(|error| error.path.contains("backendRef"));
+    let backends: Vec<&RouteError> = backends.collect();
     let Some(first) = backends.first() else {
-        return Condition::good(kind);
+        return RouteCondition::ok(kind);
     };
-    let reason = match first.fault {
-        Fault::Refused(BackendRefusal::InvalidKind) => "InvalidKind",
-        Fault::Refused(BackendRefusal::RefNotPermitted) => "RefNotPermitted",
-        Fault::Protocol => "UnsupportedProtocol",
+    let reason = match first.kind {
+        RouteErrorKind::BackendRejected(BackendRefusal::InvalidKind) => "InvalidKind",
+        RouteErrorKind::BackendRejected(BackendRefusal::RefNotPermitted) => "RefNotPermitted",
+        RouteErrorKind::Protocol => "UnsupportedProtocol",
         _ => "BackendNotFound",
     };
-    let told = backends
+    let messages = backends
         .iter()
-        .map(|fault| format!("{}: {}", fault.path, fault.message));
-    Condition::bad(kind, reason, told.collect::<Vec<_>>().join("; "))
+        .map(|error| format!("{}: {}", error.path, error.message));
+    RouteCondition::failed(kind, reason, messages.collect::<Vec<_>>().join("; "))
 }
 
 /// Gateway API wants the message to begin so.
-fn partially_invalid(refused: &[(usize, String)]) -> Condition {
-    Condition {
+fn partially_invalid(rejected: &[(usize, String)]) -> RouteCondition {
+    RouteCondition {
         kind: "PartiallyInvalid",
-        holds: true,
+        is_true: true,
         reason: "UnsupportedValue",
         message: format!(
             "Dropped Rule: {}; matching requests fail with an error",
-            listed(refused)
+            join_reasons(rejected)
         ),
     }
 }
 
-fn listed(refused: &[(usize, String)]) -> String {
-    let told = refused
+fn join_reasons(rejected: &[(usize, String)]) -> String {
+    let messages = rejected
         .iter()
-        .map(|(rule, why)| format!("spec.rules[{rule}]: {why}"));
-    told.collect::<Vec<_>>().join("; ")
+        .map(|(rule, reason)| format!("spec.rules[{rule}]: {reason}"));
+    messages.collect::<Vec<_>>().join("; ")
 }

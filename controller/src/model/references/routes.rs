@@ -1,9 +1,9 @@
 //! Whether a route fits to the mesh: its parents, its backends, and the routes beside it.
 
-use super::{Reference, lookup};
+use super::{ServiceReference, lookup};
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
-    attachment::carries,
+    attachment::supports_route_kind,
     kinds::{
         Object, ServiceSpec,
         http_route::{BackendRefusal, ParentRef},
@@ -12,7 +12,7 @@ use crate::model::{
 
 /// In which way something of a route does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum RouteErrorKind {
     /// There is no such service, or it has no such port.
     Missing,
     /// The port is declared as something that the route is not about.
@@ -20,16 +20,16 @@ pub enum Fault {
     /// A route is attached to the port that excludes this one.
     Conflict,
     /// A backend gets nothing, though it may exist.
-    Refused(BackendRefusal),
+    BackendRejected(BackendRefusal),
     /// A rule asks for something that the mesh cannot do.
     Unsupported,
 }
 
 /// Something of a route that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteFault {
+pub struct RouteError {
     /// In which way.
-    pub fault: Fault,
+    pub kind: RouteErrorKind,
     /// The field.
     pub path: String,
     /// What is wrong and what to do.
@@ -38,59 +38,65 @@ pub struct RouteFault {
 
 /// Everything of a route that does not hold. What may be meant is said of the first service that is missing: whoever writes a route in Kubernetes may name
 /// hundreds, and each status asks anew.
-pub fn faults(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteFault> {
-    let (mut found, mut hints) = (Vec::new(), true);
+pub fn route_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
+    let (mut found, mut suggest) = (Vec::new(), true);
     for reference in parents(mesh, key) {
-        match lookup(mesh, &reference, &mut hints) {
+        match lookup(mesh, &reference, &mut suggest) {
             Ok(service) => {
-                found.extend(foreign(key.kind(), &reference, service));
+                found.extend(parent_protocol_error(key.kind(), &reference, service));
                 found.extend(conflict(mesh, key, &reference, service));
             }
-            Err((path, message)) => found.push(RouteFault {
-                fault: Fault::Missing,
+            Err((path, message)) => found.push(RouteError {
+                kind: RouteErrorKind::Missing,
                 path,
                 message,
             }),
         }
     }
-    found.extend(backend_faults(mesh, key, &mut hints));
-    let rules = refused_rules(mesh, key).into_iter();
-    found.extend(rules.map(|(rule, message)| RouteFault {
-        fault: Fault::Unsupported,
+    found.extend(backend_errors(mesh, key, &mut suggest));
+    let rules = rejected_rules(mesh, key).into_iter();
+    found.extend(rules.map(|(rule, message)| RouteError {
+        kind: RouteErrorKind::Unsupported,
         path: format!("spec.rules[{rule}]"),
         message,
     }));
     found
 }
 
-fn backend_faults(mesh: &Mesh, key: &ObjectKey, hints: &mut bool) -> Vec<RouteFault> {
-    let all = mesh.backends_of(key);
-    let refusals = all.iter().map(|(_, _, backend)| backend.refused);
-    let looked_up = backends(mesh, key).into_iter().zip(refusals);
-    let fault = |(reference, refused): (Reference, Option<BackendRefusal>)| match refused {
-        None => match lookup(mesh, &reference, hints) {
-            Ok(service) => silent(key.kind(), &reference, service),
-            Err((path, message)) => Some(RouteFault {
-                fault: Fault::Missing,
-                path,
-                message,
+fn backend_errors(mesh: &Mesh, key: &ObjectKey, suggest: &mut bool) -> Vec<RouteError> {
+    let positioned = mesh.backends_of(key);
+    let rejections = positioned.iter().map(|(_, _, backend)| backend.refused);
+    let looked_up = backends(mesh, key).into_iter().zip(rejections);
+    let to_error =
+        |(reference, rejected): (ServiceReference, Option<BackendRefusal>)| match rejected {
+            None => match lookup(mesh, &reference, suggest) {
+                Ok(service) => backend_protocol_error(key.kind(), &reference, service),
+                Err((path, message)) => Some(RouteError {
+                    kind: RouteErrorKind::Missing,
+                    path,
+                    message,
+                }),
+            },
+            Some(rejection) => Some(RouteError {
+                kind: RouteErrorKind::BackendRejected(rejection),
+                message: rejection_message(rejection, &reference),
+                path: reference.path,
             }),
-        },
-        Some(refusal) => Some(RouteFault {
-            fault: Fault::Refused(refusal),
-            message: why(refusal, &reference),
-            path: reference.path,
-        }),
-    };
-    looked_up.filter_map(fault).collect()
+        };
+    looked_up.filter_map(to_error).collect()
 }
 
 /// A backend that understands requests alone can do nothing with any other connection.
-fn silent(kind: Kind, reference: &Reference, service: &Object<ServiceSpec>) -> Option<RouteFault> {
+fn backend_protocol_error(
+    kind: Kind,
+    reference: &ServiceReference,
+    service: &Object<ServiceSpec>,
+) -> Option<RouteError> {
     let mut ports = reference.ports(service);
-    let is_foreign = kind.routes_connections() && ports.all(|port| !carries(port, Kind::TcpRoute));
-    is_foreign.then(|| RouteFault {
-        fault: Fault::Protocol,
+    let is_mismatch =
+        kind.routes_connections() && ports.all(|port| !supports_route_kind(port, Kind::TcpRoute));
+    is_mismatch.then(|| RouteError {
+        kind: RouteErrorKind::Protocol,
         path: format!("{}.port", reference.path),
         message: format!(
             "Service {} declares this port as HTTP, but the route forwards connections; choose another port, or use an HTTPRoute",
@@ -99,8 +105,8 @@ fn silent(kind: Kind, reference: &Reference, service: &Object<ServiceSpec>) -> O
     })
 }
 
-fn why(refusal: BackendRefusal, reference: &Reference) -> String {
-    match refusal {
+fn rejection_message(rejection: BackendRefusal, reference: &ServiceReference) -> String {
+    match rejection {
         BackendRefusal::InvalidKind => {
             "a backend must be a Service in the core API group".to_owned()
         }
@@ -112,14 +118,14 @@ fn why(refusal: BackendRefusal, reference: &Reference) -> String {
 }
 
 /// The rules of a route that the mesh cannot do, by number, and why.
-pub fn refused_rules(mesh: &Mesh, key: &ObjectKey) -> Vec<(usize, String)> {
+pub fn rejected_rules(mesh: &Mesh, key: &ObjectKey) -> Vec<(usize, String)> {
     let rules = mesh.rules_of(key).into_iter().enumerate();
-    let refused = rules.filter_map(|(number, rule)| Some((number, rule.refused?.to_owned())));
-    refused.collect()
+    let rejected = rules.filter_map(|(index, rule)| Some((index, rule.refused?.to_owned())));
+    rejected.collect()
 }
 
 /// What a port would have to be declared as, for people.
-const fn wanted(kind: Kind) -> (&'static str, &'static str, &'static str) {
+const fn protocol_hint(kind: Kind) -> (&'static str, &'static str, &'static str) {
     match kind {
         Kind::TcpRoute => ("opaque", "connection", "tcp or tls"),
         Kind::TlsRoute => ("TLS", "connection", "tls"),
@@ -128,12 +134,16 @@ const fn wanted(kind: Kind) -> (&'static str, &'static str, &'static str) {
 }
 
 /// A route to a port that carries something else would never be tried.
-fn foreign(kind: Kind, reference: &Reference, service: &Object<ServiceSpec>) -> Option<RouteFault> {
+fn parent_protocol_error(
+    kind: Kind,
+    reference: &ServiceReference,
+    service: &Object<ServiceSpec>,
+) -> Option<RouteError> {
     let mut ports = reference.ports(service);
-    let is_foreign = ports.all(|port| !carries(port, kind));
-    let (port, what, protocols) = wanted(kind);
-    is_foreign.then(|| RouteFault {
-        fault: Fault::Protocol,
+    let is_mismatch = ports.all(|port| !supports_route_kind(port, kind));
+    let (port, what, protocols) = protocol_hint(kind);
+    is_mismatch.then(|| RouteError {
+        kind: RouteErrorKind::Protocol,
         path: reference.path.clone(),
         message: format!(
             "Service {} declares no {port} port here, so no {what} would reach this route; set its appProtocol to {protocols}",
@@ -147,26 +157,30 @@ fn foreign(kind: Kind, reference: &Reference, service: &Object<ServiceSpec>) -> 
 fn conflict(
     mesh: &Mesh,
     key: &ObjectKey,
-    reference: &Reference,
+    reference: &ServiceReference,
     service: &Object<ServiceSpec>,
-) -> Option<RouteFault> {
-    let is_rival = |other: &&ObjectKey| {
+) -> Option<RouteError> {
+    let is_exclusive = |other: &&ObjectKey| {
         let excludes = other.kind() != key.kind() || key.kind() == Kind::TcpRoute;
         excludes && *other != key && other.name.namespace == key.name.namespace
     };
-    let shares = |other: &&ObjectKey| {
+    let shares_port = |other: &&ObjectKey| {
         let mut ports = reference.ports(service);
-        ports
-            .any(|port| carries(port, key.kind()) && mesh.concerns(other, &reference.service, port))
+        ports.any(|port| {
+            supports_route_kind(port, key.kind())
+                && mesh.is_attached_to(other, &reference.service, port)
+        })
     };
-    let rivals = mesh.attached(&reference.service).filter(is_rival);
-    let other = rivals.into_iter().find(shares)?;
+    let candidates = mesh
+        .attached_routes(&reference.service)
+        .filter(is_exclusive);
+    let other = candidates.into_iter().find(shares_port)?;
     let what = match reference.port {
         Some(port) => format!("port {port} of Service {}", reference.service),
         None => format!("Service {}", reference.service),
     };
-    Some(RouteFault {
-        fault: Fault::Conflict,
+    Some(RouteError {
+        kind: RouteErrorKind::Conflict,
         path: reference.path.clone(),
         message: format!(
             "{other} is already attached to {what}, and a port can have only HTTPRoutes, only GRPCRoutes, only TLSRoutes or one TCPRoute; choose other ports, or delete that route first"
@@ -179,10 +193,10 @@ pub fn parent_path(index: usize) -> String {
     format!("spec.parentRefs[{index}]")
 }
 
-fn parents(mesh: &Mesh, route: &ObjectKey) -> Vec<Reference> {
+fn parents(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
     let reference = |(index, parent): (usize, &ParentRef)| {
         let service = parent.service(&route.name);
-        Reference {
+        ServiceReference {
             port: named_port(mesh, &service, parent).or(parent.port),
             path: parent_path(index),
             service,
@@ -197,24 +211,24 @@ fn named_port(mesh: &Mesh, service: &Name, parent: &ParentRef) -> Option<u16> {
     parent.section_name.as_ref()?;
     let entry = mesh.services.get(service)?;
     let mut ports = entry.object.spec.ports.iter();
-    let found = ports.find(|port| parent.concerns(port));
+    let found = ports.find(|port| parent.matches_port(port));
     Some(found.map_or(0, |port| port.port))
 }
 
-fn backends(mesh: &Mesh, route: &ObjectKey) -> Vec<Reference> {
+fn backends(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
     let backends = mesh.backends_of(route).into_iter();
     backends
-        .map(|(rule, place, backend)| Reference {
+        .map(|(rule, position, backend)| ServiceReference {
             service: backend.service(&route.name),
             port: Some(backend.port),
-            path: format!("spec.rules[{rule}].{place}"),
+            path: format!("spec.rules[{rule}].{position}"),
         })
         .collect()
 }
 
 /// Everything that a route refers to.
-pub(super) fn references(mesh: &Mesh, route: &ObjectKey) -> Vec<Reference> {
-    let mut all = parents(mesh, route);
-    all.extend(backends(mesh, route));
-    all
+pub(super) fn references(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
+    let mut found = parents(mesh, route);
+    found.extend(backends(mesh, route));
+    found
 }

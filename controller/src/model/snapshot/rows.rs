@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::model::{Instance, Name, ObjectKey, Root, Source};
+use crate::model::{Instance, K8sSource, Name, ObjectKey, Root};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct MeshRow {
@@ -19,7 +19,7 @@ pub(super) struct MeshRow {
     #[prost(uint64, tag = "6")]
     pub(super) roots_changed_at: u64,
     #[prost(string, repeated, tag = "7")]
-    pub(super) kubernetes: Vec<String>,
+    pub(super) k8s_namespaces: Vec<String>,
     #[prost(uint64, tag = "8")]
     pub(super) revoked_at: u64,
 }
@@ -81,11 +81,11 @@ pub(super) struct ObservedRow {
     #[prost(message, required, tag = "1")]
     pub(super) key: ObjectKey,
     #[prost(message, required, tag = "2")]
-    pub(super) source: Source,
+    pub(super) source: K8sSource,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct RestingVipRow {
+pub(super) struct QuarantinedVipRow {
     #[prost(string, tag = "1")]
     pub(super) address: String,
     #[prost(uint64, tag = "2")]

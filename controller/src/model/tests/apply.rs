@@ -4,18 +4,18 @@ use bytes::Bytes;
 use prost::Message;
 use xds_api::node::LEVEL;
 
-use super::{Log, instance, puts, route, service};
+use super::{TestLog, instance, puts, route, service};
 use crate::model::{
-    Applied, Change, Command, Health, IssuanceRecord, Kind, Member, MeshMode, Name, ObjectKey,
-    Outcome, RefusalCode, Root, Sealed, State, Token, TokenPurpose,
+    ApplyResult, Command, Health, IssuanceRecord, Kind, Member, MeshChange, MeshMode, Name,
+    ObjectKey, RejectionCode, Root, SealedSecret, State, TokenPurpose, TokenRecord, WriteOutcome,
     command::{
-        DeleteObject, EndInstances, HealthChange, InstanceEnd, Issue, IssueCertificate,
+        DeleteObject, HealthChange, InstanceRemoval, Issue, IssueCertificate, RemoveInstances,
         ReportHealth, RevokeToken, SetTrust, StageObjects, UseToken, WriteObjects,
     },
     limits::VIP_QUARANTINE_ENTRIES,
 };
 
-fn outcomes(applied: &Applied) -> Vec<Outcome> {
+fn outcomes(applied: &ApplyResult) -> Vec<WriteOutcome> {
     applied
         .objects
         .iter()
@@ -23,61 +23,61 @@ fn outcomes(applied: &Applied) -> Vec<Outcome> {
         .collect()
 }
 
-fn refused(applied: Applied) -> (RefusalCode, String) {
-    let refusal = applied
-        .accepted()
+fn rejected(applied: ApplyResult) -> (RejectionCode, String) {
+    let rejection = applied
+        .into_result()
         .expect_err("the command should have been refused");
-    let problems = refusal
+    let problems = rejection
         .problems
         .iter()
         .map(|problem| format!("{}: {}: {}", problem.key, problem.path, problem.message));
-    let text = std::iter::once(refusal.message.clone())
+    let text = std::iter::once(rejection.message.clone())
         .chain(problems)
         .collect::<Vec<_>>()
         .join("\n");
-    (refusal.code(), text)
+    (rejection.code(), text)
 }
 
 #[test]
-fn an_object_is_created_then_unchanged_then_configured_then_deleted() {
-    let mut log = Log::new();
+fn object_is_created_unchanged_configured_and_deleted() {
+    let mut log = TestLog::new();
     let created = log.put(&service("web"));
     assert_eq!(
         (outcomes(&created), created.index),
-        (vec![Outcome::Created], 2)
+        (vec![WriteOutcome::Created], 2)
     );
     let again = log.put(&service("web"));
     assert_eq!(
         (outcomes(&again), again.index),
-        (vec![Outcome::Unchanged], 2),
+        (vec![WriteOutcome::Unchanged], 2),
         "the index stays where nothing changes"
     );
     let changed = log.put(&service("web").replace("8080", "8081"));
     assert_eq!(
         (outcomes(&changed), changed.index),
-        (vec![Outcome::Configured], 4)
+        (vec![WriteOutcome::Configured], 4)
     );
     let deleted = log.delete(Kind::Service, "default", "web");
     assert_eq!(
         (outcomes(&deleted), deleted.index),
-        (vec![Outcome::Deleted], 5)
+        (vec![WriteOutcome::Deleted], 5)
     );
     assert_eq!(
-        refused(log.delete(Kind::Service, "default", "web")).0,
-        RefusalCode::NotFound
+        rejected(log.delete(Kind::Service, "default", "web")).0,
+        RejectionCode::NotFound
     );
 }
 
 #[test]
-fn what_a_later_level_brings_is_refused_until_every_controller_knows_it() {
-    let mut log = Log::new();
+fn newer_field_is_rejected_until_every_controller_supports_it() {
+    let mut log = TestLog::new();
     let older = Member {
         id: 2,
         name: "c2".to_owned(),
         max_level: LEVEL,
         ..Member::default()
     };
-    log.run(Command::PutMember(older)).accepted().unwrap();
+    log.run(Command::PutMember(older)).into_result().unwrap();
     let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web, labels: {next-level: a}}\nspec: {locality: eu}\n";
     let Command::WriteObjects(write) = puts(yaml) else {
         unreachable!()
@@ -88,29 +88,29 @@ fn what_a_later_level_brings_is_refused_until_every_controller_knows_it() {
     };
     let written = Command::WriteObjects(write);
     for command in [Command::StageObjects(staged), written.clone()] {
-        let (code, text) = refused(log.run(command));
-        assert_eq!(code, RefusalCode::Relations);
-        let told =
+        let (code, text) = rejected(log.run(command));
+        assert_eq!(code, RejectionCode::BrokenReferences);
+        let expected_text =
             "metadata.labels.next-level: not all controllers support this field; upgrade c2 first";
-        assert!(text.ends_with(told), "{text}");
+        assert!(text.ends_with(expected_text), "{text}");
     }
-    log.raise();
-    assert_eq!(outcomes(&log.run(written)), [Outcome::Created]);
+    log.raise_level();
+    assert_eq!(outcomes(&log.run(written)), [WriteOutcome::Created]);
 }
 
 #[test]
-fn a_write_with_an_expected_index_is_refused_when_the_object_has_moved() {
-    let mut log = Log::new();
-    log.put(&service("web")).accepted().unwrap();
-    let check = |log: &mut Log, expected: u64, port: &str, fits: bool| {
+fn write_with_a_stale_expected_index_is_rejected() {
+    let mut log = TestLog::new();
+    log.put(&service("web")).into_result().unwrap();
+    let check = |log: &mut TestLog, expected: u64, port: &str, should_apply: bool| {
         let Command::WriteObjects(mut write) = puts(&service("web").replace("8080", port)) else {
             unreachable!()
         };
         write.puts[0].expected = Some(expected);
         let applied = log.run(Command::WriteObjects(write));
         assert_eq!(
-            applied.refusal.is_none(),
-            fits,
+            applied.rejection.is_none(),
+            should_apply,
             "expected {expected}: {applied:?}"
         );
     };
@@ -121,11 +121,11 @@ fn a_write_with_an_expected_index_is_refused_when_the_object_has_moved() {
 }
 
 #[test]
-fn a_repeated_write_is_applied_once_and_answered_the_same() {
-    let mut log = Log::new();
+fn retried_write_is_applied_once_with_the_same_response() {
+    let mut log = TestLog::new();
     let first = log.run_as("cli-1", 1, puts(&service("web")));
     log.delete(Kind::Service, "default", "web")
-        .accepted()
+        .into_result()
         .unwrap();
     let repeated = log.run_as("cli-1", 1, puts(&service("web")));
     assert_eq!(first, repeated);
@@ -133,35 +133,37 @@ fn a_repeated_write_is_applied_once_and_answered_the_same() {
         log.state.mesh().services().is_empty(),
         "a repeated write must not be applied again"
     );
-    assert_eq!(log.state.answered("cli-1", 1), Some(&first));
+    assert_eq!(log.state.cached_result("cli-1", 1), Some(&first));
     log.run_as("cli-1", 2, puts(&service("web")))
-        .accepted()
+        .into_result()
         .unwrap();
     assert_eq!(
-        refused(log.run_as("cli-1", 1, Command::Tick)).0,
-        RefusalCode::OutOfSequence
+        rejected(log.run_as("cli-1", 1, Command::Tick)).0,
+        RejectionCode::OutOfSequence
     );
 }
 
 #[test]
-fn references_must_lead_somewhere_and_what_is_referred_to_must_stay() {
-    let mut log = Log::new();
+fn dangling_references_are_rejected() {
+    let mut log = TestLog::new();
     log.put(&(service("web") + &service("api")))
-        .accepted()
+        .into_result()
         .unwrap();
     let mut messages = Vec::new();
-    messages.push(refused(log.put(&route("r", "web", "apj", 80))).1);
-    messages.push(refused(log.put(&route("r", "web", "api", 81))).1);
-    messages.push(refused(log.put(&route("r", "nothing", "api", 80))).1);
-    log.put(&route("r", "web", "api", 80)).accepted().unwrap();
-    messages.push(refused(log.delete(Kind::Service, "default", "api")).1);
-    messages.push(refused(log.put(&service("api").replace("port: 80,", "port: 90,"))).1);
+    messages.push(rejected(log.put(&route("r", "web", "apj", 80))).1);
+    messages.push(rejected(log.put(&route("r", "web", "api", 81))).1);
+    messages.push(rejected(log.put(&route("r", "nothing", "api", 80))).1);
+    log.put(&route("r", "web", "api", 80))
+        .into_result()
+        .unwrap();
+    messages.push(rejected(log.delete(Kind::Service, "default", "api")).1);
+    messages.push(rejected(log.put(&service("api").replace("port: 80,", "port: 90,"))).1);
     messages.push(
-        refused(log.put(&(service("tcp").replace("http", "tcp") + &route("t", "tcp", "api", 80))))
+        rejected(log.put(&(service("tcp").replace("http", "tcp") + &route("t", "tcp", "api", 80))))
             .1,
     );
-    let told = messages.join("\n\n");
-    insta::assert_snapshot!(told);
+    let report = messages.join("\n\n");
+    insta::assert_snapshot!(report);
     // Together they may go.
     let Command::WriteObjects(mut write) = puts(&service("new")) else {
         unreachable!()
@@ -172,15 +174,15 @@ fn references_must_lead_somewhere_and_what_is_referred_to_must_stay() {
             expected: None,
         })
         .into();
-    log.run(Command::WriteObjects(write)).accepted().unwrap();
+    log.run(Command::WriteObjects(write)).into_result().unwrap();
 }
 
 #[test]
-fn of_all_services_that_go_at_once_each_is_told_who_needs_it() {
-    let mut log = Log::new();
+fn bulk_delete_reports_every_referenced_service() {
+    let mut log = TestLog::new();
     let services = service("web") + &service("api") + &service("free");
     log.put(&(services + &route("r", "web", "api", 80)))
-        .accepted()
+        .into_result()
         .unwrap();
     let deletes = ["web", "api", "free"].map(|name| DeleteObject {
         key: ObjectKey::new(Kind::Service, Name::new("default", name)),
@@ -190,74 +192,76 @@ fn of_all_services_that_go_at_once_each_is_told_who_needs_it() {
         puts: vec![],
         deletes: deletes.into(),
     }));
-    let problems = applied.refusal.unwrap().problems;
-    let told: Vec<&str> = problems.iter().map(|one| &*one.key.name.name).collect();
-    assert_eq!(told, ["api", "web"]);
+    let problems = applied.rejection.unwrap().problems;
+    let names: Vec<&str> = problems.iter().map(|item| &*item.key.name.name).collect();
+    assert_eq!(names, ["api", "web"]);
 }
 
 #[test]
-fn a_route_may_come_with_the_service_that_it_needs() {
-    let mut log = Log::new();
+fn route_and_its_service_can_be_written_together() {
+    let mut log = TestLog::new();
     log.put(&(route("r", "web", "web", 80) + &service("web")))
-        .accepted()
+        .into_result()
         .unwrap();
     assert_eq!(log.state.mesh().http_routes().len(), 1);
 }
 
 #[test]
-fn a_refused_write_changes_nothing() {
-    let mut log = Log::new();
-    log.put(&service("web")).accepted().unwrap();
+fn rejected_write_changes_nothing() {
+    let mut log = TestLog::new();
+    log.put(&service("web")).into_result().unwrap();
     let before = log.state.mesh().clone();
-    refused(log.put(&(service("api") + &route("r", "missing", "api", 80))));
+    rejected(log.put(&(service("api") + &route("r", "missing", "api", 80))));
     assert_eq!(before, *log.state.mesh());
 }
 
 #[test]
-fn the_digest_is_of_everything_but_the_answers_to_writers() {
+fn digest_covers_everything_but_cached_responses() {
     let after = |client: &str, command: Command| {
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         log.run_as(client, 1, command);
-        (log.state.hash(), log.state.digest())
+        (log.state.mesh_hash(), log.state.digest())
     };
-    let (mesh, whole) = after("", Command::Tick);
-    assert_eq!(after("ann", Command::Tick), (mesh, whole));
+    let (mesh, all) = after("", Command::Tick);
+    assert_eq!(after("ann", Command::Tick), (mesh, all));
     let member = Member {
         id: 3,
         ..Member::default()
     };
     let (same, other) = after("", Command::PutMember(member));
     assert_eq!(same, mesh);
-    assert_ne!(other, whole);
+    assert_ne!(other, all);
 }
 
 #[test]
-fn virtual_addresses_rest_before_they_are_given_again() {
-    let mut log = Log::new();
+fn released_virtual_ips_are_quarantined() {
+    let mut log = TestLog::new();
     log.put("apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {vipRange: {v4: 10.9.0.0/24}}\n")
-        .accepted()
+        .into_result()
         .unwrap();
-    let mut given = std::collections::BTreeSet::new();
+    let mut assigned = std::collections::BTreeSet::new();
     for number in 0..127 {
         let name = format!("s{number}");
-        log.put(&service(&name)).accepted().unwrap();
+        log.put(&service(&name)).into_result().unwrap();
         let vip = log.state.mesh().vips()[&Name::new("default", name.as_str())];
-        assert!(given.insert(vip.v4), "{} was given twice", vip.v4);
+        assert!(assigned.insert(vip.v4), "{} was given twice", vip.v4);
         assert_eq!(
             log.state.mesh().vip_owner(&vip.v6.into()),
             Some(&Name::new("default", name.as_str()))
         );
-        log.put(&service(&format!("{name}b"))).accepted().unwrap();
-        given.insert(log.state.mesh().vips()[&Name::new("default", format!("{name}b"))].v4);
+        log.put(&service(&format!("{name}b")))
+            .into_result()
+            .unwrap();
+        assigned.insert(log.state.mesh().vips()[&Name::new("default", format!("{name}b"))].v4);
         log.delete(Kind::Service, "default", &name)
-            .accepted()
+            .into_result()
             .unwrap();
     }
-    assert_eq!(given.len(), 254);
-    let (code, text) = refused(log.put(&service("one-more")));
-    assert_eq!(code, RefusalCode::Exhausted, "{text}");
+    assert_eq!(assigned.len(), 254);
+    let (code, text) = rejected(log.put(&service("one-more")));
+    assert_eq!(code, RejectionCode::Exhausted, "{text}");
     log.index += VIP_QUARANTINE_ENTRIES;
-    log.put(&service("one-more")).accepted().unwrap();
+    log.put(&service("one-more")).into_result().unwrap();
     let mesh = log.state.mesh();
     assert_eq!(mesh.vips().len(), 128);
     let v4: std::collections::BTreeSet<_> = mesh.vips().values().map(|vip| vip.v4).collect();
@@ -265,13 +269,15 @@ fn virtual_addresses_rest_before_they_are_given_again() {
 }
 
 #[test]
-fn a_changed_range_moves_every_virtual_address() {
-    let mut log = Log::new();
-    log.put(&(service("a") + &service("b"))).accepted().unwrap();
-    log.put("apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {vipRange: {v4: 10.9.0.0/24, v6: 'fd00:9::/64'}}\n")
-        .accepted()
+fn range_change_reassigns_every_virtual_ip() {
+    let mut log = TestLog::new();
+    log.put(&(service("a") + &service("b")))
+        .into_result()
         .unwrap();
-    let shown: Vec<String> = log
+    log.put("apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {vipRange: {v4: 10.9.0.0/24, v6: 'fd00:9::/64'}}\n")
+        .into_result()
+        .unwrap();
+    let lines: Vec<String> = log
         .state
         .mesh()
         .vips()
@@ -279,7 +285,7 @@ fn a_changed_range_moves_every_virtual_address() {
         .map(|(name, vip)| format!("{name} {} {}", vip.v4, vip.v6))
         .collect();
     assert_eq!(
-        shown,
+        lines,
         [
             "default/a 10.9.0.3 fd00:9::3",
             "default/b 10.9.0.4 fd00:9::4"
@@ -288,16 +294,16 @@ fn a_changed_range_moves_every_virtual_address() {
 }
 
 #[test]
-fn endpoints_are_instances_and_workloads_that_the_selector_finds() {
-    let mut log = Log::new();
-    log.put(&service("web")).accepted().unwrap();
+fn endpoints_are_the_selected_instances_and_workloads() {
+    let mut log = TestLog::new();
+    log.put(&service("web")).into_result().unwrap();
     log.run(Command::Register(instance("web-1", 1)))
-        .accepted()
+        .into_result()
         .unwrap();
     log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: legacy, labels: {app: web}}\nspec: {addresses: [192.0.2.9], ports: [{port: 8080}]}\n")
-        .accepted()
+        .into_result()
         .unwrap();
-    let show = |log: &Log| -> Vec<(String, Health, MeshMode)> {
+    let show = |log: &TestLog| -> Vec<(String, Health, MeshMode)> {
         let endpoints = log.state.mesh().endpoints(&Name::new("default", "web"), 80);
         endpoints
             .iter()
@@ -346,27 +352,29 @@ fn endpoints_are_instances_and_workloads_that_the_selector_finds() {
     assert_eq!(show(&log), [legacy.clone(), web(Health::Unhealthy)]);
 
     // An operator's label takes the instance out of the selection.
-    log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web-1, labels: {app: parked}}\nspec: {}\n").accepted().unwrap();
+    log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web-1, labels: {app: parked}}\nspec: {}\n").into_result().unwrap();
     assert_eq!(show(&log), std::slice::from_ref(&legacy));
     log.delete(Kind::Workload, "default", "web-1")
-        .accepted()
+        .into_result()
         .unwrap();
     assert_eq!(show(&log).len(), 2);
 
-    let end = InstanceEnd {
+    let end = InstanceRemoval {
         name: Name::new("default", "web-1"),
         generation: 1,
     };
     assert_eq!(
-        log.run(Command::EndInstances(EndInstances {
-            ends: vec![end.clone()]
+        log.run(Command::RemoveInstances(RemoveInstances {
+            removals: vec![end.clone()]
         }))
         .skipped,
         0
     );
     assert_eq!(
-        log.run(Command::EndInstances(EndInstances { ends: vec![end] }))
-            .skipped,
+        log.run(Command::RemoveInstances(RemoveInstances {
+            removals: vec![end]
+        }))
+        .skipped,
         1
     );
     assert_eq!(show(&log), [legacy]);
@@ -378,8 +386,8 @@ fn endpoints_are_instances_and_workloads_that_the_selector_finds() {
 }
 
 #[test]
-fn a_name_belongs_to_one_identity_and_to_its_newest_process() {
-    let mut log = Log::new();
+fn name_belongs_to_one_identity_and_its_newest_process() {
+    let mut log = TestLog::new();
     let registered = log.run(Command::Register(instance("web-1", 5)));
     assert_eq!(
         log.run(Command::Register(instance("web-1", 5))).index,
@@ -387,28 +395,28 @@ fn a_name_belongs_to_one_identity_and_to_its_newest_process() {
         "the same again changes nothing"
     );
     assert_eq!(
-        refused(log.run(Command::Register(instance("web-1", 4)))).0,
-        RefusalCode::Superseded
+        rejected(log.run(Command::Register(instance("web-1", 4)))).0,
+        RejectionCode::Superseded
     );
     let mut other = instance("web-1", 9);
     other.identity = "spiffe://test.mesh/ns/default/sa/thief".to_owned();
     assert_eq!(
-        refused(log.run(Command::Register(other))).0,
-        RefusalCode::Conflict
+        rejected(log.run(Command::Register(other))).0,
+        RejectionCode::Conflict
     );
     log.run(Command::Register(instance("web-1", 6)))
-        .accepted()
+        .into_result()
         .unwrap();
-    let mut wrong = instance("web-2", 1);
-    wrong.addresses = vec!["somewhere".to_owned()];
+    let mut invalid = instance("web-2", 1);
+    invalid.addresses = vec!["somewhere".to_owned()];
     assert_eq!(
-        refused(log.run(Command::Register(wrong))).0,
-        RefusalCode::Invalid
+        rejected(log.run(Command::Register(invalid))).0,
+        RejectionCode::Invalid
     );
-    log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web-3}\nspec: {serviceAccount: api}\n").accepted().unwrap();
+    log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web-3}\nspec: {serviceAccount: api}\n").into_result().unwrap();
     assert_eq!(
-        refused(log.run(Command::Register(instance("web-3", 1)))).0,
-        RefusalCode::Conflict
+        rejected(log.run(Command::Register(instance("web-3", 1)))).0,
+        RejectionCode::Conflict
     );
 }
 
@@ -418,13 +426,13 @@ fn token(id: &str, purpose: TokenPurpose, expires_at: i64) -> Command {
     } else {
         ""
     };
-    Command::CreateToken(Token {
+    Command::CreateToken(TokenRecord {
         id: id.to_owned(),
         secret_sha256: Bytes::from(vec![1; 32]),
         purpose: purpose as i32,
         spiffe_id: spiffe_id.to_owned(),
         expires_at,
-        ..Token::default()
+        ..TokenRecord::default()
     })
 }
 
@@ -440,31 +448,31 @@ fn issue(serial: &str, token: &str, not_after: i64) -> Command {
         certificates: vec![IssueCertificate {
             record,
             token: token.to_owned(),
-            renewed: Bytes::new(),
+            renewed_sha256: Bytes::new(),
         }],
     })
 }
 
 #[test]
-fn a_token_is_good_once_for_its_purpose_and_until_it_expires() {
-    let mut log = Log::new();
+fn token_is_single_use_bound_to_its_purpose_and_expires() {
+    let mut log = TestLog::new();
     let now = 1_800_000_000;
     log.run(token("w", TokenPurpose::Workload, now + 60))
-        .accepted()
+        .into_result()
         .unwrap();
     log.run(token("c", TokenPurpose::Controller, now + 60))
-        .accepted()
+        .into_result()
         .unwrap();
     log.run(token("late", TokenPurpose::Controller, now + 60))
-        .accepted()
+        .into_result()
         .unwrap();
     assert_eq!(
-        refused(log.run(token("w", TokenPurpose::Workload, now + 60))).0,
-        RefusalCode::Conflict
+        rejected(log.run(token("w", TokenPurpose::Workload, now + 60))).0,
+        RejectionCode::Conflict
     );
     assert_eq!(
-        refused(log.run(token("past", TokenPurpose::Workload, now - 1))).0,
-        RefusalCode::Invalid
+        rejected(log.run(token("past", TokenPurpose::Workload, now - 1))).0,
+        RejectionCode::Invalid
     );
     let join = |id: &str| {
         Command::UseToken(UseToken {
@@ -473,16 +481,16 @@ fn a_token_is_good_once_for_its_purpose_and_until_it_expires() {
         })
     };
     assert_eq!(
-        refused(log.run(join("w"))).0,
-        RefusalCode::NotFound,
+        rejected(log.run(join("w"))).0,
+        RejectionCode::NotFound,
         "a workload's token joins no controller"
     );
-    log.run(join("c")).accepted().unwrap();
-    assert_eq!(refused(log.run(join("c"))).0, RefusalCode::TokenUsed);
-    log.run(issue("01", "w", now + 100)).accepted().unwrap();
+    log.run(join("c")).into_result().unwrap();
+    assert_eq!(rejected(log.run(join("c"))).0, RejectionCode::TokenUsed);
+    log.run(issue("01", "w", now + 100)).into_result().unwrap();
     assert_eq!(
-        refused(log.run(issue("02", "w", now + 100))).0,
-        RefusalCode::TokenUsed
+        rejected(log.run(issue("02", "w", now + 100))).0,
+        RejectionCode::TokenUsed
     );
     assert_eq!(
         log.state.issuance().count(),
@@ -490,13 +498,16 @@ fn a_token_is_good_once_for_its_purpose_and_until_it_expires() {
         "a refused certificate is not on the record"
     );
     log.time_millis += 61_000;
-    assert_eq!(refused(log.run(join("late"))).0, RefusalCode::TokenExpired);
+    assert_eq!(
+        rejected(log.run(join("late"))).0,
+        RejectionCode::TokenExpired
+    );
     log.run(Command::RevokeToken(RevokeToken {
         id: "late".to_owned(),
     }))
-    .accepted()
+    .into_result()
     .unwrap();
-    assert_eq!(refused(log.run(join("late"))).0, RefusalCode::NotFound);
+    assert_eq!(rejected(log.run(join("late"))).0, RejectionCode::NotFound);
     log.time_millis += 25 * 3_600_000;
     log.run(Command::Tick);
     assert!(
@@ -506,23 +517,23 @@ fn a_token_is_good_once_for_its_purpose_and_until_it_expires() {
 }
 
 #[test]
-fn a_time_that_was_wrong_ends_with_a_restore() {
-    let mut log = Log::new();
-    let right = log.time_millis;
+fn restore_resets_a_wrong_clock() {
+    let mut log = TestLog::new();
+    let correct = log.time_millis;
     log.time_millis += 365 * 24 * 3_600_000;
     log.run(Command::Tick);
     log.state = log.state.restored("c2", 9);
-    log.time_millis = right;
+    log.time_millis = correct;
     log.run(Command::Tick);
-    assert_eq!(log.state.time_millis(), right);
+    assert_eq!(log.state.time_millis(), correct);
 }
 
 #[test]
-fn the_issuance_log_is_one_chain_and_its_expired_front_goes() {
-    let mut log = Log::new();
+fn issuance_log_is_hash_chained_and_expires_from_the_front() {
+    let mut log = TestLog::new();
     let now = 1_800_000_000;
-    for (number, life) in [100, 50, 300].into_iter().enumerate() {
-        let applied = log.run(issue(&format!("{number:02}"), "", now + life));
+    for (number, lifetime) in [100, 50, 300].into_iter().enumerate() {
+        let applied = log.run(issue(&format!("{number:02}"), "", now + lifetime));
         assert_eq!(applied.first_record, number as u64 + 1);
     }
     let check = |state: &State, numbers: &[u64]| {
@@ -558,8 +569,8 @@ fn the_issuance_log_is_one_chain_and_its_expired_front_goes() {
 }
 
 #[test]
-fn trust_is_set_at_the_revision_that_was_read() {
-    let mut log = Log::new();
+fn set_trust_requires_the_current_revision() {
+    let mut log = TestLog::new();
     let set = |expected_revision| {
         Command::SetTrust(SetTrust {
             expected_revision,
@@ -567,69 +578,71 @@ fn trust_is_set_at_the_revision_that_was_read() {
                 certificate: Bytes::from_static(b"der"),
                 ..Default::default()
             }],
-            sealed: vec![Sealed {
+            sealed: vec![SealedSecret {
                 name: "data-key".to_owned(),
                 sealed_by: "kek".to_owned(),
                 blob: Bytes::from_static(b"x"),
             }],
         })
     };
-    log.run(set(0)).accepted().unwrap();
-    assert_eq!(refused(log.run(set(0))).0, RefusalCode::Conflict);
+    log.run(set(0)).into_result().unwrap();
+    assert_eq!(rejected(log.run(set(0))).0, RejectionCode::Conflict);
     assert_eq!(log.state.trust_revision(), 1);
     assert_eq!(log.state.mesh().roots_changed_at(), 2);
     assert_eq!(log.state.sealed().len(), 1);
 }
 
 #[test]
-fn a_difference_names_what_changed() {
-    let mut log = Log::new();
-    log.put(&(service("a") + &service("b"))).accepted().unwrap();
+fn diff_lists_what_changed() {
+    let mut log = TestLog::new();
+    log.put(&(service("a") + &service("b")))
+        .into_result()
+        .unwrap();
     log.run(Command::Register(instance("gone", 1)))
-        .accepted()
+        .into_result()
         .unwrap();
     let before = log.state.mesh().clone();
     log.put(&(service("b").replace("8080", "8081") + &service("c")))
-        .accepted()
+        .into_result()
         .unwrap();
-    log.run(Command::EndInstances(EndInstances {
-        ends: vec![InstanceEnd {
+    log.run(Command::RemoveInstances(RemoveInstances {
+        removals: vec![InstanceRemoval {
             name: Name::new("default", "gone"),
             generation: 1,
         }],
     }));
     let service =
-        |name: &str| Change::Object(ObjectKey::new(Kind::Service, Name::new("default", name)));
+        |name: &str| MeshChange::Object(ObjectKey::new(Kind::Service, Name::new("default", name)));
     let after = log.state.mesh();
     let expected = [
         service("b"),
         service("c"),
-        Change::Vip(Name::new("default", "c")),
-        Change::Instance(Name::new("default", "gone")),
+        MeshChange::Vip(Name::new("default", "c")),
+        MeshChange::Instance(Name::new("default", "gone")),
     ];
     assert_eq!(before.diff(after), expected);
     assert!(after.diff(after).is_empty());
 }
 
 /// `route` as another kind, namespace and port of a parent.
-fn routed(kind: &str, namespace: &str, name: &str, parent: &str) -> String {
+fn route_of_kind(kind: &str, namespace: &str, name: &str, parent: &str) -> String {
     format!(
         "apiVersion: gateway.networking.k8s.io/v1\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{parentRefs: [{{kind: Service, {parent}}}], rules: [{{backendRefs: [{{name: web, namespace: default, port: 80}}]}}]}}\n---\n"
     )
 }
 
 #[test]
-fn a_port_takes_routes_of_one_kind_from_each_namespace() {
-    let mut log = Log::new();
+fn port_takes_one_route_kind_per_namespace() {
+    let mut log = TestLog::new();
     let ports = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {selector: {app: web}, ports: [{name: a, port: 80}, {name: b, port: 81}]}\n---\n";
-    log.put(ports).accepted().unwrap();
-    let whole = routed("HTTPRoute", "default", "whole", "name: web, port: 80");
-    log.put(&whole).accepted().unwrap();
+    log.put(ports).into_result().unwrap();
+    let all = route_of_kind("HTTPRoute", "default", "whole", "name: web, port: 80");
+    log.put(&all).into_result().unwrap();
     for parent in ["name: web", "name: web, port: 80"] {
-        let refused = log.put(&routed("GRPCRoute", "default", "calls", parent));
-        let refusal = refused.refusal.unwrap();
-        assert_eq!(refusal.problems[0].path, "spec.parentRefs[0]");
-        let message = &refusal.problems[0].message;
+        let result = log.put(&route_of_kind("GRPCRoute", "default", "calls", parent));
+        let rejection = result.rejection.unwrap();
+        assert_eq!(rejection.problems[0].path, "spec.parentRefs[0]");
+        let message = &rejection.problems[0].message;
         assert!(
             message.contains("HTTPRoute default/whole is already attached"),
             "{message}"
@@ -640,36 +653,36 @@ fn a_port_takes_routes_of_one_kind_from_each_namespace() {
         ("default", "name: web, port: 81"),
         ("desk", "name: web, namespace: default"),
     ] {
-        log.put(&routed("GRPCRoute", namespace, "calls", parent))
-            .accepted()
+        log.put(&route_of_kind("GRPCRoute", namespace, "calls", parent))
+            .into_result()
             .unwrap();
     }
     let mesh = log.state.mesh();
     let web = Name::new("default", "web");
-    assert_eq!(mesh.attached(&web).count(), 3);
+    assert_eq!(mesh.attached_routes(&web).count(), 3);
     assert_eq!(mesh.routes_at(&web, 80, "default").len(), 1);
     assert_eq!(mesh.routes_at(&web, 81, "default").len(), 1);
-    assert!(mesh.consumes("desk", &web) && !mesh.consumes("default", &web));
+    assert!(mesh.has_consumer_routes("desk", &web) && !mesh.has_consumer_routes("default", &web));
     log.delete(Kind::GrpcRoute, "desk", "calls")
-        .accepted()
+        .into_result()
         .unwrap();
-    assert!(!log.state.mesh().consumes("desk", &web));
+    assert!(!log.state.mesh().has_consumer_routes("desk", &web));
 }
 
 #[test]
-fn a_port_takes_one_tcp_route_and_only_what_carries_connections() {
-    let mut log = Log::new();
+fn port_takes_one_tcp_route_and_only_if_not_http() {
+    let mut log = TestLog::new();
     let ports = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {selector: {app: web}, ports: [{name: a, port: 80, appProtocol: http}, {name: b, port: 81}, {name: c, port: 82, appProtocol: tcp}]}\n---\n";
-    log.put(ports).accepted().unwrap();
+    log.put(ports).into_result().unwrap();
     let written = |kind: &str, name: &str, parent: &str, backend: u16| {
-        let route = routed(kind, "default", name, parent);
+        let route = route_of_kind(kind, "default", name, parent);
         route.replace("port: 80}]}]}", &format!("port: {backend}}}]}}]}}"))
     };
-    let check = |log: &mut Log, text: String, path: &str, told: &str| {
-        let refusal = log.put(&text).refusal.unwrap();
-        let problem = &refusal.problems[0];
+    let check = |log: &mut TestLog, text: String, path: &str, expected_text: &str| {
+        let rejection = log.put(&text).rejection.unwrap();
+        let problem = &rejection.problems[0];
         assert_eq!(problem.path, path, "{problem:?}");
-        assert!(problem.message.contains(told), "{problem:?}");
+        assert!(problem.message.contains(expected_text), "{problem:?}");
     };
     let (parent, backend) = ("spec.parentRefs[0]", "spec.rules[0].backendRefs[0].port");
     let web = "name: web";
@@ -679,10 +692,10 @@ fn a_port_takes_one_tcp_route_and_only_what_carries_connections() {
     check(&mut log, to_http, backend, "declares this port as HTTP");
     // An HTTPRoute for all ports is about those that carry requests, this one about the others. Both may be about one that is not declared.
     log.put(&written("HTTPRoute", "whole", "name: web, port: 80", 80))
-        .accepted()
+        .into_result()
         .unwrap();
     log.put(&written("TCPRoute", "one", web, 82))
-        .accepted()
+        .into_result()
         .unwrap();
     let second = written("TCPRoute", "two", "name: web, port: 82", 82);
     check(
@@ -691,18 +704,21 @@ fn a_port_takes_one_tcp_route_and_only_what_carries_connections() {
         parent,
         "TCPRoute default/one is already attached",
     );
-    let whole = written("HTTPRoute", "whole", web, 80);
+    let all = written("HTTPRoute", "whole", web, 80);
     check(
         &mut log,
-        whole,
+        all,
         parent,
         "TCPRoute default/one is already attached",
     );
-    let held = |port: u16| {
+    let effective = |port: u16| {
         let web = Name::new("default", "web");
-        let held = log.state.mesh().routes_at(&web, port, "default");
-        held.iter().map(|one| one.name.name.clone()).collect()
+        let effective = log.state.mesh().routes_at(&web, port, "default");
+        effective
+            .iter()
+            .map(|item| item.name.name.clone())
+            .collect()
     };
-    let held: [Vec<String>; 3] = [80, 81, 82].map(held);
-    assert_eq!(held, [["whole"], ["one"], ["one"]]);
+    let effective: [Vec<String>; 3] = [80, 81, 82].map(effective);
+    assert_eq!(effective, [["whole"], ["one"], ["one"]]);
 }

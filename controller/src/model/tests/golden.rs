@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::trust::{issue, root};
-use super::{Log, instance, observe, puts, revocation::certificate, route, service};
+use super::{TestLog, instance, observe, puts, revocation::certificate, route, service};
 use crate::model::{
-    Applied, Command, Issuer, Kind, Member, Name, ObjectKey, Observe, Proposal, Refusal,
-    RefusalCode, Root, RootPhase, Sealed, State, Token,
+    ApplyResult, Command, Issuer, Kind, Member, Name, ObjectKey, Observe, Proposal, Rejection,
+    RejectionCode, Root, RootPhase, SealedSecret, State, TokenRecord,
     command::{
-        DeleteObject, EndInstances, HealthChange, Initialize, InstanceEnd, Issue, IssueCertificate,
-        MoveRollout, RemoveMember, ReportHealth, RevokeToken, SetLevel, SetTrust, StageObjects,
-        Unrevoke, UseToken, WriteObjects,
+        DeleteObject, HealthChange, Initialize, InstanceRemoval, Issue, IssueCertificate,
+        MoveRollout, RemoveInstances, RemoveMember, ReportHealth, RevokeToken, SetLevel, SetTrust,
+        StageObjects, Unrevoke, UseToken, WriteObjects,
     },
 };
 
@@ -41,13 +41,13 @@ fn commands() -> Vec<(&'static str, Command)> {
     let text = |text: &str| text.to_owned();
     let key = ObjectKey::new(Kind::HttpRoute, Name::new("default", "r"));
     let name = Name::new("default", "web-1");
-    let token = Token {
+    let token = TokenRecord {
         id: text("t1"),
         secret_sha256: Bytes::from(vec![9; 32]),
         purpose: 1,
         spiffe_id: text("spiffe://test.mesh/ns/default/sa/web"),
         expires_at: 1_800_003_600,
-        ..Token::default()
+        ..TokenRecord::default()
     };
     let member = Member {
         id: 3,
@@ -73,7 +73,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             certificate: Bytes::from_static(b"root"),
             ..Default::default()
         }],
-        sealed: vec![Sealed {
+        sealed: vec![SealedSecret {
             name: text("data-key"),
             sealed_by: text("kek"),
             blob: Bytes::from_static(b"sealed"),
@@ -82,7 +82,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let record = IssueCertificate {
         record: Bytes::from_static(&[0x1a, 2, b'0', b'b', 0x28, 0x80, 0x94, 0xeb, 0xdc, 0x06]),
         token: text(""),
-        renewed: Bytes::new(),
+        renewed_sha256: Bytes::new(),
     };
     let health = HealthChange {
         name: name.clone(),
@@ -124,8 +124,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "end_instances",
-            Command::EndInstances(EndInstances {
-                ends: vec![InstanceEnd {
+            Command::RemoveInstances(RemoveInstances {
+                removals: vec![InstanceRemoval {
                     name,
                     generation: 3,
                 }],
@@ -168,14 +168,14 @@ fn later_commands() -> Vec<(&'static str, Command)> {
     let stage = StageObjects {
         write,
         salt: 5,
-        through: 1 << 31,
-        share: 50,
+        max_bucket: 1 << 31,
+        percent: 50,
     };
     let step = MoveRollout {
         id: 9,
         step: 2,
-        through: 7,
-        share: 60,
+        max_bucket: 7,
+        percent: 60,
     };
     vec![
         ("stage_objects", Command::StageObjects(stage)),
@@ -184,46 +184,47 @@ fn later_commands() -> Vec<(&'static str, Command)> {
 }
 
 /// An observation with something in every field.
-fn observation() -> Observe {
-    let mut all = observe::shop(4);
-    all.gone_namespaces.push("old".to_owned());
-    all.gone_objects
+fn sync_batch() -> Observe {
+    let mut batch = observe::shop(4);
+    batch.deleted_namespaces.push("old".to_owned());
+    batch
+        .deleted_objects
         .push(ObjectKey::new(Kind::Service, Name::new("shop", "old")));
-    all.gone_pods.push(Name::new("shop", "old-1"));
-    all
+    batch.deleted_pods.push(Name::new("shop", "old-1"));
+    batch
 }
 
 #[test]
-fn what_was_observed_has_the_bytes_of_level_1() {
+fn k8s_batch_matches_level_1_bytes() {
     let proposal = Proposal {
         author: "controller c1".to_owned(),
         client: String::new(),
         sequence: 0,
         time_millis: 1_800_000_000_000,
-        command: Command::Observe(observation()),
+        command: Command::Observe(sync_batch()),
     };
     let golden = check("command_observe.hex", &proposal.encode());
     assert_eq!(Proposal::decode(golden.into()).unwrap(), proposal);
-    let mut log = Log::new();
-    log.run(Command::Observe(observation()));
+    let mut log = TestLog::new();
+    log.run(Command::Observe(sync_batch()));
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
     let golden = check("snapshot_observed.hex", &bytes);
     assert_eq!(State::decode(&golden[..]).unwrap(), log.state);
 }
 
 #[test]
-fn revocations_have_the_bytes_of_level_1() {
-    let ends_at = 1_800_086_400;
+fn revocations_match_level_1_bytes() {
+    let expires_at = 1_800_086_400;
     let commands = [
-        ("revoke", Command::Revoke(certificate(7, ends_at))),
+        ("revoke", Command::Revoke(certificate(7, expires_at))),
         (
             "unrevoke",
             Command::Unrevoke(Unrevoke {
-                subject: certificate(8, ends_at).subject,
+                subject: certificate(8, expires_at).subject,
             }),
         ),
     ];
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     for (name, command) in commands {
         let proposal = Proposal {
             author: "spiffe://test.mesh/admin/ann".to_owned(),
@@ -243,10 +244,10 @@ fn revocations_have_the_bytes_of_level_1() {
 }
 
 #[test]
-fn a_change_of_the_root_has_the_bytes_of_level_1() {
+fn root_rotation_matches_level_1_bytes() {
     let new = Root {
         since: 1_800_000_000,
-        crossed: Bytes::from_static(b"crossed"),
+        cross_signed: Bytes::from_static(b"crossed"),
         ..root(2, RootPhase::Prepared)
     };
     let old = root(1, RootPhase::Active);
@@ -264,9 +265,9 @@ fn a_change_of_the_root_has_the_bytes_of_level_1() {
     };
     let golden = check("command_set_trust_prepared.hex", &proposal.encode());
     assert_eq!(Proposal::decode(golden.into()).unwrap(), proposal);
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     for command in [command, issue(&old)] {
-        log.run(command).accepted().unwrap();
+        log.run(command).into_result().unwrap();
     }
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
     let golden = check("snapshot_prepared.hex", &bytes);
@@ -274,7 +275,7 @@ fn a_change_of_the_root_has_the_bytes_of_level_1() {
 }
 
 #[test]
-fn commands_have_the_bytes_of_level_1() {
+fn commands_match_level_1_bytes() {
     for (name, command) in commands().into_iter().chain(later_commands()) {
         let proposal = Proposal {
             author: "spiffe://test.mesh/admin/ann".to_owned(),
@@ -289,8 +290,8 @@ fn commands_have_the_bytes_of_level_1() {
 }
 
 #[test]
-fn the_state_after_these_commands_has_the_bytes_of_level_1() {
-    let mut log = Log {
+fn snapshot_matches_level_1_bytes() {
+    let mut log = TestLog {
         state: State::default(),
         index: 0,
         time_millis: 1_800_000_000_000,
@@ -304,14 +305,14 @@ fn the_state_after_these_commands_has_the_bytes_of_level_1() {
     }
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
     let golden = check("snapshot.hex", &bytes);
-    let read = State::decode(&golden[..]).unwrap();
-    assert_eq!(read, log.state);
-    check("mesh_hash.hex", &read.hash());
+    let decoded = State::decode(&golden[..]).unwrap();
+    assert_eq!(decoded, log.state);
+    check("mesh_hash.hex", &decoded.mesh_hash());
 }
 
 #[test]
-fn a_rollout_in_a_snapshot_has_the_bytes_of_level_1() {
-    let mut log = Log::new();
+fn rollout_snapshot_matches_level_1_bytes() {
+    let mut log = TestLog::new();
     log.put(&(service("web") + &service("api")));
     for (_, command) in later_commands() {
         log.run(command);
@@ -323,11 +324,14 @@ fn a_rollout_in_a_snapshot_has_the_bytes_of_level_1() {
 }
 
 #[test]
-fn answers_have_the_bytes_of_level_1() {
-    let mut log = Log::new();
+fn responses_match_level_1_bytes() {
+    let mut log = TestLog::new();
     check("answer_objects.hex", &log.put(&service("web")).encode());
-    let refusal = Refusal::new(RefusalCode::Conflict, "it has changed");
-    check("answer_refused.hex", &Applied::refused(3, refusal).encode());
+    let rejection = Rejection::new(RejectionCode::Conflict, "it has changed");
+    check(
+        "answer_refused.hex",
+        &ApplyResult::rejected(3, rejection).encode(),
+    );
     check(
         "answer_relations.hex",
         &log.put(&route("r", "web", "nothing", 80)).encode(),

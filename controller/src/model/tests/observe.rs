@@ -1,22 +1,22 @@
 //! What was observed in Kubernetes: by term and version, and beside what people write.
 
-use super::{Log, instance, puts, service};
+use super::{TestLog, instance, puts, service};
 use crate::model::limits::VIP_QUARANTINE_ENTRIES;
 use crate::model::{
-    Applied, Command, Health, Instance, Kind, Name, ObjectKey, Observe, ObservedObject,
-    RefusalCode, Source, State,
-    command::{EndInstances, InstanceEnd},
+    ApplyResult, Command, Health, Instance, K8sSource, Kind, Name, ObjectKey, Observe,
+    ObservedObject, RejectionCode, State,
+    command::{InstanceRemoval, RemoveInstances},
 };
 
-pub(crate) fn source(uid: &str, version: u64) -> Source {
-    Source {
+pub(crate) fn source(uid: &str, version: u64) -> K8sSource {
+    K8sSource {
         uid: uid.to_owned(),
         version,
     }
 }
 
 /// A service as it was observed, with an address of Kubernetes'.
-pub(crate) fn observed(name: &str, address: &str, source: Source) -> ObservedObject {
+pub(crate) fn k8s_service(name: &str, address: &str, source: K8sSource) -> ObservedObject {
     let json = format!(
         r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"{name}","namespace":"shop"}},"spec":{{"selector":{{"app":"web"}},"ports":[{{"port":80,"targetPort":8080}}],"clusterIPs":["{address}"]}}}}"#
     );
@@ -31,7 +31,7 @@ fn key(name: &str) -> ObjectKey {
     ObjectKey::new(Kind::Service, Name::new("shop", name))
 }
 
-pub(crate) fn pod(name: &str, source: Source) -> Instance {
+pub(crate) fn pod(name: &str, source: K8sSource) -> Instance {
     Instance {
         name: Name::new("shop", name),
         ports: Vec::new(),
@@ -47,7 +47,7 @@ pub(crate) fn shop(term: u64) -> Observe {
     Observe {
         term,
         namespaces: vec!["shop".to_owned()],
-        objects: vec![observed("web", "10.96.0.7", source("s1", 5))],
+        objects: vec![k8s_service("web", "10.96.0.7", source("s1", 5))],
         pods: vec![pod("web-1", source("p1", 6))],
         ..Observe::default()
     }
@@ -55,23 +55,23 @@ pub(crate) fn shop(term: u64) -> Observe {
 
 /// The same with a headless service: DNS answers the pod's address.
 pub(crate) fn headless_shop(term: u64) -> Observe {
-    let mut all = shop(term);
-    let json = &mut all.objects[0].json;
+    let mut batch = shop(term);
+    let json = &mut batch.objects[0].json;
     *json = json.replace(r#","clusterIPs":["10.96.0.7"]"#, "");
-    all
+    batch
 }
 
-fn observe(log: &mut Log, observe: Observe) -> Applied {
+fn observe(log: &mut TestLog, observe: Observe) -> ApplyResult {
     log.run(Command::Observe(observe))
 }
 
-fn refusal(applied: &Applied) -> Option<RefusalCode> {
-    applied.refusal.as_ref().map(|refusal| refusal.code())
+fn rejection_code(applied: &ApplyResult) -> Option<RejectionCode> {
+    applied.rejection.as_ref().map(|rejection| rejection.code())
 }
 
 #[test]
-fn a_pod_is_an_endpoint_of_every_port_of_the_services_that_select_it() {
-    let mut log = Log::new();
+fn pod_is_an_endpoint_of_the_services_that_select_it() {
+    let mut log = TestLog::new();
     assert_eq!(observe(&mut log, shop(1)).skipped, 0);
     let mesh = log.state.mesh();
     let web = Name::new("shop", "web");
@@ -88,55 +88,56 @@ fn a_pod_is_an_endpoint_of_every_port_of_the_services_that_select_it() {
 }
 
 #[test]
-fn what_is_not_ready_gets_traffic_where_the_service_says_so() {
-    let mut log = Log::new();
-    let mut all = shop(1);
-    all.pods[0].other_ports = Some(Health::Unhealthy as i32);
-    observe(&mut log, all.clone());
-    let health = |log: &Log| log.state.mesh().endpoints(&Name::new("shop", "web"), 80)[0].health;
+fn publish_not_ready_addresses_makes_unready_pods_healthy() {
+    let mut log = TestLog::new();
+    let mut batch = shop(1);
+    batch.pods[0].other_ports = Some(Health::Unhealthy as i32);
+    observe(&mut log, batch.clone());
+    let health =
+        |log: &TestLog| log.state.mesh().endpoints(&Name::new("shop", "web"), 80)[0].health;
     assert_eq!(health(&log), Health::Unhealthy);
-    let json = &mut all.objects[0].json;
+    let json = &mut batch.objects[0].json;
     *json = json.replace(
         r#""clusterIPs""#,
         r#""publishNotReadyAddresses":true,"clusterIPs""#,
     );
-    observe(&mut log, all);
+    observe(&mut log, batch);
     assert_eq!(health(&log), Health::Healthy);
 }
 
 #[test]
-fn what_not_every_controller_reads_is_skipped_by_all_of_them() {
-    let mut log = Log::new();
-    let mut all = shop(1);
-    let json = &mut all.objects[0].json;
+fn object_above_the_feature_level_is_skipped() {
+    let mut log = TestLog::new();
+    let mut batch = shop(1);
+    let json = &mut batch.objects[0].json;
     *json = json.replace(
         r#""namespace":"shop""#,
         r#""namespace":"shop","labels":{"next-level":"yes"}"#,
     );
-    assert_eq!(observe(&mut log, all.clone()).skipped, 1);
-    log.raise();
-    assert_eq!(observe(&mut log, all).skipped, 0);
+    assert_eq!(observe(&mut log, batch.clone()).skipped, 1);
+    log.raise_level();
+    assert_eq!(observe(&mut log, batch).skipped, 0);
 }
 
 #[test]
-fn a_deposed_observer_does_not_write_last() {
-    let mut log = Log::new();
+fn batch_from_a_deposed_leader_is_rejected() {
+    let mut log = TestLog::new();
     observe(&mut log, shop(4));
     let mut late = shop(3);
-    late.objects[0] = observed("web", "10.96.0.8", source("s1", 9));
+    late.objects[0] = k8s_service("web", "10.96.0.8", source("s1", 9));
     let before = log.state.clone();
     let applied = observe(&mut log, late);
-    assert_eq!(refusal(&applied), Some(RefusalCode::Superseded));
+    assert_eq!(rejection_code(&applied), Some(RejectionCode::Superseded));
     assert_eq!(log.state.mesh(), before.mesh());
     assert_eq!(log.state.observed_term(), 4);
 }
 
 #[test]
-fn an_older_version_is_skipped_and_an_object_made_anew_is_not() {
-    let mut log = Log::new();
+fn older_version_is_skipped_but_a_recreated_object_is_not() {
+    let mut log = TestLog::new();
     observe(&mut log, shop(1));
     let again = |uid, version| Observe {
-        objects: vec![observed("web", "10.96.0.8", source(uid, version))],
+        objects: vec![k8s_service("web", "10.96.0.8", source(uid, version))],
         pods: vec![Instance {
             addresses: vec!["10.0.0.8".to_owned()],
             ..pod("web-1", source(uid, version))
@@ -165,67 +166,69 @@ fn an_older_version_is_skipped_and_an_object_made_anew_is_not() {
 }
 
 #[test]
-fn only_kubernetes_writes_in_its_namespaces() {
-    let mut log = Log::new();
+fn only_kubernetes_writes_services_in_its_namespaces() {
+    let mut log = TestLog::new();
     observe(&mut log, shop(1));
     let yaml = service("web").replace("name: web}", "name: web, namespace: shop}");
     let applied = log.run(puts(&yaml));
-    assert_eq!(refusal(&applied), Some(RefusalCode::Conflict));
-    let text = &applied.refusal.unwrap().message;
+    assert_eq!(rejection_code(&applied), Some(RejectionCode::Conflict));
+    let text = &applied.rejection.unwrap().message;
     assert!(text.contains("kubectl"), "{text}");
     assert_eq!(
-        refusal(&log.delete(Kind::Service, "shop", "web")),
-        Some(RefusalCode::Conflict)
+        rejection_code(&log.delete(Kind::Service, "shop", "web")),
+        Some(RejectionCode::Conflict)
     );
     // A route of the mesh's own language is nobody's yet.
-    let own = log.put(&service("own"));
-    assert_eq!(own.refusal, None);
+    let applied_by_user = log.put(&service("own"));
+    assert_eq!(applied_by_user.rejection, None);
 }
 
 #[test]
-fn a_route_of_kubernetes_to_a_port_that_never_was_holds_nobody_up() {
-    let mut log = Log::new();
-    log.put(&service("web")).accepted().unwrap();
+fn k8s_route_to_a_port_that_never_existed_blocks_nothing() {
+    let mut log = TestLog::new();
+    log.put(&service("web")).into_result().unwrap();
     let json = r#"{"apiVersion":"gateway.networking.k8s.io/v1","kind":"HTTPRoute","metadata":{"name":"far","namespace":"shop"},"spec":{"parentRefs":[{"kind":"Service","name":"web","namespace":"default","port":80,"sectionName":"other"}],"rules":[{}]}}"#;
-    let mut all = shop(1);
-    all.objects.push(ObservedObject {
+    let mut batch = shop(1);
+    batch.objects.push(ObservedObject {
         key: ObjectKey::new(Kind::HttpRoute, Name::new("shop", "far")),
         json: json.to_owned(),
         source: source("r1", 7),
     });
-    assert_eq!(observe(&mut log, all).skipped, 0);
+    assert_eq!(observe(&mut log, batch).skipped, 0);
     let moved = service("web").replace("port: 80,", "port: 90,");
-    log.put(&moved).accepted().unwrap();
+    log.put(&moved).into_result().unwrap();
 }
 
 #[test]
-fn a_namespace_in_which_people_wrote_stays_theirs() {
-    let mut log = Log::new();
+fn namespace_with_user_services_is_not_claimed() {
+    let mut log = TestLog::new();
     let yaml = service("web").replace("name: web}", "name: web, namespace: shop}");
     log.put(&yaml);
     let applied = observe(&mut log, shop(1));
     assert_eq!(applied.skipped, 3);
-    assert!(!log.state.mesh().is_of_kubernetes("shop"));
+    assert!(!log.state.mesh().is_k8s_namespace("shop"));
     assert!(log.state.mesh().instances().is_empty());
 }
 
 #[test]
-fn a_pod_is_not_ended_nor_taken_over_by_a_host() {
-    let mut log = Log::new();
+fn host_cannot_remove_or_take_over_a_pod() {
+    let mut log = TestLog::new();
     observe(&mut log, shop(1));
     let name = Name::new("shop", "web-1");
-    let end = InstanceEnd {
+    let end = InstanceRemoval {
         name: name.clone(),
         generation: 0,
     };
-    let applied = log.run(Command::EndInstances(EndInstances { ends: vec![end] }));
+    let applied = log.run(Command::RemoveInstances(RemoveInstances {
+        removals: vec![end],
+    }));
     assert_eq!(applied.skipped, 1);
     let host = Instance {
         name: name.clone(),
         ..instance("web-1", 7)
     };
     let applied = log.run(Command::Register(host));
-    assert_eq!(refusal(&applied), Some(RefusalCode::Conflict));
+    assert_eq!(rejection_code(&applied), Some(RejectionCode::Conflict));
     assert!(
         log.state.mesh().instances()[&name]
             .instance
@@ -235,16 +238,16 @@ fn a_pod_is_not_ended_nor_taken_over_by_a_host() {
 }
 
 #[test]
-fn a_host_that_was_there_first_keeps_its_name() {
-    let mut log = Log::new();
+fn host_that_registered_first_keeps_its_name() {
+    let mut log = TestLog::new();
     let host = Instance {
         name: Name::new("shop", "web-1"),
         ..instance("web-1", 7)
     };
     log.run(Command::Register(host));
     assert_eq!(observe(&mut log, shop(1)).skipped, 1);
-    let known = &log.state.mesh().instances()[&Name::new("shop", "web-1")];
-    assert_eq!(known.instance.generation, 7);
+    let stored = &log.state.mesh().instances()[&Name::new("shop", "web-1")];
+    assert_eq!(stored.instance.generation, 7);
     // A Kubernetes service that selects the host gets it as an endpoint.
     assert_eq!(
         log.state
@@ -256,18 +259,18 @@ fn a_host_that_was_there_first_keeps_its_name() {
 }
 
 #[test]
-fn a_namespace_that_is_gone_takes_all_with_it() {
-    let mut log = Log::new();
+fn deleting_a_namespace_deletes_its_contents() {
+    let mut log = TestLog::new();
     let empty = log.state.mesh().clone();
     observe(&mut log, shop(1));
-    let gone = Observe {
+    let deletion = Observe {
         term: 1,
-        gone_namespaces: vec!["shop".to_owned()],
+        deleted_namespaces: vec!["shop".to_owned()],
         ..Observe::default()
     };
-    observe(&mut log, gone);
+    observe(&mut log, deletion);
     let mesh = log.state.mesh();
-    assert!(!mesh.is_of_kubernetes("shop"));
+    assert!(!mesh.is_k8s_namespace("shop"));
     assert_eq!(
         (mesh.services(), mesh.instances()),
         (empty.services(), empty.instances())
@@ -277,15 +280,15 @@ fn a_namespace_that_is_gone_takes_all_with_it() {
 }
 
 /// The mesh's settings as a person writes them.
-pub(crate) fn own_settings(spec: &str) -> Command {
+pub(crate) fn user_settings(spec: &str) -> Command {
     puts(&format!(
         "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {{name: default}}\nspec: {spec}\n"
     ))
 }
 
 /// The same as they were observed.
-fn settings(version: u64, spec: &str) -> Observe {
-    let Command::WriteObjects(write) = own_settings(spec) else {
+fn k8s_settings(version: u64, spec: &str) -> Observe {
+    let Command::WriteObjects(write) = user_settings(spec) else {
         unreachable!()
     };
     let put = write.puts.into_iter().next().unwrap();
@@ -301,113 +304,124 @@ fn settings(version: u64, spec: &str) -> Observe {
 }
 
 /// A shop with one service more than a /24 has virtual addresses for; `web` is the last by name.
-pub(crate) fn crowd() -> Observe {
-    let mut all = shop(1);
+pub(crate) fn too_many_services() -> Observe {
+    let mut batch = shop(1);
     for number in 0..254 {
         let (name, address) = (format!("s{number:03}"), format!("10.96.1.{number}"));
-        all.objects
-            .push(observed(&name, &address, source(&name, 1)));
+        batch
+            .objects
+            .push(k8s_service(&name, &address, source(&name, 1)));
     }
-    all
+    batch
 }
 
 #[test]
-fn a_service_for_which_no_address_is_left_goes_without_until_one_is_free() {
-    let mut log = Log::new();
-    let range = settings(1, "{vipRange: {v4: 10.9.0.0/24}}");
+fn service_waits_for_a_virtual_ip_while_the_range_is_full() {
+    let mut log = TestLog::new();
+    let range = k8s_settings(1, "{vipRange: {v4: 10.9.0.0/24}}");
     assert_eq!(observe(&mut log, range).skipped, 0);
-    let applied = observe(&mut log, crowd());
-    assert_eq!((refusal(&applied), applied.skipped), (None, 0));
+    let applied = observe(&mut log, too_many_services());
+    assert_eq!((rejection_code(&applied), applied.skipped), (None, 0));
     let web = Name::new("shop", "web");
-    let addresses = |log: &Log| log.state.mesh().addresses_of(&web).len();
+    let addresses = |log: &TestLog| log.state.mesh().addresses_of(&web).len();
     // Kubernetes' own.
     assert_eq!(addresses(&log), 1);
-    assert_eq!(log.state.mesh().unaddressed(), 1);
+    assert_eq!(log.state.mesh().unaddressed_count(), 1);
     assert_eq!(log.state.mesh().instances().len(), 1);
 
     // All else goes on: settings that take nobody's address, too.
     let strict = "{vipRange: {v4: 10.9.0.0/24}, mtls: {mode: Strict}}";
-    assert_eq!(observe(&mut log, settings(2, strict)).skipped, 0);
-    let own = log.put(&service("own"));
-    assert_eq!(refusal(&own), Some(RefusalCode::Exhausted));
+    assert_eq!(observe(&mut log, k8s_settings(2, strict)).skipped, 0);
+    let applied_by_user = log.put(&service("own"));
+    assert_eq!(
+        rejection_code(&applied_by_user),
+        Some(RejectionCode::Exhausted)
+    );
 
-    let gone = Observe {
+    let deletion = Observe {
         term: 1,
-        gone_objects: vec![key("s000")],
+        deleted_objects: vec![key("s000")],
         ..Observe::default()
     };
-    observe(&mut log, gone);
+    observe(&mut log, deletion);
     assert_eq!(addresses(&log), 1);
     log.index += VIP_QUARANTINE_ENTRIES;
     // Whatever comes next in the log.
     log.run(Command::Tick);
-    assert_eq!((addresses(&log), log.state.mesh().unaddressed()), (3, 0));
+    assert_eq!(
+        (addresses(&log), log.state.mesh().unaddressed_count()),
+        (3, 0)
+    );
     assert_eq!(log.state.mesh().index(), log.index);
 }
 
 #[test]
-fn settings_are_not_taken_that_cost_services_their_addresses() {
-    let mut log = Log::new();
-    let wide = settings(1, "{vipRange: {v4: 10.9.0.0/23}}");
+fn settings_that_take_addresses_from_services_are_skipped() {
+    let mut log = TestLog::new();
+    let wide = k8s_settings(1, "{vipRange: {v4: 10.9.0.0/23}}");
     observe(&mut log, wide);
-    assert_eq!(observe(&mut log, crowd()).skipped, 0);
-    let narrow = settings(2, "{vipRange: {v4: 10.8.0.0/24}}");
+    assert_eq!(observe(&mut log, too_many_services()).skipped, 0);
+    let narrow = k8s_settings(2, "{vipRange: {v4: 10.8.0.0/24}}");
     assert_eq!(observe(&mut log, narrow).skipped, 1);
     assert_eq!(log.state.mesh().vips().len(), 255);
     // Kubernetes is still who writes them.
-    let mended = settings(3, "{vipRange: {v4: 10.8.0.0/23}}");
-    assert_eq!(observe(&mut log, mended).skipped, 0);
+    let fixed = k8s_settings(3, "{vipRange: {v4: 10.8.0.0/23}}");
+    assert_eq!(observe(&mut log, fixed).skipped, 0);
 }
 
 #[test]
-fn a_wider_range_has_addresses_for_those_without() {
-    let mut log = Log::new();
-    observe(&mut log, settings(1, "{vipRange: {v4: 10.9.0.0/24}}"));
-    observe(&mut log, crowd());
+fn wider_range_assigns_the_missing_virtual_ips() {
+    let mut log = TestLog::new();
+    observe(&mut log, k8s_settings(1, "{vipRange: {v4: 10.9.0.0/24}}"));
+    observe(&mut log, too_many_services());
     let before = log.state.mesh().vips().clone();
     assert_eq!(before.len(), 254);
-    let wide = settings(2, "{vipRange: {v4: 10.9.0.0/23}}");
+    let wide = k8s_settings(2, "{vipRange: {v4: 10.9.0.0/23}}");
     assert_eq!(observe(&mut log, wide).skipped, 0);
-    let now = log.state.mesh().vips();
-    assert_eq!(now.len(), 255);
-    assert!(before.iter().all(|(name, vip)| now.get(name) == Some(vip)));
+    let after = log.state.mesh().vips();
+    assert_eq!(after.len(), 255);
+    assert!(
+        before
+            .iter()
+            .all(|(name, vip)| after.get(name) == Some(vip))
+    );
 }
 
 #[test]
-fn an_address_that_two_services_had_is_the_later_ones_after_a_restart_too() {
-    let mut log = Log::new();
+fn reused_cluster_ip_belongs_to_the_newer_service_after_restart_too() {
+    let mut log = TestLog::new();
     observe(&mut log, shop(1));
     // Kubernetes gives the address away again before anybody has said that `web` is gone.
     let next = Observe {
         term: 1,
-        objects: vec![observed("api", "10.96.0.7", source("s2", 8))],
+        objects: vec![k8s_service("api", "10.96.0.7", source("s2", 8))],
         ..Observe::default()
     };
     observe(&mut log, next);
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
-    let restarted = Log {
+    let restarted = TestLog {
         state: State::decode(&bytes[..]).unwrap(),
         ..log
     };
     for mut log in [log, restarted] {
-        let owner = |log: &Log| {
+        let owner = |log: &TestLog| {
             let owner = log.state.mesh().vip_owner(&"10.96.0.7".parse().unwrap());
             owner.map(|service| service.name.clone())
         };
         assert_eq!(owner(&log).as_deref(), Some("api"));
-        let gone = Observe {
+        let deletion = Observe {
             term: 1,
-            gone_objects: vec![key("web")],
+            deleted_objects: vec![key("web")],
             ..Observe::default()
         };
-        observe(&mut log, gone);
+        observe(&mut log, deletion);
         assert_eq!(owner(&log).as_deref(), Some("api"));
     }
 }
 
 #[test]
-fn a_snapshot_holds_what_was_observed() {
-    let mut log = Log::new();
+fn snapshot_includes_the_synced_state() {
+    let mut log = TestLog::new();
     observe(&mut log, shop(3));
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
     assert_eq!(State::decode(&bytes[..]).unwrap(), log.state);

@@ -2,20 +2,20 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::observe::{headless_shop, observed, pod, shop, source};
-use super::{Log, instance};
+use super::observe::{headless_shop, k8s_service, pod, shop, source};
+use super::{TestLog, instance};
 use crate::model::{Command, Health, Instance, MeshMode, Name, Observe};
 
 fn address() -> IpAddr {
     "10.0.0.7".parse().unwrap()
 }
 
-fn at(log: &Log) -> Option<String> {
+fn address_owner(log: &TestLog) -> Option<String> {
     let found = log.state.mesh().pod_at(&address())?;
     Some(found.instance.name.name.clone())
 }
 
-fn see(log: &mut Log, pods: Vec<Instance>) {
+fn sync_pods(log: &mut TestLog, pods: Vec<Instance>) {
     let observe = Observe {
         term: 1,
         pods,
@@ -25,67 +25,70 @@ fn see(log: &mut Log, pods: Vec<Instance>) {
 }
 
 #[test]
-fn an_address_is_the_pods_that_serves_with_it() {
-    let mut log = Log::new();
+fn address_belongs_to_the_serving_pod() {
+    let mut log = TestLog::new();
     log.run(Command::Observe(shop(1)));
-    assert_eq!(at(&log).as_deref(), Some("web-1"));
+    assert_eq!(address_owner(&log).as_deref(), Some("web-1"));
     // The next pod has the address while the last one is still seen to end, and is seen later than the next.
-    let ending = |version| Instance {
+    let terminating = |version| Instance {
         other_ports: Some(Health::Unhealthy as i32),
         ..pod("web-1", source("p1", version))
     };
-    see(&mut log, vec![pod("web-2", source("p2", 8)), ending(9)]);
-    assert_eq!(at(&log).as_deref(), Some("web-2"));
+    sync_pods(
+        &mut log,
+        vec![pod("web-2", source("p2", 8)), terminating(9)],
+    );
+    assert_eq!(address_owner(&log).as_deref(), Some("web-2"));
     // As long as neither serves, a sidecar is believed.
     let plain = Instance {
         mesh: MeshMode::None as i32,
         other_ports: Some(Health::Unhealthy as i32),
         ..pod("web-2", source("p2", 10))
     };
-    see(&mut log, vec![plain]);
-    assert_eq!(at(&log).as_deref(), Some("web-1"));
+    sync_pods(&mut log, vec![plain]);
+    assert_eq!(address_owner(&log).as_deref(), Some("web-1"));
     let moved = Instance {
         addresses: vec!["10.0.0.8".to_owned()],
-        ..ending(11)
+        ..terminating(11)
     };
-    see(&mut log, vec![moved]);
-    assert_eq!(at(&log).as_deref(), Some("web-2"));
+    sync_pods(&mut log, vec![moved]);
+    assert_eq!(address_owner(&log).as_deref(), Some("web-2"));
     log.run(Command::Observe(Observe {
         term: 1,
-        gone_pods: vec![Name::new("shop", "web-2")],
+        deleted_pods: vec![Name::new("shop", "web-2")],
         ..Observe::default()
     }));
-    assert_eq!(at(&log), None);
+    assert_eq!(address_owner(&log), None);
 }
 
 #[test]
-fn an_address_that_a_vanished_node_had_is_the_newest_pods() {
-    let mut log = Log::new();
+fn address_of_a_pod_on_a_lost_node_belongs_to_the_newest_pod() {
+    let mut log = TestLog::new();
     log.run(Command::Observe(shop(1)));
     // Nobody has said yet that the node of the first is gone.
-    see(&mut log, vec![pod("web-2", source("p2", 8))]);
-    assert_eq!(at(&log).as_deref(), Some("web-2"));
+    sync_pods(&mut log, vec![pod("web-2", source("p2", 8))]);
+    assert_eq!(address_owner(&log).as_deref(), Some("web-2"));
     let plain = |name, source| Instance {
         mesh: MeshMode::None as i32,
         ..pod(name, source)
     };
-    see(&mut log, vec![plain("web-3", source("p3", 9))]);
-    assert_eq!(at(&log).as_deref(), Some("web-3"));
+    sync_pods(&mut log, vec![plain("web-3", source("p3", 9))]);
+    assert_eq!(address_owner(&log).as_deref(), Some("web-3"));
     // In a node's own network nobody has a sidecar.
-    let of_node = [("web-1", "p1", 10), ("web-2", "p2", 11)];
-    let of_node = of_node.map(|(name, uid, version)| plain(name, source(uid, version)));
-    see(&mut log, of_node.into());
-    assert_eq!(at(&log), None);
+    let host_network = [("web-1", "p1", 10), ("web-2", "p2", 11)];
+    let host_network = host_network.map(|(name, uid, version)| plain(name, source(uid, version)));
+    sync_pods(&mut log, host_network.into());
+    assert_eq!(address_owner(&log), None);
 }
 
 #[test]
-fn a_pod_is_called_by_the_family_of_its_service() {
+fn pod_is_reached_by_the_ip_family_of_its_service() {
     let check = |cluster_ips: &str, pod_ips: [&str; 2], expected: &str| {
-        let mut log = Log::new();
-        let mut seen = shop(1);
-        seen.objects = vec![observed("web", cluster_ips, source("s1", 5))];
-        seen.pods[0].addresses = pod_ips.map(str::to_owned).to_vec();
-        log.run(Command::Observe(seen));
+        let mut log = TestLog::new();
+        let mut batch = shop(1);
+        batch.objects = vec![k8s_service("web", cluster_ips, source("s1", 5))];
+        batch.pods[0].addresses = pod_ips.map(str::to_owned).to_vec();
+        log.run(Command::Observe(batch));
         let mesh = log.state.mesh();
         let endpoints = mesh.endpoints(&Name::new("shop", "web"), 80);
         let first = endpoints[0].addresses[0].to_string();
@@ -102,7 +105,7 @@ fn a_pod_is_called_by_the_family_of_its_service() {
 }
 
 /// An endpoint that somebody has written down.
-fn written() -> Instance {
+fn slice_endpoint() -> Instance {
     Instance {
         ports: instance("db", 0).ports,
         mesh: MeshMode::None as i32,
@@ -114,74 +117,74 @@ fn written() -> Instance {
 }
 
 #[test]
-fn what_is_written_down_for_another_family_than_the_services_is_left_out() {
-    let check = |seen: Observe, expected: &[&str]| {
-        let mut log = Log::new();
-        let of_v6 = Instance {
+fn slice_endpoint_of_another_ip_family_is_omitted() {
+    let check = |batch: Observe, expected: &[&str]| {
+        let mut log = TestLog::new();
+        let v6_endpoint = Instance {
             name: Name::new("shop", "db-2.fd00--7"),
             addresses: vec!["fd00::7".to_owned()],
-            ..written()
+            ..slice_endpoint()
         };
-        let pods = vec![written(), of_v6];
-        let applied = log.run(Command::Observe(Observe { pods, ..seen }));
+        let pods = vec![slice_endpoint(), v6_endpoint];
+        let applied = log.run(Command::Observe(Observe { pods, ..batch }));
         assert_eq!(applied.skipped, 0);
         let endpoints = log.state.mesh().endpoints(&Name::new("shop", "web"), 80);
-        let called = endpoints.iter().map(|one| one.addresses[0].to_string());
-        assert_eq!(called.collect::<Vec<_>>(), expected);
+        let addresses = endpoints.iter().map(|first| first.addresses[0].to_string());
+        assert_eq!(addresses.collect::<Vec<_>>(), expected);
     };
-    let given = |cluster_ips: &str| Observe {
-        objects: vec![observed("web", cluster_ips, source("s1", 5))],
+    let with_cluster_ips = |cluster_ips: &str| Observe {
+        objects: vec![k8s_service("web", cluster_ips, source("s1", 5))],
         ..shop(1)
     };
     let both = ["10.0.0.7", "fd00::7"];
-    check(given("10.96.0.7"), &both[..1]);
-    check(given("fd00:96::7"), &both[1..]);
-    check(given(r#"fd00:96::7","10.96.0.7"#), &both);
+    check(with_cluster_ips("10.96.0.7"), &both[..1]);
+    check(with_cluster_ips("fd00:96::7"), &both[1..]);
+    check(with_cluster_ips(r#"fd00:96::7","10.96.0.7"#), &both);
     // DNS answers all that is written down for a headless one.
     check(headless_shop(1), &both);
 }
 
 #[test]
-fn whoever_writes_an_address_down_does_not_decide_how_others_call_it() {
-    let mut log = Log::new();
-    let mut seen = headless_shop(1);
-    seen.pods = vec![written()];
-    log.run(Command::Observe(seen));
+fn slice_endpoint_does_not_own_its_address() {
+    let mut log = TestLog::new();
+    let mut batch = headless_shop(1);
+    batch.pods = vec![slice_endpoint()];
+    log.run(Command::Observe(batch));
     let mesh = log.state.mesh();
     assert_eq!(mesh.endpoints(&Name::new("shop", "web"), 80).len(), 1);
-    assert_eq!(at(&log), None);
+    assert_eq!(address_owner(&log), None);
     assert_eq!(mesh.headless_addresses().next(), None);
 }
 
 #[test]
-fn an_endpoint_that_is_written_down_is_called_as_its_pod_wants_it() {
-    let mut log = Log::new();
-    let mut seen = shop(1);
-    seen.namespaces.push("bank".to_owned());
-    seen.pods = vec![written()];
-    log.run(Command::Observe(seen));
-    let check = |log: &mut Log, namespace: &str, expected: (MeshMode, u16, &str)| {
+fn slice_endpoint_uses_the_mesh_mode_of_its_pod() {
+    let mut log = TestLog::new();
+    let mut batch = shop(1);
+    batch.namespaces.push("bank".to_owned());
+    batch.pods = vec![slice_endpoint()];
+    log.run(Command::Observe(batch));
+    let check = |log: &mut TestLog, namespace: &str, expected: (MeshMode, u16, &str)| {
         let unselected = Instance {
             name: Name::new(namespace, "db-0"),
             labels: Default::default(),
             ..pod("db-0", source(namespace, 8))
         };
         let name = unselected.name.clone();
-        let endpoint = |log: &Log| {
+        let endpoint = |log: &TestLog| {
             let mesh = log.state.mesh();
             let endpoints = mesh.endpoints(&Name::new("shop", "web"), 80);
             assert_eq!(endpoints.len(), 1);
-            let one = &endpoints[0];
-            (one.mesh, one.mesh_port, one.identity.clone())
+            let first = &endpoints[0];
+            (first.mesh, first.mesh_port, first.identity.clone())
         };
         let plain = (MeshMode::None, 0, String::new());
         assert_eq!(endpoint(log), plain);
-        see(log, vec![unselected]);
+        sync_pods(log, vec![unselected]);
         let (mesh, port, identity) = expected;
         assert_eq!(endpoint(log), (mesh, port, identity.to_owned()));
         log.run(Command::Observe(Observe {
             term: 1,
-            gone_pods: vec![name],
+            deleted_pods: vec![name],
             ..Observe::default()
         }));
         assert_eq!(endpoint(log), plain);
@@ -193,18 +196,18 @@ fn an_endpoint_that_is_written_down_is_called_as_its_pod_wants_it() {
 }
 
 #[test]
-fn nobody_is_led_to_what_listens_for_him_alone() {
-    let is_called = |address: &str| {
-        let mut log = Log::new();
-        let mut seen = shop(1);
-        seen.pods[0].addresses = vec![address.to_owned()];
-        seen.pods[0].mesh = MeshMode::None as i32;
-        log.run(Command::Observe(seen));
+fn host_local_addresses_are_not_endpoints() {
+    let is_endpoint = |address: &str| {
+        let mut log = TestLog::new();
+        let mut batch = shop(1);
+        batch.pods[0].addresses = vec![address.to_owned()];
+        batch.pods[0].mesh = MeshMode::None as i32;
+        log.run(Command::Observe(batch));
         let endpoints = log.state.mesh().endpoints(&Name::new("shop", "web"), 80);
         !endpoints.is_empty()
     };
-    assert!(is_called("10.0.0.7") && is_called("fd00::7"));
-    for near in [
+    assert!(is_endpoint("10.0.0.7") && is_endpoint("fd00::7"));
+    for local in [
         "127.0.0.1",
         "::1",
         "::ffff:127.0.0.1",
@@ -214,13 +217,13 @@ fn nobody_is_led_to_what_listens_for_him_alone() {
         "::",
         "::ffff:0.0.0.0",
     ] {
-        assert!(!is_called(near), "{near}");
+        assert!(!is_endpoint(local), "{local}");
     }
 }
 
 #[test]
-fn a_pods_port_is_found_by_a_headless_service_only() {
-    let mut log = Log::new();
+fn pod_port_resolves_only_through_a_headless_service() {
+    let mut log = TestLog::new();
     log.run(Command::Observe(shop(1)));
     let web = Name::new("shop", "web");
     let pod = Name::new("shop", "web-1");
@@ -233,6 +236,6 @@ fn a_pods_port_is_found_by_a_headless_service_only() {
     assert_eq!(mesh.headless_port(&pod, 8080), Some((web.clone(), 80)));
     assert_eq!(mesh.headless_port(&pod, 80), None);
     assert_eq!(mesh.headless_pods(&web), [pod]);
-    let called: Vec<_> = mesh.headless_addresses().collect();
-    assert_eq!(called, [SocketAddr::new(address(), 8080)]);
+    let addresses: Vec<_> = mesh.headless_addresses().collect();
+    assert_eq!(addresses, [SocketAddr::new(address(), 8080)]);
 }

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::observe::{observed, pod, source};
-use super::{Log, instance, puts, revocation::certificate, route, service};
+use super::observe::{k8s_service, pod, source};
+use super::{TestLog, instance, puts, revocation::certificate, route, service};
 use crate::model::{
-    Applied, Command, DecodeError, Instance, Kind, Name, ObjectKey, Observe, Proposal, State,
-    Token,
+    ApplyResult, Command, DecodeError, Instance, Kind, Name, ObjectKey, Observe, Proposal, State,
+    TokenRecord,
     command::{
-        DeleteObject, EndInstances, HealthChange, InstanceEnd, Issue, IssueCertificate,
+        DeleteObject, HealthChange, InstanceRemoval, Issue, IssueCertificate, RemoveInstances,
         ReportHealth, UseToken, WriteObjects,
     },
 };
@@ -31,22 +31,22 @@ fn command() -> impl Strategy<Value = Command> {
             Command::ReportHealth(ReportHealth { changes: vec![change] })
         }),
         1 => (name(), 1u64..4).prop_map(|(name, generation)| {
-            Command::EndInstances(EndInstances { ends: vec![InstanceEnd { name: Name::new("default", name), generation }] })
+            Command::RemoveInstances(RemoveInstances { removals: vec![InstanceRemoval { name: Name::new("default", name), generation }] })
         }),
-        1 => (name(), 0i64..100).prop_map(|(id, life)| Command::CreateToken(Token {
+        1 => (name(), 0i64..100).prop_map(|(id, life)| Command::CreateToken(TokenRecord {
             id: id.to_owned(),
             secret_sha256: Bytes::from(vec![2; 32]),
             purpose: 2,
             expires_at: 1_800_000_000 + life,
-            ..Token::default()
+            ..TokenRecord::default()
         })),
         1 => name().prop_map(|id| Command::UseToken(UseToken { id: id.to_owned(), used_by: "x".to_owned() })),
         1 => (1u8..4, 0i64..100).prop_map(|(byte, life)| Command::Revoke(certificate(byte, 1_800_000_000 + life))),
-        2 => (name(), 1u8..4, 1u64..4).prop_map(|(name, address, version)| seen(name, address, version)),
+        2 => (name(), 1u8..4, 1u64..4).prop_map(|(name, address, version)| k8s_batch(name, address, version)),
         1 => name().prop_map(|name| Command::Observe(Observe {
             term: 1,
-            gone_objects: vec![ObjectKey::new(Kind::Service, Name::new("shop", name))],
-            gone_pods: vec![Name::new("shop", name)],
+            deleted_objects: vec![ObjectKey::new(Kind::Service, Name::new("shop", name))],
+            deleted_pods: vec![Name::new("shop", name)],
             ..Observe::default()
         })),
         1 => Just(Command::Tick),
@@ -54,12 +54,12 @@ fn command() -> impl Strategy<Value = Command> {
 }
 
 /// A service and a pod of Kubernetes', which gives away few addresses again and again.
-fn seen(name: &str, address: u8, version: u64) -> Command {
+fn k8s_batch(name: &str, address: u8, version: u64) -> Command {
     let pod = Instance {
         addresses: vec![format!("10.0.0.{address}")],
         ..pod(name, source(name, version))
     };
-    let service = observed(name, &format!("10.96.0.{address}"), source(name, version));
+    let service = k8s_service(name, &format!("10.96.0.{address}"), source(name, version));
     Command::Observe(Observe {
         term: 1,
         namespaces: vec!["shop".to_owned()],
@@ -88,7 +88,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..40)
 }
 
-fn run(log: &mut Log, steps: &[Step]) -> Vec<Applied> {
+fn run(log: &mut TestLog, steps: &[Step]) -> Vec<ApplyResult> {
     let run = |step: &Step| {
         log.time_millis = 1_800_000_000_000 + step.time;
         log.run_as(&step.client, step.sequence, step.command.clone())
@@ -104,12 +104,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_same_log_gives_the_same_bytes_from_the_start_and_from_a_snapshot(steps in steps(), cut in 0usize..40) {
+    fn replay_and_snapshot_yield_the_same_bytes(steps in steps(), cut in 0usize..40) {
         let cut = cut.min(steps.len());
-        let mut whole = Log::new();
+        let mut whole = TestLog::new();
         let answers = run(&mut whole, &steps);
 
-        let mut parts = Log::new();
+        let mut parts = TestLog::new();
         let mut other_answers = run(&mut parts, &steps[..cut]);
         let snapshot = bytes(&parts.state);
         parts.state = State::decode(&snapshot[..]).unwrap();
@@ -117,14 +117,14 @@ proptest! {
         other_answers.extend(run(&mut parts, &steps[cut..]));
 
         prop_assert_eq!(answers, other_answers);
-        prop_assert_eq!(whole.state.hash(), parts.state.hash());
+        prop_assert_eq!(whole.state.mesh_hash(), parts.state.mesh_hash());
         prop_assert_eq!(bytes(&whole.state), bytes(&parts.state));
         prop_assert_eq!(whole.state, parts.state);
     }
 
     #[test]
-    fn commands_and_answers_read_back(steps in steps()) {
-        let mut log = Log::new();
+    fn commands_and_responses_round_trip(steps in steps()) {
+        let mut log = TestLog::new();
         for (step, answer) in steps.iter().zip(run(&mut log, &steps)) {
             let proposal = Proposal {
                 author: "ann".to_owned(),
@@ -134,30 +134,30 @@ proptest! {
                 command: step.command.clone(),
             };
             prop_assert_eq!(&Proposal::decode(proposal.encode()).unwrap(), &proposal);
-            prop_assert_eq!(&Applied::decode(answer.encode()).unwrap(), &answer);
+            prop_assert_eq!(&ApplyResult::decode(answer.encode()).unwrap(), &answer);
         }
     }
 
     #[test]
-    fn the_mesh_hash_changes_exactly_with_the_mesh_index(steps in steps()) {
-        let mut log = Log::new();
+    fn mesh_hash_changes_exactly_with_the_mesh_index(steps in steps()) {
+        let mut log = TestLog::new();
         for step in &steps {
-            let (index, hash) = (log.state.mesh().index(), log.state.hash());
+            let (index, hash) = (log.state.mesh().index(), log.state.mesh_hash());
             run(&mut log, std::slice::from_ref(step));
-            prop_assert_eq!(index == log.state.mesh().index(), hash == log.state.hash());
+            prop_assert_eq!(index == log.state.mesh().index(), hash == log.state.mesh_hash());
         }
     }
 
     #[test]
-    fn no_bytes_make_decoding_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Proposal::decode(Bytes::from(bytes.clone()));
-        let _ = Applied::decode(Bytes::from(bytes.clone()));
+        let _ = ApplyResult::decode(Bytes::from(bytes.clone()));
         let _ = State::decode(&bytes[..]);
     }
 
     #[test]
-    fn a_cut_snapshot_is_refused(steps in steps(), part in 0.0f64..1.0) {
-        let mut log = Log::new();
+    fn truncated_snapshot_is_rejected(steps in steps(), part in 0.0f64..1.0) {
+        let mut log = TestLog::new();
         run(&mut log, &steps);
         let whole = bytes(&log.state);
         let cut = (whole.len() as f64 * part) as usize;
@@ -189,10 +189,13 @@ fn unknown_commands_and_versions_are_errors() {
 }
 
 #[test]
-fn fields_of_a_later_version_are_errors() {
+fn unknown_fields_are_errors() {
     let check = |bytes: Bytes| {
         let result = Command::decode(bytes);
-        assert!(matches!(result, Err(DecodeError::Fields(_))), "{result:?}");
+        assert!(
+            matches!(result, Err(DecodeError::UnknownFields(_))),
+            "{result:?}"
+        );
     };
     // SetLevel 1, and a second field.
     check(Bytes::from_static(&[0, 14, 0, 1, 8, 1, 16, 1]));

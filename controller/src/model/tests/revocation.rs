@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Log, instance, service};
+use super::{TestLog, instance, service};
 use crate::model::{
-    Applied, Command, IssuanceRecord, Name, RefusalCode, Revocation, State,
+    ApplyResult, Command, IssuanceRecord, Name, RejectionCode, Revocation, State,
     command::{Issue, IssueCertificate, Unrevoke},
-    limits::REVOCATIONS,
+    limits::MAX_REVOCATIONS,
 };
 
 const WEB: &str = "spiffe://test.mesh/ns/default/sa/web";
@@ -22,16 +22,16 @@ fn identity(subject: &str) -> Revocation {
 }
 
 /// A certificate of the web's whose SHA-256 is 32 times this byte.
-pub(super) fn certificate(byte: u8, ends_at: i64) -> Revocation {
+pub(super) fn certificate(byte: u8, expires_at: i64) -> Revocation {
     Revocation {
         subject: hex::encode([byte; 32]),
         serial: "0b".to_owned(),
-        ends_at,
+        expires_at,
         ..identity(WEB)
     }
 }
 
-fn issue(log: &mut Log, renewed: &[u8]) -> Applied {
+fn issue(log: &mut TestLog, renewed: &[u8]) -> ApplyResult {
     let record = IssuanceRecord {
         spiffe_id: WEB.to_owned(),
         serial: "0c".to_owned(),
@@ -42,53 +42,65 @@ fn issue(log: &mut Log, renewed: &[u8]) -> Applied {
         certificates: vec![IssueCertificate {
             record: record.encode_to_vec().into(),
             token: String::new(),
-            renewed: Bytes::copy_from_slice(renewed),
+            renewed_sha256: Bytes::copy_from_slice(renewed),
         }],
     }))
 }
 
-fn code(applied: &Applied) -> Option<RefusalCode> {
-    applied.refusal.as_ref().map(|refusal| refusal.code())
+fn code(applied: &ApplyResult) -> Option<RejectionCode> {
+    applied.rejection.as_ref().map(|rejection| rejection.code())
 }
 
 #[test]
-fn a_revoked_certificate_is_not_renewed_and_a_revoked_identity_gets_none() {
-    let mut log = Log::new();
-    let end = i64::try_from(log.time_millis / 1000).unwrap() + 60;
-    log.run(Command::Revoke(certificate(7, end)))
-        .accepted()
+fn revocation_blocks_renewal_or_all_issuance_for_an_identity() {
+    let mut log = TestLog::new();
+    let expires_at = i64::try_from(log.time_millis / 1000).unwrap() + 60;
+    log.run(Command::Revoke(certificate(7, expires_at)))
+        .into_result()
         .unwrap();
-    assert_eq!(code(&issue(&mut log, &[7; 32])), Some(RefusalCode::Revoked));
+    assert_eq!(
+        code(&issue(&mut log, &[7; 32])),
+        Some(RejectionCode::Revoked)
+    );
     assert_eq!(code(&issue(&mut log, &[8; 32])), None);
     assert_eq!(code(&issue(&mut log, &[])), None);
-    log.run(Command::Revoke(identity(WEB))).accepted().unwrap();
-    let refused = issue(&mut log, &[]).accepted().unwrap_err();
-    assert_eq!(refused.code(), RefusalCode::Revoked);
+    log.run(Command::Revoke(identity(WEB)))
+        .into_result()
+        .unwrap();
+    let rejected = issue(&mut log, &[]).into_result().unwrap_err();
+    assert_eq!(rejected.code(), RejectionCode::Revoked);
     assert!(
-        refused.message.contains("the host was stolen"),
+        rejected.message.contains("the host was stolen"),
         "{}",
-        refused.message
+        rejected.message
     );
-    let back = Unrevoke {
+    let unrevoke = Unrevoke {
         subject: WEB.to_owned(),
     };
-    log.run(Command::Unrevoke(back.clone())).accepted().unwrap();
+    log.run(Command::Unrevoke(unrevoke.clone()))
+        .into_result()
+        .unwrap();
     assert_eq!(code(&issue(&mut log, &[])), None);
-    let again = log.run(Command::Unrevoke(back));
-    assert_eq!(code(&again), Some(RefusalCode::NotFound));
+    let again = log.run(Command::Unrevoke(unrevoke));
+    assert_eq!(code(&again), Some(RejectionCode::NotFound));
 }
 
 #[test]
-fn what_is_said_again_moves_nothing_and_what_has_ended_goes() {
-    let mut log = Log::new();
-    let end = i64::try_from(log.time_millis / 1000).unwrap() + 60;
-    let first = log.run(Command::Revoke(certificate(7, end))).index;
+fn repeated_revocation_is_a_no_op_and_expired_ones_are_removed() {
+    let mut log = TestLog::new();
+    let expires_at = i64::try_from(log.time_millis / 1000).unwrap() + 60;
+    let first = log.run(Command::Revoke(certificate(7, expires_at))).index;
     assert_eq!(log.state.mesh().revoked_at(), first);
-    assert_eq!(log.run(Command::Revoke(certificate(7, end))).index, first);
+    assert_eq!(
+        log.run(Command::Revoke(certificate(7, expires_at))).index,
+        first
+    );
     let entry = log.state.mesh().revocation(&[7; 32], "").unwrap();
     assert_eq!(entry.author, "spiffe://test.mesh/admin/ann");
-    assert_eq!(entry.revoked_at, end - 60);
-    log.run(Command::Revoke(identity(WEB))).accepted().unwrap();
+    assert_eq!(entry.revoked_at, expires_at - 60);
+    log.run(Command::Revoke(identity(WEB)))
+        .into_result()
+        .unwrap();
 
     log.time_millis += 60_000;
     log.run(Command::Tick);
@@ -102,82 +114,88 @@ fn what_is_said_again_moves_nothing_and_what_has_ended_goes() {
 }
 
 #[test]
-fn an_administrator_loses_the_certificates_until_now_and_nobody_else_notices() {
+fn admin_revocation_covers_earlier_certificates_and_spares_clients() {
     const ANN: &str = "spiffe://test.mesh/admin/ann";
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     let now = i64::try_from(log.time_millis / 1000).unwrap();
-    log.run(Command::Revoke(identity(ANN))).accepted().unwrap();
+    log.run(Command::Revoke(identity(ANN)))
+        .into_result()
+        .unwrap();
     assert_eq!(log.state.mesh().revoked_at(), 0);
-    let is_refused = |log: &Log, made_at| {
-        let found = log.state.mesh().administrator_revocation(ANN, made_at);
+    let is_revoked = |log: &TestLog, issued_at| {
+        let found = log.state.mesh().administrator_revocation(ANN, issued_at);
         found.is_some()
     };
-    assert!(is_refused(&log, now) && !is_refused(&log, now + 1));
+    assert!(is_revoked(&log, now) && !is_revoked(&log, now + 1));
     // The next one is stolen, too.
     log.time_millis += 60_000;
-    log.run(Command::Revoke(identity(ANN))).accepted().unwrap();
-    assert!(is_refused(&log, now + 60) && !is_refused(&log, now + 61));
+    log.run(Command::Revoke(identity(ANN)))
+        .into_result()
+        .unwrap();
+    assert!(is_revoked(&log, now + 60) && !is_revoked(&log, now + 61));
 }
 
 #[test]
-fn a_snapshot_forgets_neither_entries_nor_their_ends() {
-    let mut log = Log::new();
-    let end = i64::try_from(log.time_millis / 1000).unwrap() + 60;
-    log.run(Command::Revoke(certificate(7, end)))
-        .accepted()
+fn snapshot_retains_revocations_and_their_expiry() {
+    let mut log = TestLog::new();
+    let expires_at = i64::try_from(log.time_millis / 1000).unwrap() + 60;
+    log.run(Command::Revoke(certificate(7, expires_at)))
+        .into_result()
         .unwrap();
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
-    let read = State::decode(&bytes[..]).unwrap();
-    assert_eq!(read, log.state);
-    log.state = read;
+    let decoded = State::decode(&bytes[..]).unwrap();
+    assert_eq!(decoded, log.state);
+    log.state = decoded;
     log.time_millis += 61_000;
     log.run(Command::Tick);
     assert!(log.state.mesh().revocations().is_empty());
 }
 
 #[test]
-fn nobody_is_sent_to_who_is_revoked() {
-    let mut log = Log::new();
+fn revoked_identity_is_not_an_endpoint() {
+    let mut log = TestLog::new();
     log.put(&service("web"));
     log.run(Command::Register(instance("web-1", 1)))
-        .accepted()
+        .into_result()
         .unwrap();
-    let served = |log: &Log| {
+    let endpoint_count = |log: &TestLog| {
         let endpoints = log.state.mesh().endpoints(&Name::new("default", "web"), 80);
         endpoints.len()
     };
-    assert_eq!(served(&log), 1);
-    log.run(Command::Revoke(identity(WEB))).accepted().unwrap();
-    assert_eq!(served(&log), 0);
+    assert_eq!(endpoint_count(&log), 1);
+    log.run(Command::Revoke(identity(WEB)))
+        .into_result()
+        .unwrap();
+    assert_eq!(endpoint_count(&log), 0);
 }
 
 #[test]
-fn what_is_wrong_or_too_much_is_refused() {
-    let mut log = Log::new();
+fn invalid_and_excess_revocations_are_rejected() {
+    let mut log = TestLog::new();
     let now = i64::try_from(log.time_millis / 1000).unwrap();
-    let mut check = |revocation: Revocation, expected: RefusalCode| {
+    let mut check = |revocation: Revocation, expected: RejectionCode| {
         let applied = log.run(Command::Revoke(revocation.clone()));
         assert_eq!(code(&applied), Some(expected), "{revocation:?}");
     };
-    check(identity("web"), RefusalCode::Invalid);
-    check(certificate(7, 0), RefusalCode::Invalid);
-    check(certificate(7, now - 1), RefusalCode::Invalid);
+    check(identity("web"), RejectionCode::Invalid);
+    check(certificate(7, 0), RejectionCode::Invalid);
+    check(certificate(7, now - 1), RejectionCode::Invalid);
     let upper = Revocation {
         subject: "AB".repeat(32),
         ..certificate(7, now + 9)
     };
-    check(upper, RefusalCode::Invalid);
+    check(upper, RejectionCode::Invalid);
     for reason in [" ".to_owned(), "x".repeat(257)] {
         let revocation = Revocation {
             reason,
             ..identity(WEB)
         };
-        check(revocation, RefusalCode::Invalid);
+        check(revocation, RejectionCode::Invalid);
     }
-    for number in 0..REVOCATIONS {
+    for number in 0..MAX_REVOCATIONS {
         let revocation = identity(&format!("{WEB}{number}"));
-        log.run(Command::Revoke(revocation)).accepted().unwrap();
+        log.run(Command::Revoke(revocation)).into_result().unwrap();
     }
     let one_more = log.run(Command::Revoke(identity(WEB)));
-    assert_eq!(code(&one_more), Some(RefusalCode::Exhausted));
+    assert_eq!(code(&one_more), Some(RejectionCode::Exhausted));
 }

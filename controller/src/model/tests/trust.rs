@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::Log;
+use super::TestLog;
 use crate::model::{
-    Applied, Command, IssuanceRecord, RefusalCode, Root, RootPhase,
+    ApplyResult, Command, IssuanceRecord, RejectionCode, Root, RootPhase,
     command::{Issue, IssueCertificate, SetTrust},
 };
 
 /// Unix seconds at the log's beginning.
-const BEGINNING: i64 = 1_800_000_000;
+const START: i64 = 1_800_000_000;
 
 pub(super) fn root(byte: u8, phase: RootPhase) -> Root {
     Root {
@@ -20,7 +20,7 @@ pub(super) fn root(byte: u8, phase: RootPhase) -> Root {
     }
 }
 
-fn set(log: &mut Log, roots: &[Root]) -> Result<(), RefusalCode> {
+fn set_roots(log: &mut TestLog, roots: &[Root]) -> Result<(), RejectionCode> {
     let trust = SetTrust {
         expected_revision: log.state.trust_revision(),
         roots: roots.to_vec(),
@@ -34,8 +34,8 @@ pub(super) fn issue(root: &Root) -> Command {
     let record = IssuanceRecord {
         spiffe_id: "spiffe://test.mesh/ns/default/sa/web".to_owned(),
         serial: "0c".to_owned(),
-        not_before: BEGINNING - 300,
-        not_after: BEGINNING + 60,
+        not_before: START - 300,
+        not_after: START + 60,
         workload: "default/web-1".to_owned(),
         root_sha256: Bytes::copy_from_slice(&root.sha256()),
         ..IssuanceRecord::default()
@@ -44,57 +44,60 @@ pub(super) fn issue(root: &Root) -> Command {
         certificates: vec![IssueCertificate {
             record: record.encode_to_vec().into(),
             token: String::new(),
-            renewed: Bytes::new(),
+            renewed_sha256: Bytes::new(),
         }],
     })
 }
 
-fn outcome(applied: Applied) -> Result<(), RefusalCode> {
+fn outcome(applied: ApplyResult) -> Result<(), RejectionCode> {
     applied
-        .accepted()
+        .into_result()
         .map(drop)
-        .map_err(|refusal| refusal.code())
+        .map_err(|rejection| rejection.code())
 }
 
 #[test]
-fn a_root_signs_only_while_everybody_trusts_it() {
-    let mut log = Log::new();
+fn root_signs_only_while_all_clients_trust_it() {
+    let mut log = TestLog::new();
     let [old, new] = [1, 2].map(|byte| root(byte, RootPhase::Active));
-    let conflict = Err(RefusalCode::Conflict);
-    set(&mut log, std::slice::from_ref(&old)).unwrap();
+    let conflict = Err(RejectionCode::Conflict);
+    set_roots(&mut log, std::slice::from_ref(&old)).unwrap();
     assert_eq!(outcome(log.run(issue(&new))), conflict, "nobody knows it");
-    set(&mut log, &[old.clone(), root(2, RootPhase::Prepared)]).unwrap();
+    set_roots(&mut log, &[old.clone(), root(2, RootPhase::Prepared)]).unwrap();
     assert_eq!(
         outcome(log.run(issue(&new))),
         conflict,
         "not everybody does"
     );
     outcome(log.run(issue(&old))).unwrap();
-    set(&mut log, &[root(1, RootPhase::Retiring), new.clone()]).unwrap();
+    set_roots(&mut log, &[root(1, RootPhase::Retiring), new.clone()]).unwrap();
     outcome(log.run(issue(&new))).unwrap();
 
-    let alone = std::slice::from_ref(&new);
+    let only_new = std::slice::from_ref(&new);
     assert_eq!(
-        set(&mut log, alone),
+        set_roots(&mut log, only_new),
         conflict,
         "the old one's certificate is good"
     );
     log.time_millis += 61_000;
-    set(&mut log, alone).unwrap();
+    set_roots(&mut log, only_new).unwrap();
     assert_eq!(outcome(log.run(issue(&old))), conflict, "it is gone");
 }
 
 #[test]
-fn one_root_signs() {
-    let mut log = Log::new();
+fn exactly_one_root_is_active() {
+    let mut log = TestLog::new();
     let (active, prepared) = (root(1, RootPhase::Active), root(2, RootPhase::Prepared));
-    let invalid = Err(RefusalCode::Invalid);
-    assert_eq!(set(&mut log, &[]), invalid);
-    assert_eq!(set(&mut log, std::slice::from_ref(&prepared)), invalid);
+    let invalid = Err(RejectionCode::Invalid);
+    assert_eq!(set_roots(&mut log, &[]), invalid);
     assert_eq!(
-        set(&mut log, &[active.clone(), root(2, RootPhase::Active)]),
+        set_roots(&mut log, std::slice::from_ref(&prepared)),
         invalid
     );
-    set(&mut log, &[active.clone(), prepared]).unwrap();
+    assert_eq!(
+        set_roots(&mut log, &[active.clone(), root(2, RootPhase::Active)]),
+        invalid
+    );
+    set_roots(&mut log, &[active.clone(), prepared]).unwrap();
     assert_eq!(log.state.mesh().active_root(), Some(&active));
 }

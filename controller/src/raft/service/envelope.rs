@@ -2,28 +2,28 @@
 
 use xds_api::maille::v1 as proto;
 
-use super::super::core::Core;
+use super::super::core::RaftNode;
 use super::super::wire;
 use crate::peer_ca::PeerIdentity;
 use crate::tls::Caller;
 
 /// An address may belong to somebody else by now, and a wiped directory is another voter than the one it replaces.
-pub(super) fn check(
+pub(super) fn validate(
     envelope: &proto::Envelope,
-    core: &Core,
+    core: &RaftNode,
     caller: Option<&Caller>,
 ) -> Result<(), String> {
-    let sender = &core.network.sender;
+    let local = &core.network.local;
     if envelope.format != wire::FORMAT {
         return Err(format!(
             "peer protocol format {} is not supported; upgrade this controller",
             envelope.format
         ));
     }
-    if envelope.cluster_id != sender.cluster {
+    if envelope.cluster_id != local.cluster {
         return Err(format!(
             "this controller is in cluster {}, not {}",
-            sender.cluster, envelope.cluster_id
+            local.cluster, envelope.cluster_id
         ));
     }
     if envelope.to_node != core.node {
@@ -39,21 +39,21 @@ pub(super) fn check(
         ));
     }
     let claimed = &envelope.from_directory;
-    let known = core.peer(envelope.from_node).map(|peer| peer.directory);
-    if known.is_some_and(|known| known != *claimed) {
+    let recorded = core.peer(envelope.from_node).map(|peer| peer.directory);
+    if recorded.is_some_and(|recorded| recorded != *claimed) {
         return Err(format!(
             "the directory ID of node {} is not {claimed}",
             envelope.from_node
         ));
     }
-    let proved = caller
+    let authenticated = caller
         .and_then(|caller| caller.leaf.as_deref())
-        .and_then(PeerIdentity::of);
-    match proved {
-        Some(proved) if proved.directory == *claimed => Ok(()),
-        Some(proved) => Err(format!(
+        .and_then(PeerIdentity::from_certificate);
+    match authenticated {
+        Some(authenticated) if authenticated.directory == *claimed => Ok(()),
+        Some(authenticated) => Err(format!(
             "the peer certificate is for directory {}, but the request claims {claimed}",
-            proved.directory
+            authenticated.directory
         )),
         None => Err("the request has no controller certificate".into()),
     }

@@ -4,12 +4,15 @@
 use std::process::Command;
 use std::time::Duration;
 
-use super::cluster::{Cluster, NAMES, granted, has, other_than, until, write, written};
+use super::cluster::{
+    NAMES, TestCluster, has_service, other_than, retry_until_ok, service_proposal, wait_until,
+    write_service,
+};
 
 /// Waits until every controller's membership has the current addresses, and a write through each
 /// controller reaches all of them.
-async fn check_healed(cluster: &Cluster) {
-    until("the membership to have the new addresses", || {
+async fn check_healed(cluster: &TestCluster) {
+    wait_until("the membership to have the new addresses", || {
         let mut views = cluster.running().map(|(_, raft)| raft.core());
         let is_current = views.all(|core| {
             let peers = core.map(|core| core.peers()).unwrap_or_default();
@@ -23,14 +26,20 @@ async fn check_healed(cluster: &Cluster) {
     .await;
     for (name, raft) in cluster.running() {
         let service = format!("through-{name}");
-        let applied = granted("a write", async || raft.propose(write(&service)).await).await;
-        assert!(has(&*cluster.equal_states(applied.index).await, &service));
+        let applied = retry_until_ok("a write", async || {
+            raft.propose(service_proposal(&service)).await
+        })
+        .await;
+        assert!(has_service(
+            &*cluster.wait_converged(applied.index).await,
+            &service
+        ));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_moved_follower_is_found_though_only_its_own_configuration_changed() {
-    let mut cluster = Cluster::of_three(|_| ()).await;
+    let mut cluster = TestCluster::three_nodes(|_| ()).await;
     let follower = other_than(&cluster.leader().await);
     let node = cluster.raft(follower).node();
     cluster.stop(follower, true).await;
@@ -43,7 +52,7 @@ async fn a_moved_follower_is_found_though_only_its_own_configuration_changed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_that_exchange_their_addresses_elect_a_leader() {
-    let mut cluster = Cluster::of_three(|_| ()).await;
+    let mut cluster = TestCluster::three_nodes(|_| ()).await;
     let mut addresses = NAMES.map(|name| cluster.nodes[name].address.clone());
     addresses.rotate_left(1);
     for (name, address) in NAMES.into_iter().zip(addresses) {
@@ -58,9 +67,9 @@ async fn controllers_that_exchange_their_addresses_elect_a_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_controller_records_its_new_address() {
-    let mut cluster = Cluster::new(&["c1"]);
+    let mut cluster = TestCluster::new(&["c1"]);
     cluster.start("c1").await;
-    cluster.settled().await;
+    cluster.wait_ready().await;
     cluster.stop("c1", true).await;
     cluster.add("c1");
     cluster.start("c1").await;
@@ -71,11 +80,11 @@ async fn a_single_controller_records_its_new_address() {
 async fn a_copy_of_a_running_member_is_ignored() {
     /// Several rounds of discovery.
     const IGNORED_FOR: Duration = Duration::from_secs(4);
-    let mut cluster = Cluster::of_three(|_| ()).await;
+    let mut cluster = TestCluster::three_nodes(|_| ()).await;
     let leader = cluster.raft(&cluster.leader().await);
     let original = other_than(&cluster.leader().await);
-    let applied = written(&leader, "before").await;
-    cluster.equal_states(applied.index).await;
+    let applied = write_service(&leader, "before").await;
+    cluster.wait_converged(applied.index).await;
     cluster.stop(original, true).await;
     cluster.add("copy");
     let directories = [original, "copy"].map(|name| &cluster.nodes[name].directory);
@@ -84,12 +93,12 @@ async fn a_copy_of_a_running_member_is_ignored() {
     cluster.start(original).await;
     cluster.raft(original).ready().await;
     // Without `peers`, the copy skips the check for an outdated disk when it starts.
-    cluster.change = Box::new(|settings| settings.peers.clear());
+    cluster.configure = Box::new(|settings| settings.peers.clear());
     cluster.start("copy").await;
 
     let copy = cluster.raft("copy");
-    until("the copy to receive nothing from the leader", || {
-        (copy.silence() > IGNORED_FOR).then_some(())
+    wait_until("the copy to receive nothing from the leader", || {
+        (copy.staleness() > IGNORED_FOR).then_some(())
     })
     .await;
     let (node, address) = (copy.node().unwrap(), &cluster.nodes[original].address);

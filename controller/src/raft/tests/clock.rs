@@ -3,7 +3,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::cluster::{Cluster, NAMES, granted, until, write, written};
+use super::cluster::{
+    NAMES, TestCluster, retry_until_ok, service_proposal, wait_until, write_service,
+};
 use crate::model::Command;
 use crate::raft::system_clock;
 
@@ -14,8 +16,8 @@ fn ahead() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_clock_is_far_ahead_writes_by_the_others() {
-    let cluster = Cluster::of_three(|settings| {
+async fn leader_with_a_fast_clock_uses_the_quorum_time() {
+    let cluster = TestCluster::three_nodes(|settings| {
         if settings.name == "c1" {
             settings.clock = ahead;
         }
@@ -24,10 +26,10 @@ async fn a_leader_whose_clock_is_far_ahead_writes_by_the_others() {
     let raft = cluster.raft("c1");
     let leader = raft.transfer_leadership(Some("c1")).await;
     assert_eq!(leader.unwrap(), "c1");
-    let applied = written(&raft, "by a clock that is wrong").await;
-    let agreed = cluster.equal_states(applied.index).await.time_millis();
-    let off = agreed.abs_diff(system_clock());
-    assert!(off < 60_000, "{off} ms away from what time it is");
+    let applied = write_service(&raft, "by a clock that is wrong").await;
+    let committed = cluster.wait_converged(applied.index).await.time_millis();
+    let skew = committed.abs_diff(system_clock());
+    assert!(skew < 60_000, "{skew} ms away from what time it is");
 }
 
 fn behind() -> u64 {
@@ -35,22 +37,22 @@ fn behind() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_goes_on_while_the_clock_of_who_leads_is_far_behind() {
-    let cluster = Cluster::of_three(|settings| {
+async fn time_advances_under_a_leader_with_a_slow_clock() {
+    let cluster = TestCluster::three_nodes(|settings| {
         if settings.name == "c1" {
             settings.clock = behind;
         }
     })
     .await;
     let raft = cluster.raft("c1");
-    let leader = granted("c1 to lead", async || {
+    let leader = retry_until_ok("c1 to lead", async || {
         raft.transfer_leadership(Some("c1")).await
     });
     assert_eq!(leader.await, "c1");
-    let applied = written(&raft, "by a clock that is wrong").await;
-    let before = cluster.equal_states(applied.index).await.time_millis();
-    let later = granted("time to go on", async || {
-        let ticked = raft.propose(raft.internal(Command::Tick)).await;
+    let applied = write_service(&raft, "by a clock that is wrong").await;
+    let before = cluster.wait_converged(applied.index).await.time_millis();
+    let later = retry_until_ok("time to go on", async || {
+        let ticked = raft.propose(raft.internal_proposal(Command::Tick)).await;
         ticked.map_err(|error| error.to_string())?;
         let now = raft.state().borrow().time_millis();
         match now > before {
@@ -58,36 +60,40 @@ async fn time_goes_on_while_the_clock_of_who_leads_is_far_behind() {
             false => Err(format!("it is {now} still")),
         }
     });
-    let off = later.await.abs_diff(system_clock());
-    assert!(off < 60_000, "{off} ms away from what time it is");
+    let skew = later.await.abs_diff(system_clock());
+    assert!(skew < 60_000, "{skew} ms away from what time it is");
 }
 
-static ASKED_IN_VAIN: AtomicBool = AtomicBool::new(true);
+static CLOCK_UNAVAILABLE: AtomicBool = AtomicBool::new(true);
 
 /// Who says 0 says nothing.
-fn silent_at_first() -> u64 {
-    match ASKED_IN_VAIN.load(Ordering::Relaxed) {
+fn initially_unavailable() -> u64 {
+    match CLOCK_UNAVAILABLE.load(Ordering::Relaxed) {
         true => 0,
         false => system_clock(),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_writes_nothing_before_it_knows_what_time_it_is() {
-    let mut cluster = Cluster::new(&NAMES);
-    cluster.change = Box::new(|settings| {
+async fn new_cluster_rejects_writes_until_a_quorum_reports_the_time() {
+    let mut cluster = TestCluster::new(&NAMES);
+    cluster.configure = Box::new(|settings| {
         if settings.name != "c1" {
-            settings.clock = silent_at_first;
+            settings.clock = initially_unavailable;
         }
     });
     for name in NAMES {
         cluster.start(name).await;
     }
     let raft = cluster.raft("c1");
-    until("a leader", || raft.leadership().borrow().leader).await;
-    let refused = raft.propose(write("early")).await.unwrap_err().to_string();
-    assert!(refused.contains("have reported their clocks"), "{refused}");
-    ASKED_IN_VAIN.store(false, Ordering::Relaxed);
-    cluster.settled().await;
-    written(&raft, "in time").await;
+    wait_until("a leader", || raft.leadership().borrow().leader).await;
+    let error = raft
+        .propose(service_proposal("early"))
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("have reported their clocks"), "{error}");
+    CLOCK_UNAVAILABLE.store(false, Ordering::Relaxed);
+    cluster.wait_ready().await;
+    write_service(&raft, "in time").await;
 }

@@ -11,26 +11,26 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::model::command::{PutObject, WriteObjects};
-use crate::model::{Applied, Command, Kind, Name, ObjectKey, Proposal, State};
-use crate::peer_ca::{AdminCertificate, Grant, PeerTls, Secrets, init};
-use crate::raft::{Addresses, OpenLog, Raft, Settings, Timing, system_clock};
-use crate::store::directory::Directory;
-use crate::store::file_system::{Disk, Media};
+use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, Proposal, State};
+use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls, init};
+use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::store::directory::DataDirectory;
+use crate::store::file_system::{Disk, FileSystem};
 use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
 
 /// How long a test waits for anything: generous, since machines are shared.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The controllers of most tests.
 pub(super) const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 
 /// Settings of a test's controller.
-pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String>) -> Settings {
-    Settings {
+pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String>) -> RaftSettings {
+    RaftSettings {
         name: name.to_owned(),
         cluster: cluster.to_owned(),
         trust_domain: "mesh.local".to_owned(),
-        advertise: Addresses {
+        advertise: AdvertisedAddresses {
             peers: "127.0.0.1:1".into(),
             xds: format!("{name}:4700"),
             admin: format!("{name}:4702"),
@@ -40,9 +40,9 @@ pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String
         peers_are_members: false,
         join_token: None,
         snapshot_every: 10_000,
-        keep_log: 5_000,
-        keep_issuance: Duration::from_secs(3_600),
-        issuance_room: None,
+        log_retention: 5_000,
+        issuance_retention: Duration::from_secs(3_600),
+        issuance_max_bytes: None,
         reserve: Some(1),
         segment_bytes: 1 << 20,
         timing: Timing::default(),
@@ -55,18 +55,18 @@ pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String
 }
 
 /// Controllers by name, with their directories and addresses.
-pub(super) struct Cluster {
-    home: TempDir,
+pub(super) struct TestCluster {
+    dir: TempDir,
     secrets: PathBuf,
     pub(super) id: String,
-    pub(super) nodes: BTreeMap<String, Node>,
-    pub(super) change: Box<dyn Fn(&mut Settings) + Send + Sync>,
-    pub(super) media: Arc<dyn Media>,
+    pub(super) nodes: BTreeMap<String, TestNode>,
+    pub(super) configure: Box<dyn Fn(&mut RaftSettings) + Send + Sync>,
+    pub(super) fs: Arc<dyn FileSystem>,
     pub(super) expect: u32,
     pub(super) supervisor: Supervisor,
 }
 
-pub(super) struct Node {
+pub(super) struct TestNode {
     pub(super) address: String,
     listener: Option<TcpListener>,
     pub(super) directory: PathBuf,
@@ -74,7 +74,7 @@ pub(super) struct Node {
     pub(super) token: Option<String>,
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     /// What a controller runs holds it, too: it would take the other tests' time until the last has ended.
     fn drop(&mut self) {
         for raft in self.nodes.values().filter_map(|node| node.raft.as_ref()) {
@@ -90,26 +90,29 @@ impl Drop for Cluster {
     }
 }
 
-impl Cluster {
+impl TestCluster {
     /// A cluster of controllers with these names, none of which runs yet.
     pub(super) fn new(names: &[&str]) -> Self {
-        let home = tempfile::tempdir().unwrap();
-        let admin = AdminCertificate {
+        let dir = tempfile::tempdir().unwrap();
+        let admin = AdminCertificateSpec {
             name: "ada".to_owned(),
-            grant: Grant::everything(),
-            directory: home.path().join("admin"),
+            grant: AdminGrant::full_access(),
+            directory: dir.path().join("admin"),
             endpoints: vec!["127.0.0.1:4702".to_owned()],
         };
-        let secrets = home.path().join("secrets");
+        let secrets = dir.path().join("secrets");
         init(&secrets, "mesh.local", &admin, None).unwrap();
-        let id = Secrets::load(&secrets).unwrap().cluster_id().to_owned();
+        let id = ClusterSecrets::load(&secrets)
+            .unwrap()
+            .cluster_id()
+            .to_owned();
         let mut cluster = Self {
-            home,
+            dir,
             secrets,
             id,
             nodes: BTreeMap::new(),
-            change: Box::new(|_| ()),
-            media: Arc::new(Disk),
+            configure: Box::new(|_| ()),
+            fs: Arc::new(Disk),
             expect: names.len() as u32,
             supervisor: Supervisor::new(),
         };
@@ -120,54 +123,56 @@ impl Cluster {
     }
 
     /// A cluster of three that has a leader.
-    pub(super) async fn of_three(change: impl Fn(&mut Settings) + Send + Sync + 'static) -> Self {
+    pub(super) async fn three_nodes(
+        configure: impl Fn(&mut RaftSettings) + Send + Sync + 'static,
+    ) -> Self {
         let mut cluster = Self::new(&NAMES);
-        cluster.change = Box::new(change);
+        cluster.configure = Box::new(configure);
         for name in NAMES {
             cluster.start(name).await;
         }
-        cluster.settled().await;
+        cluster.wait_ready().await;
         cluster
     }
 
     /// The same of controllers that the configuration names, and what ends them.
-    pub(super) async fn of_three_named() -> (Self, Failures) {
-        let failures = Failures::default();
-        let told = failures.clone();
-        let cluster = Self::of_three(move |settings| {
-            let told = told.clone();
+    pub(super) async fn three_static_nodes() -> (Self, LastFailure) {
+        let failures = LastFailure::default();
+        let sink = failures.clone();
+        let cluster = Self::three_nodes(move |settings| {
+            let sink = sink.clone();
             settings.peers_are_members = true;
             settings.on_failure = OnFailure(Arc::new(move |error| {
-                *told.0.lock().unwrap() = error.full_text();
+                *sink.0.lock().unwrap() = error.full_text();
             }));
         });
         (cluster.await, failures)
     }
 
     /// The same of controllers that keep little of their logs, one of which is away. Answers which.
-    pub(super) async fn of_three_without_one() -> (Self, &'static str) {
-        let mut cluster = Self::of_three(|settings| {
+    pub(super) async fn three_nodes_one_stopped() -> (Self, &'static str) {
+        let mut cluster = Self::three_nodes(|settings| {
             settings.snapshot_every = 20;
-            settings.keep_log = 5;
+            settings.log_retention = 5;
             settings.segment_bytes = 32 << 10;
         })
         .await;
-        let away = other_than(&cluster.leader().await);
-        cluster.stop(away, true).await;
-        (cluster, away)
+        let offline = other_than(&cluster.leader().await);
+        cluster.stop(offline, true).await;
+        (cluster, offline)
     }
 
     pub(super) fn path(&self) -> &Path {
-        self.home.path()
+        self.dir.path()
     }
 
     /// Another controller, not started.
     pub(super) fn add(&mut self, name: &str) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let node = Node {
+        let node = TestNode {
             address: listener.local_addr().unwrap().to_string(),
             listener: Some(listener),
-            directory: self.home.path().join(name),
+            directory: self.dir.path().join(name),
             raft: None,
             token: None,
         };
@@ -181,16 +186,16 @@ impl Cluster {
             .map(|node| node.address.clone())
             .collect();
         let mut settings = settings(name, &self.id, self.expect, peers);
-        (self.change)(&mut settings);
+        (self.configure)(&mut settings);
         let node = self.nodes.get_mut(name).unwrap();
         settings.advertise.peers = node.address.clone();
         settings.join_token = node.token.clone();
         let listener = match node.listener.take() {
             Some(listener) => listener,
-            None => bind_again(&node.address).await,
+            None => rebind(&node.address).await,
         };
-        let directory = open_again(&node.directory, &self.media).await;
-        let secrets = Secrets::load(&self.secrets).unwrap();
+        let directory = reopen(&node.directory, &self.fs).await;
+        let secrets = ClusterSecrets::load(&self.secrets).unwrap();
         let tls = PeerTls::new(&secrets, &self.secrets, name, &directory.id().to_string()).unwrap();
         let stage = self.supervisor.stage("raft");
         node.raft = Some(
@@ -225,23 +230,23 @@ impl Cluster {
 
     /// The leader that all running controllers agree on.
     pub(super) async fn leader(&self) -> String {
-        let found = until("one leader", || {
+        let found = wait_until("one leader", || {
             let names: Vec<String> = self
                 .running()
                 .map(|(_, raft)| raft.status().leader)
                 .collect();
             let first = names.first()?.clone();
-            let is_agreed = !first.is_empty()
+            let is_unanimous = !first.is_empty()
                 && self.nodes.contains_key(&first)
                 && names.iter().all(|name| *name == first);
-            is_agreed.then_some(first)
+            is_unanimous.then_some(first)
         });
         found.await
     }
 
     /// Waits until the cluster has a name, every running controller is described, and all have applied the same.
-    pub(super) async fn settled(&self) {
-        until("every controller to be described", || {
+    pub(super) async fn wait_ready(&self) {
+        wait_until("every controller to be described", || {
             let count = self.running().count();
             let mut states = self
                 .running()
@@ -255,8 +260,8 @@ impl Cluster {
     }
 
     /// Waits until all running controllers have applied at least this entry, and compares their states.
-    pub(super) async fn equal_states(&self, index: u64) -> Arc<State> {
-        until("equal states", || {
+    pub(super) async fn wait_converged(&self, index: u64) -> Arc<State> {
+        wait_until("equal states", || {
             let states: Vec<_> = self
                 .running()
                 .map(|(_, raft)| raft.state().borrow().clone())
@@ -270,8 +275,8 @@ impl Cluster {
             }
             for state in &states {
                 assert_eq!(
-                    state.hash(),
-                    first.hash(),
+                    state.mesh_hash(),
+                    first.mesh_hash(),
                     "one log, two meshes at entry {}",
                     state.log_index()
                 );
@@ -284,14 +289,14 @@ impl Cluster {
 
 /// Why a controller ended, the last that did.
 #[derive(Clone, Default)]
-pub(super) struct Failures(Arc<Mutex<String>>);
+pub(super) struct LastFailure(Arc<Mutex<String>>);
 
-impl Failures {
+impl LastFailure {
     /// Waits until one has ended with these words, and forgets them.
-    pub(super) async fn heard(&self, words: &str) {
-        until("a controller to end", || {
+    pub(super) async fn wait_for(&self, expected: &str) {
+        wait_until("a controller to end", || {
             let mut text = self.0.lock().unwrap();
-            text.contains(words).then(|| text.clear())
+            text.contains(expected).then(|| text.clear())
         })
         .await;
     }
@@ -303,15 +308,15 @@ pub(super) fn other_than(name: &str) -> &'static str {
 }
 
 /// Asks until there is an answer; panics with what it waited for.
-pub(super) async fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+pub(super) async fn wait_until<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = attempt() {
+            return value;
         }
         assert!(
-            started.elapsed() < PATIENCE,
-            "waited {PATIENCE:?} for {what}"
+            started.elapsed() < TEST_TIMEOUT,
+            "waited {TEST_TIMEOUT:?} for {description}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -319,34 +324,37 @@ pub(super) async fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> 
 
 /// Asks until it is granted; panics with the last refusal. On a machine that is shared an election may come between any two steps, and whoever asks
 /// one that does not lead any more is told to try again.
-pub(super) async fn granted<T, E: Debug>(what: &str, ask: impl AsyncFn() -> Result<T, E>) -> T {
+pub(super) async fn retry_until_ok<T, E: Debug>(
+    description: &str,
+    attempt: impl AsyncFn() -> Result<T, E>,
+) -> T {
     let started = Instant::now();
     loop {
-        let refusal = match ask().await {
-            Ok(answer) => return answer,
-            Err(refusal) => refusal,
+        let error = match attempt().await {
+            Ok(value) => return value,
+            Err(error) => error,
         };
         assert!(
-            started.elapsed() < PATIENCE,
-            "waited {PATIENCE:?} for {what}: {refusal:?}"
+            started.elapsed() < TEST_TIMEOUT,
+            "waited {TEST_TIMEOUT:?} for {description}: {error:?}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-pub(super) async fn bind_again(address: &str) -> TcpListener {
-    until("the port to be free", || TcpListener::bind(address).ok()).await
+pub(super) async fn rebind(address: &str) -> TcpListener {
+    wait_until("the port to be free", || TcpListener::bind(address).ok()).await
 }
 
-pub(super) async fn open_again(path: &Path, media: &Arc<dyn Media>) -> Arc<Directory> {
-    until("the directory to be free", || {
-        Directory::open(path, media.clone()).ok().map(Arc::new)
+pub(super) async fn reopen(path: &Path, fs: &Arc<dyn FileSystem>) -> Arc<DataDirectory> {
+    wait_until("the directory to be free", || {
+        DataDirectory::open(path, fs.clone()).ok().map(Arc::new)
     })
     .await
 }
 
 /// A proposal of a writer that makes no other. It is made until it is answered, whoever leads by then, and applied once.
-pub(super) fn only(writer: &str, command: Command) -> Proposal {
+pub(super) fn single_proposal(writer: &str, command: Command) -> Proposal {
     Proposal {
         author: "test".into(),
         client: writer.to_owned(),
@@ -357,7 +365,7 @@ pub(super) fn only(writer: &str, command: Command) -> Proposal {
 }
 
 /// A write of a service with this name, by a writer of its own.
-pub(super) fn write(name: &str) -> Proposal {
+pub(super) fn service_proposal(name: &str) -> Proposal {
     let json = format!(
         r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"{name}","namespace":"default"}},"spec":{{"ports":[{{"port":80}}],"selector":{{"app":"{name}"}}}}}}"#
     );
@@ -370,26 +378,26 @@ pub(super) fn write(name: &str) -> Proposal {
         puts: vec![put],
         deletes: vec![],
     };
-    only(&format!("writer of {name}"), Command::WriteObjects(write))
+    single_proposal(&format!("writer of {name}"), Command::WriteObjects(write))
 }
 
 /// Writes and expects it to be done.
-pub(super) async fn written(raft: &Raft, name: &str) -> Applied {
+pub(super) async fn write_service(raft: &Raft, name: &str) -> ApplyResult {
     let applied = raft
-        .propose(write(name))
+        .propose(service_proposal(name))
         .await
         .unwrap_or_else(|error| panic!("{name}: {error}"));
-    assert_eq!(applied.refusal, None, "{name}");
+    assert_eq!(applied.rejection, None, "{name}");
     applied
 }
 
 /// Writes `w0` to `w199`, and waits until so much of the log is cut that whoever was away needs a snapshot. Answers the last entry.
-pub(super) async fn outgrown(raft: &Raft) -> u64 {
+pub(super) async fn write_until_compacted(raft: &Raft) -> u64 {
     let mut last = 0;
     for number in 0..200 {
-        last = written(raft, &format!("w{number}")).await.index;
+        last = write_service(raft, &format!("w{number}")).await.index;
     }
-    until("the log to be cut", || {
+    wait_until("the log to be cut", || {
         (raft.status().purged > 100).then_some(())
     })
     .await;
@@ -397,15 +405,15 @@ pub(super) async fn outgrown(raft: &Raft) -> u64 {
 }
 
 /// Waits until a controller that has come is a member and votes.
-pub(super) async fn votes(raft: &Raft) {
-    until("a newcomer to vote", || {
-        let learns = *raft.learns().borrow();
-        (raft.node().is_some() && !learns).then_some(())
+pub(super) async fn wait_for_promotion(raft: &Raft) {
+    wait_until("a newcomer to vote", || {
+        let catching_up = *raft.catching_up().borrow();
+        (raft.node().is_some() && !catching_up).then_some(())
     })
     .await;
 }
 
-pub(super) fn has(state: &State, name: &str) -> bool {
+pub(super) fn has_service(state: &State, name: &str) -> bool {
     let key = ObjectKey::new(Kind::Service, Name::new("default", name));
     state.mesh().stored(&key).is_some()
 }

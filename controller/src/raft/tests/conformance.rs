@@ -9,39 +9,39 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use crate::raft::log_store::LogStore;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::StateMachine;
 use crate::raft::types::Types;
 use crate::store::commit_hint::CommitHint;
 use crate::store::directory::DirectoryId;
 use crate::store::file_system::Disk;
 use crate::store::log::{LogOptions, OnFailure, SegmentLog};
-use crate::store::snapshot::Snapshots;
+use crate::store::snapshot::SnapshotStore;
 use crate::store::table::Tables;
 
-struct Fresh;
+struct TempStoreBuilder;
 
-impl StoreBuilder<Types, LogStore, Machine, TempDir> for Fresh {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<Types>> {
-        let home = tempfile::tempdir().unwrap();
-        let media = Arc::new(Disk);
+impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for TempStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
+        let dir = tempfile::tempdir().unwrap();
+        let fs = Arc::new(Disk);
         let on_failure = OnFailure(Arc::new(|error| panic!("{error}")));
         let options = LogOptions {
             // Small, so that the suite crosses segments and reads from the disk.
             segment_bytes: 16 << 10,
             cache_bytes: 0,
             ..LogOptions::new(
-                home.path().join("log"),
+                dir.path().join("log"),
                 DirectoryId::random(),
-                media.clone(),
+                fs.clone(),
                 on_failure.clone(),
             )
         };
         SegmentLog::create(&options).unwrap();
         let log = Arc::new(SegmentLog::open(options).unwrap());
         let tables =
-            Arc::new(Tables::open(&home.path().join("tables"), media.clone(), on_failure).unwrap());
-        let snapshots = Snapshots::open(&home.path().join("snapshots"), media).unwrap();
-        let machine = Machine::new(
+            Arc::new(Tables::open(&dir.path().join("tables"), fs.clone(), on_failure).unwrap());
+        let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), fs).unwrap();
+        let machine = StateMachine::new(
             "c".into(),
             snapshots,
             tables.clone(),
@@ -50,11 +50,11 @@ impl StoreBuilder<Types, LogStore, Machine, TempDir> for Fresh {
             Arc::default(),
         );
         let hint = CommitHint::open(tables.path()).unwrap();
-        Ok((home, LogStore::new(log, tables, hint, None), machine))
+        Ok((dir, LogStore::new(log, tables, hint, None), machine))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_store_passes_openrafts_suite() {
-    Suite::test_all(Fresh).await.unwrap();
+async fn store_passes_the_openraft_suite() {
+    Suite::test_all(TempStoreBuilder).await.unwrap();
 }

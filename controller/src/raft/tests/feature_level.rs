@@ -1,16 +1,16 @@
 //! What an older controller could not read.
 #![allow(clippy::unwrap_used)]
 
-use super::cluster::{Cluster, write};
+use super::cluster::{TestCluster, service_proposal};
 use crate::model::Command;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_not_every_controller_reads_comes_into_no_log() {
-    let mut cluster = Cluster::new(&["c1"]);
+async fn command_above_the_feature_level_never_enters_the_log() {
+    let mut cluster = TestCluster::new(&["c1"]);
     cluster.start("c1").await;
-    cluster.settled().await;
+    cluster.wait_ready().await;
     let raft = cluster.raft("c1");
-    let mut newer = write("web");
+    let mut newer = service_proposal("web");
     let Command::WriteObjects(objects) = &mut newer.command else {
         unreachable!()
     };
@@ -20,8 +20,8 @@ async fn what_not_every_controller_reads_comes_into_no_log() {
         r#""metadata":{"labels":{"next-level":"yes"},"#,
     );
     let applied = raft.propose(newer.clone()).await.unwrap();
-    assert!(applied.refusal.is_some());
+    assert!(applied.rejection.is_some());
     // Of what was in the log, the answer is remembered.
     let state = raft.state().borrow().clone();
-    assert_eq!(state.answered(&newer.client, newer.sequence), None);
+    assert_eq!(state.cached_result(&newer.client, newer.sequence), None);
 }

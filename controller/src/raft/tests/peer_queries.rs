@@ -7,15 +7,15 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 use xds_api::maille::v1::{LoadsRequest, LoadsResponse, Preview, Proxy};
 
-use super::cluster::{Cluster, bind_again, other_than};
-use crate::consensus::RosterSource;
+use super::cluster::{TestCluster, other_than, rebind};
+use crate::consensus::LocalClients;
 use crate::model::Command;
 
 /// So many clients; and whether more can come.
 #[derive(Debug)]
-struct Clients(usize, bool);
+struct FakeClients(usize, bool);
 
-impl RosterSource for Clients {
+impl LocalClients for FakeClients {
     fn proxies(&self) -> Vec<Proxy> {
         Vec::new()
     }
@@ -24,7 +24,7 @@ impl RosterSource for Clients {
         self.0
     }
 
-    fn serves(&self) -> bool {
+    fn is_serving(&self) -> bool {
         self.1
     }
 
@@ -38,27 +38,27 @@ impl RosterSource for Clients {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_that_takes_no_clients_yet_is_not_compared_with() {
-    let cluster = Cluster::of_three(|_| ()).await;
-    for (name, clients) in [("c2", Clients(7, true)), ("c3", Clients(0, false))] {
-        cluster.raft(name).name_clients(Arc::new(clients));
+async fn stream_counts_omit_controllers_that_are_not_serving_yet() {
+    let cluster = TestCluster::three_nodes(|_| ()).await;
+    for (name, clients) in [("c2", FakeClients(7, true)), ("c3", FakeClients(0, false))] {
+        cluster.raft(name).set_client_source(Arc::new(clients));
     }
     let raft = cluster.raft("c1");
-    assert_eq!(raft.ask_streams().await, [7]);
-    let rosters = raft.ask_rosters().await;
-    assert!(rosters.iter().all(|(_, roster)| roster.is_ok()));
+    assert_eq!(raft.query_stream_counts().await, [7]);
+    let results = raft.query_clients().await;
+    assert!(results.iter().all(|(_, result)| result.is_ok()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_is_silent_is_not_waited_for_until_it_could_be_connected_to() {
-    let mut cluster = Cluster::of_three(|_| ()).await;
-    let away = other_than(&cluster.leader().await);
-    cluster.stop(away, true).await;
+async fn query_to_an_unresponsive_host_times_out_while_connecting() {
+    let mut cluster = TestCluster::three_nodes(|_| ()).await;
+    let offline = other_than(&cluster.leader().await);
+    cluster.stop(offline, true).await;
     // The kernel takes connections to it, and nobody shakes hands.
-    let _silent = bind_again(&cluster.nodes[away].address).await;
+    let _listener = rebind(&cluster.nodes[offline].address).await;
     let raft = cluster.raft(&cluster.leader().await);
-    let asked = Instant::now();
-    assert_eq!(raft.ask_rosters().await.len(), 2);
-    let took = asked.elapsed();
-    assert!(took < Duration::from_secs(4), "{took:?}");
+    let start = Instant::now();
+    assert_eq!(raft.query_clients().await.len(), 2);
+    let elapsed = start.elapsed();
+    assert!(elapsed < Duration::from_secs(4), "{elapsed:?}");
 }

@@ -1,53 +1,55 @@
 //! One disk of three is left, and goes on alone.
 #![allow(clippy::unwrap_used)]
 
-use super::cluster::{Cluster, NAMES, has, open_again, settings, votes, written};
-use crate::raft::Survivor;
+use super::cluster::{
+    NAMES, TestCluster, has_service, reopen, settings, wait_for_promotion, write_service,
+};
+use crate::raft::RecoverySource;
 
 /// What ends whoever comes with a disk of before.
-const LEFT_BEHIND: &str = "recovered without this controller's data directory";
+const FENCED: &str = "recovered without this controller's data directory";
 
-async fn read(cluster: &Cluster, name: &str) -> Result<Survivor, String> {
+async fn open_for_recovery(cluster: &TestCluster, name: &str) -> Result<RecoverySource, String> {
     let node = &cluster.nodes[name];
-    let mut own = settings(name, &cluster.id, 3, vec![]);
-    own.advertise.peers = node.address.clone();
-    let directory = open_again(&node.directory, &cluster.media).await;
-    Survivor::read(own, directory).map_err(|error| error.to_string())
+    let mut config = settings(name, &cluster.id, 3, vec![]);
+    config.advertise.peers = node.address.clone();
+    let directory = reopen(&node.directory, &cluster.fs).await;
+    RecoverySource::open(config, directory).map_err(|error| error.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_disk_goes_on_and_the_others_form_no_second_mesh() {
-    let (mut cluster, failures) = Cluster::of_three_named().await;
-    let last = written(&cluster.raft("c1"), "kept").await.index;
-    let before = cluster.equal_states(last).await;
+async fn recovery_from_one_disk_fences_the_old_members() {
+    let (mut cluster, failures) = TestCluster::three_static_nodes().await;
+    let last = write_service(&cluster.raft("c1"), "kept").await.index;
+    let before = cluster.wait_converged(last).await;
     for name in NAMES {
         cluster.stop(name, true).await;
     }
 
-    let survivor = read(&cluster, "c1").await.unwrap();
-    assert_eq!(survivor.state().hash(), before.hash());
-    let others = survivor.others();
+    let source = open_for_recovery(&cluster, "c1").await.unwrap();
+    assert_eq!(source.state().mesh_hash(), before.mesh_hash());
+    let others = source.other_members();
     assert!(
         others.len() == 2 && others[0].contains("c2") && others[1].contains("c3"),
         "{others:?}"
     );
-    let recovered = survivor.recover().unwrap();
+    let recovered = source.recover().unwrap();
     assert!(recovered.incarnation > before.mesh().incarnation());
-    let again = read(&cluster, "c1").await.unwrap_err();
-    assert!(again.contains("nothing to recover"), "{again}");
+    let error = open_for_recovery(&cluster, "c1").await.unwrap_err();
+    assert!(error.contains("nothing to recover"), "{error}");
 
     cluster.start("c1").await;
-    cluster.settled().await;
-    let alone = written(&cluster.raft("c1"), "alone").await.index;
+    cluster.wait_ready().await;
+    let alone = write_service(&cluster.raft("c1"), "alone").await.index;
     assert!(alone > last, "the mesh index went back");
-    let state = cluster.equal_states(alone).await;
-    assert!(has(&state, "kept") && has(&state, "alone"));
+    let state = cluster.wait_converged(alone).await;
+    assert!(has_service(&state, "kept") && has_service(&state, "alone"));
     assert_eq!(state.cluster_id(), cluster.id);
     assert_eq!(state.mesh().incarnation(), recovered.incarnation);
 
     // One comes back while the mesh goes on; then both, while it is away, with the quorum that they once were.
     cluster.start("c2").await;
-    failures.heard(LEFT_BEHIND).await;
+    failures.wait_for(FENCED).await;
     for name in ["c1", "c2"] {
         cluster.stop(name, true).await;
     }
@@ -56,7 +58,7 @@ async fn one_disk_goes_on_and_the_others_form_no_second_mesh() {
     }
     cluster.leader().await;
     cluster.start("c1").await;
-    failures.heard(LEFT_BEHIND).await;
+    failures.wait_for(FENCED).await;
 
     for name in ["c2", "c3"] {
         cluster.stop(name, true).await;
@@ -64,14 +66,14 @@ async fn one_disk_goes_on_and_the_others_form_no_second_mesh() {
     }
     for name in ["c2", "c3"] {
         cluster.start(name).await;
-        votes(&cluster.raft(name)).await;
+        wait_for_promotion(&cluster.raft(name)).await;
     }
-    let applied = written(&cluster.raft("c3"), "together").await;
-    let state = cluster.equal_states(applied.index).await;
+    let applied = write_service(&cluster.raft("c3"), "together").await;
+    let state = cluster.wait_converged(applied.index).await;
     assert!(
         ["kept", "alone", "together"]
             .iter()
-            .all(|name| has(&state, name))
+            .all(|name| has_service(&state, name))
     );
     assert_eq!(state.members().len(), 3);
 }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::vote::{RaftLeaderId, RaftLeaderIdExt, RaftVote};
 
-use super::super::types::{Batch, Entry, LeaderId, Membership, Payload, Peer};
+use super::super::types::{Entry, LeaderId, Membership, Payload, Peer, ProposalBatch};
 use super::*;
 
 fn id(index: u64) -> LogId {
     LogId::new(LeaderId::new_committed(3, 2), index)
 }
 
-fn a_vote() -> Vote {
+fn sample_vote() -> Vote {
     Vote::from_leader_id(LeaderId::new(4, 1), true)
 }
 
@@ -37,14 +37,14 @@ fn check(name: &str, bytes: &Bytes) {
 }
 
 #[test]
-fn an_append_request_keeps_its_bytes() {
+fn append_request_matches_golden_bytes() {
     let request = AppendEntriesRequest::<Types> {
-        vote: a_vote(),
+        vote: sample_vote(),
         prev_log_id: Some(id(6)),
         entries: vec![
             Entry {
                 log_id: id(7),
-                payload: Payload::Normal(Batch("batch".into())),
+                payload: Payload::Normal(ProposalBatch("batch".into())),
             },
             Entry {
                 log_id: id(8),
@@ -55,52 +55,52 @@ fn an_append_request_keeps_its_bytes() {
     };
     let bytes = encode_append(request.clone());
     check("append", &bytes);
-    let read = decode_append(bytes).unwrap();
-    assert_eq!(format!("{read:?}"), format!("{request:?}"));
-    assert_eq!(read.entries, request.entries);
+    let decoded = decode_append(bytes).unwrap();
+    assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
+    assert_eq!(decoded.entries, request.entries);
 }
 
 #[test]
-fn append_answers_keep_their_bytes() {
-    let answers: [(&str, StreamAppendResult<Types>); 4] = [
+fn append_responses_match_golden_bytes() {
+    let responses: [(&str, StreamAppendResult<Types>); 4] = [
         ("appended", Ok(Some(id(9)))),
         ("appended-none", Ok(None)),
         ("conflict", Err(StreamAppendError::Conflict(id(4)))),
-        ("higher", Err(StreamAppendError::HigherVote(a_vote()))),
+        ("higher", Err(StreamAppendError::HigherVote(sample_vote()))),
     ];
-    for (name, answer) in answers {
-        let bytes = encode_appended(&answer);
+    for (name, response) in responses {
+        let bytes = encode_append_response(&response);
         check(name, &bytes);
-        assert_eq!(decode_appended(bytes).unwrap(), answer);
+        assert_eq!(decode_append_response(bytes).unwrap(), response);
     }
 }
 
 #[test]
-fn votes_keep_their_bytes() {
-    let mut request = VoteRequest::<Types>::new(a_vote(), Some(id(3)));
+fn votes_match_golden_bytes() {
+    let mut request = VoteRequest::<Types>::new(sample_vote(), Some(id(3)));
     request.leadership_transfer = true;
     let bytes = encode_vote(&request);
     check("vote", &bytes);
     assert_eq!(decode_vote(bytes).unwrap(), request);
-    let response = VoteResponse::<Types>::new(a_vote(), Some(id(3)), true);
-    let bytes = encode_voted(&response);
+    let response = VoteResponse::<Types>::new(sample_vote(), Some(id(3)), true);
+    let bytes = encode_vote_response(&response);
     check("voted", &bytes);
-    assert_eq!(decode_voted(bytes).unwrap(), response);
+    assert_eq!(decode_vote_response(bytes).unwrap(), response);
 }
 
 #[test]
-fn transfers_keep_their_bytes() {
-    let request = TransferLeaderRequest::<Types>::new(a_vote(), 3, Some(id(3)));
+fn transfers_match_golden_bytes() {
+    let request = TransferLeaderRequest::<Types>::new(sample_vote(), 3, Some(id(3)));
     let bytes = encode_transfer(&request);
     check("transfer", &bytes);
     assert_eq!(decode_transfer(bytes).unwrap(), request);
-    let answers: [(&str, TransferLeaderResponse<Types>); 3] = [
+    let responses: [(&str, TransferLeaderResponse<Types>); 3] = [
         ("transferred", Ok(())),
         (
             "vote-changed",
             Err(TransferLeaderError::VoteChanged {
-                expected: a_vote(),
-                actual: a_vote(),
+                expected: sample_vote(),
+                actual: sample_vote(),
             }),
         ),
         (
@@ -111,41 +111,41 @@ fn transfers_keep_their_bytes() {
             }),
         ),
     ];
-    for (name, answer) in answers {
-        let bytes = encode_transferred(&answer);
+    for (name, response) in responses {
+        let bytes = encode_transfer_response(&response);
         check(name, &bytes);
-        assert_eq!(decode_transferred(bytes).unwrap(), answer);
+        assert_eq!(decode_transfer_response(bytes).unwrap(), response);
     }
-    for (name, wish) in [
-        ("hand-over", Wish::HandOver(None)),
-        ("hand-over-to", Wish::HandOver(Some(7))),
-        ("remove", Wish::Remove(7)),
-        ("lead", Wish::Lead),
+    for (name, op) in [
+        ("hand-over", LeaderRequest::Transfer(None)),
+        ("hand-over-to", LeaderRequest::Transfer(Some(7))),
+        ("remove", LeaderRequest::Remove(7)),
+        ("lead", LeaderRequest::CanLead),
     ] {
-        let bytes = encode_wish(wish);
+        let bytes = encode_leader_request(op);
         check(name, &bytes);
-        assert_eq!(decode_wish(bytes).unwrap(), wish);
+        assert_eq!(decode_leader_request(bytes).unwrap(), op);
     }
 }
 
 #[test]
-fn snapshots_keep_their_bytes() {
+fn snapshots_match_golden_bytes() {
     let meta = SnapshotMeta {
         last_log_id: Some(id(30)),
         last_membership: membership(),
     };
-    let bytes = encode_snapshot(&a_vote(), &meta);
+    let bytes = encode_snapshot(&sample_vote(), &meta);
     check("snapshot", &bytes);
-    assert_eq!(decode_snapshot(bytes).unwrap(), (a_vote(), meta));
-    let response = SnapshotResponse::<Types>::new(a_vote());
-    let bytes = encode_installed(&response);
+    assert_eq!(decode_snapshot(bytes).unwrap(), (sample_vote(), meta));
+    let response = SnapshotResponse::<Types>::new(sample_vote());
+    let bytes = encode_snapshot_response(&response);
     check("installed", &bytes);
-    assert_eq!(decode_installed(bytes).unwrap(), response);
+    assert_eq!(decode_snapshot_response(bytes).unwrap(), response);
 }
 
 #[test]
-fn other_formats_and_kinds_are_refused() {
-    let bytes = encode_wish(Wish::Remove(7));
+fn unknown_formats_and_kinds_are_rejected() {
+    let bytes = encode_leader_request(LeaderRequest::Remove(7));
     assert!(matches!(
         decode_vote(bytes.clone()),
         Err(WireError::Kind {
@@ -156,8 +156,11 @@ fn other_formats_and_kinds_are_refused() {
     let mut newer = bytes.to_vec();
     newer[0] = 2;
     assert!(matches!(
-        decode_wish(newer.into()),
+        decode_leader_request(newer.into()),
         Err(WireError::Format(2))
     ));
-    assert!(matches!(decode_wish(Bytes::new()), Err(WireError::Short)));
+    assert!(matches!(
+        decode_leader_request(Bytes::new()),
+        Err(WireError::Truncated)
+    ));
 }

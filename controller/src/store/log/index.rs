@@ -6,13 +6,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::segment::Place;
+use super::segment::RecordLocation;
 use super::{Entry, LogState, Position, Vote, segment};
 use crate::store::StoreError;
 
 /// The live part of the log.
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct LogIndex {
     slots: VecDeque<Slot>,
     purged: Option<Position>,
     vote: Option<Vote>,
@@ -29,10 +29,10 @@ pub(super) struct Slot {
     kind: u8,
     payload: Option<Bytes>,
     /// Known once it was written.
-    place: Option<Place>,
+    location: Option<RecordLocation>,
 }
 
-impl Index {
+impl LogIndex {
     pub(super) fn new(cache_limit: usize) -> Self {
         Self {
             cache_limit,
@@ -83,12 +83,12 @@ impl Index {
         position: Position,
         kind: u8,
         payload: Option<Bytes>,
-        place: Option<Place>,
+        location: Option<RecordLocation>,
     ) -> Result<(), StoreError> {
         if let Some(last) = self.last()
             && position.index != last.index + 1
         {
-            return Err(StoreError::Refused(format!(
+            return Err(StoreError::Rejected(format!(
                 "entry {} would leave a gap in the log, which ends at entry {}",
                 position.index, last.index
             )));
@@ -98,18 +98,18 @@ impl Index {
             position,
             kind,
             payload,
-            place,
+            location,
         });
         self.evict();
         Ok(())
     }
 
     /// Notes where an entry was written, if it is still the same entry.
-    pub(super) fn placed(&mut self, position: Position, place: Place) {
+    pub(super) fn set_location(&mut self, position: Position, location: RecordLocation) {
         if let Some(offset) = self.offset(position.index)
             && self.slots[offset].position == position
         {
-            self.slots[offset].place = Some(place);
+            self.slots[offset].location = Some(location);
         }
     }
 
@@ -117,7 +117,7 @@ impl Index {
     pub(super) fn evict(&mut self) {
         while self.cached_bytes > self.cache_limit && self.evicted < self.slots.len() {
             let slot = &mut self.slots[self.evicted];
-            if slot.place.is_none() {
+            if slot.location.is_none() {
                 return;
             }
             self.cached_bytes -= slot.payload.take().map_or(0, |p| p.len());
@@ -157,8 +157,8 @@ impl Index {
     pub(super) fn oldest_segment(&self) -> Option<u64> {
         self.slots
             .front()
-            .and_then(|slot| slot.place)
-            .map(|place| place.segment)
+            .and_then(|slot| slot.location)
+            .map(|location| location.segment)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -203,18 +203,18 @@ impl Slot {
     }
 
     fn bytes(&self) -> usize {
-        match (&self.payload, self.place) {
+        match (&self.payload, self.location) {
             (Some(payload), _) => payload.len(),
-            (None, Some(place)) => place.length as usize,
+            (None, Some(location)) => location.length as usize,
             (None, None) => 0,
         }
     }
 
     /// The entry, from memory or from its segment.
     pub(super) fn load(self, path: &Path) -> Result<Entry, StoreError> {
-        let payload = match (self.payload, self.place) {
+        let payload = match (self.payload, self.location) {
             (Some(payload), _) => payload,
-            (None, Some(place)) => segment::read_entry(path, place, self.position)?.payload,
+            (None, Some(location)) => segment::read_entry(path, location, self.position)?.payload,
             (None, None) => Bytes::new(),
         };
         Ok(Entry {

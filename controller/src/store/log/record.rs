@@ -19,16 +19,16 @@ use super::{Entry, Position, Vote};
 /// The format that this version writes.
 pub(super) const FORMAT: u8 = 1;
 /// Bytes before the body: length and checksum.
-pub(super) const PREFIX: usize = 8;
+pub(super) const PREFIX_BYTES: usize = 8;
 /// Bytes of a body before what its type adds.
-const BODY_HEAD: usize = 8 + 8 + 1 + 1;
+const BODY_HEADER_BYTES: usize = 8 + 8 + 1 + 1;
 /// Where a body has its format.
-pub(super) const FORMAT_AT: usize = 8 + 8;
-const POSITION: usize = 24;
+pub(super) const FORMAT_OFFSET: usize = 8 + 8;
+const POSITION_BYTES: usize = 24;
 
 /// What one record says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum LogOp {
     /// An entry at the end of the log.
     Entry(Entry),
     /// The newest vote.
@@ -50,25 +50,25 @@ pub(super) struct Record {
     /// Every record up to this number was durable when it was written.
     pub(super) synced: u64,
     /// What it says.
-    pub(super) change: Change,
+    pub(super) op: LogOp,
 }
 
 /// What stands at an offset.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Parsed {
+pub(super) enum ParsedRecord {
     /// A whole record and the bytes it takes.
     Record(Record, usize),
     /// Zeros: nothing was written here yet.
     End,
     /// A whole record, of this format, that only a newer version can read.
-    Newer(u8),
+    Unsupported(u8),
     /// Something that is no record of ours.
     Invalid(&'static str),
 }
 
 /// Appends an entry's record to `out`.
 pub(super) fn put_entry(out: &mut Vec<u8>, sequence: u64, synced: u64, entry: &Entry) {
-    put(out, sequence, synced, 1, |out| {
+    put_record(out, sequence, synced, 1, |out| {
         put_position(out, entry.position);
         out.put_u8(entry.kind);
         out.put_slice(&entry.payload);
@@ -76,27 +76,35 @@ pub(super) fn put_entry(out: &mut Vec<u8>, sequence: u64, synced: u64, entry: &E
 }
 
 /// Appends any other record to `out`.
-pub(super) fn put_change(out: &mut Vec<u8>, sequence: u64, synced: u64, change: &Change) {
-    match change {
-        Change::Entry(entry) => put_entry(out, sequence, synced, entry),
-        Change::Vote(vote) => put(out, sequence, synced, 2, |out| {
+pub(super) fn put_op(out: &mut Vec<u8>, sequence: u64, synced: u64, op: &LogOp) {
+    match op {
+        LogOp::Entry(entry) => put_entry(out, sequence, synced, entry),
+        LogOp::Vote(vote) => put_record(out, sequence, synced, 2, |out| {
             out.put_u64_le(vote.term);
             out.put_u64_le(vote.node);
             out.put_u8(u8::from(vote.committed));
         }),
-        Change::Truncate { from } => put(out, sequence, synced, 3, |out| out.put_u64_le(*from)),
-        Change::Purge(position) => {
-            put(out, sequence, synced, 4, |out| put_position(out, *position))
+        LogOp::Truncate { from } => {
+            put_record(out, sequence, synced, 3, |out| out.put_u64_le(*from))
+        }
+        LogOp::Purge(position) => {
+            put_record(out, sequence, synced, 4, |out| put_position(out, *position))
         }
     }
 }
 
 /// The bytes that an entry's record takes.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
-    PREFIX + BODY_HEAD + POSITION + 1 + entry.payload.len()
+    PREFIX_BYTES + BODY_HEADER_BYTES + POSITION_BYTES + 1 + entry.payload.len()
 }
 
-fn put(out: &mut Vec<u8>, sequence: u64, synced: u64, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
+fn put_record(
+    out: &mut Vec<u8>,
+    sequence: u64,
+    synced: u64,
+    kind: u8,
+    body: impl FnOnce(&mut Vec<u8>),
+) {
     let start = out.len();
     out.put_u64_le(0);
     out.put_u64_le(sequence);
@@ -104,8 +112,8 @@ fn put(out: &mut Vec<u8>, sequence: u64, synced: u64, kind: u8, body: impl FnOnc
     out.put_u8(FORMAT);
     out.put_u8(kind);
     body(out);
-    let length = out.len() - start - PREFIX;
-    let checksum = crc32c::crc32c(&out[start + PREFIX..]);
+    let length = out.len() - start - PREFIX_BYTES;
+    let checksum = crc32c::crc32c(&out[start + PREFIX_BYTES..]);
     // A record is at most half a segment (see `log::writer`), far under 4 GiB.
     out[start..start + 4].copy_from_slice(&(length as u32).to_le_bytes());
     out[start + 4..start + 8].copy_from_slice(&checksum.to_le_bytes());
@@ -118,31 +126,31 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
 }
 
 /// Reads what stands at the start of `bytes`, which run to the end of the segment.
-pub(super) fn parse(bytes: &[u8]) -> Parsed {
-    if bytes.len() < PREFIX {
+pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
+    if bytes.len() < PREFIX_BYTES {
         return if bytes.iter().all(|b| *b == 0) {
-            Parsed::End
+            ParsedRecord::End
         } else {
-            Parsed::Invalid("a truncated record")
+            ParsedRecord::Invalid("a truncated record")
         };
     }
-    let mut head = &bytes[..PREFIX];
+    let mut head = &bytes[..PREFIX_BYTES];
     let length = head.get_u32_le() as usize;
     let checksum = head.get_u32_le();
     if length == 0 && checksum == 0 {
-        return Parsed::End;
+        return ParsedRecord::End;
     }
-    if length < BODY_HEAD || length > bytes.len() - PREFIX {
-        return Parsed::Invalid("an invalid length");
+    if length < BODY_HEADER_BYTES || length > bytes.len() - PREFIX_BYTES {
+        return ParsedRecord::Invalid("an invalid length");
     }
-    let body = &bytes[PREFIX..PREFIX + length];
+    let body = &bytes[PREFIX_BYTES..PREFIX_BYTES + length];
     if crc32c::crc32c(body) != checksum {
-        return Parsed::Invalid("a checksum mismatch");
+        return ParsedRecord::Invalid("a checksum mismatch");
     }
     match parse_body(body) {
-        Some(record) => Parsed::Record(record, PREFIX + length),
+        Some(record) => ParsedRecord::Record(record, PREFIX_BYTES + length),
         // Its checksum is right: it was not torn.
-        None => Parsed::Newer(body[FORMAT_AT]),
+        None => ParsedRecord::Unsupported(body[FORMAT_OFFSET]),
     }
 }
 
@@ -153,27 +161,27 @@ fn parse_body(mut body: &[u8]) -> Option<Record> {
         return None;
     }
     let kind = body.get_u8();
-    let change = match (kind, body.len()) {
-        (1, n) if n > POSITION => Change::Entry(Entry {
+    let op = match (kind, body.len()) {
+        (1, n) if n > POSITION_BYTES => LogOp::Entry(Entry {
             position: get_position(&mut body),
             kind: body.get_u8(),
             payload: Bytes::copy_from_slice(body),
         }),
-        (2, 17) => Change::Vote(Vote {
+        (2, 17) => LogOp::Vote(Vote {
             term: body.get_u64_le(),
             node: body.get_u64_le(),
             committed: body.get_u8() != 0,
         }),
-        (3, 8) => Change::Truncate {
+        (3, 8) => LogOp::Truncate {
             from: body.get_u64_le(),
         },
-        (4, POSITION) => Change::Purge(get_position(&mut body)),
+        (4, POSITION_BYTES) => LogOp::Purge(get_position(&mut body)),
         _ => return None,
     };
     Some(Record {
         sequence,
         synced,
-        change,
+        op,
     })
 }
 
@@ -198,28 +206,28 @@ mod tests {
         }
     }
 
-    fn examples() -> Vec<Change> {
+    fn examples() -> Vec<LogOp> {
         vec![
-            Change::Entry(Entry {
+            LogOp::Entry(Entry {
                 position: position(3, 2, 41),
                 kind: 1,
                 payload: Bytes::from_static(b"payload"),
             }),
-            Change::Vote(Vote {
+            LogOp::Vote(Vote {
                 term: 3,
                 node: 2,
                 committed: true,
             }),
-            Change::Truncate { from: 40 },
-            Change::Purge(position(2, 1, 17)),
+            LogOp::Truncate { from: 40 },
+            LogOp::Purge(position(2, 1, 17)),
         ]
     }
 
     #[test]
-    fn records_of_format_1_keep_their_bytes() {
+    fn record_format_1_matches_golden_bytes() {
         let mut bytes = Vec::new();
-        for (number, change) in examples().iter().enumerate() {
-            put_change(&mut bytes, 7 + number as u64, 6, change);
+        for (number, op) in examples().iter().enumerate() {
+            put_op(&mut bytes, 7 + number as u64, 6, op);
         }
         let golden = include_str!("golden/records-1.hex");
         assert_eq!(
@@ -229,32 +237,32 @@ mod tests {
     }
 
     #[test]
-    fn every_record_reads_back() {
-        for change in examples() {
+    fn every_record_round_trips() {
+        for op in examples() {
             let mut bytes = Vec::new();
-            put_change(&mut bytes, 9, 4, &change);
+            put_op(&mut bytes, 9, 4, &op);
             bytes.extend_from_slice(&[0; 16]);
-            let Parsed::Record(record, length) = parse(&bytes) else {
-                panic!("not a record: {change:?}")
+            let ParsedRecord::Record(record, length) = parse(&bytes) else {
+                panic!("not a record: {op:?}")
             };
             assert_eq!(
                 (record.sequence, record.synced, length),
                 (9, 4, bytes.len() - 16)
             );
-            assert_eq!(record.change, change);
-            assert_eq!(parse(&bytes[length..]), Parsed::End);
+            assert_eq!(record.op, op);
+            assert_eq!(parse(&bytes[length..]), ParsedRecord::End);
         }
     }
 
     #[test]
-    fn any_flipped_bit_is_seen() {
+    fn any_flipped_bit_is_detected() {
         let mut bytes = Vec::new();
-        put_change(&mut bytes, 9, 4, &examples()[0]);
+        put_op(&mut bytes, 9, 4, &examples()[0]);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(
-                matches!(parse(&flipped), Parsed::Invalid(_)),
+                matches!(parse(&flipped), ParsedRecord::Invalid(_)),
                 "bit {bit}: {:?}",
                 parse(&flipped)
             );

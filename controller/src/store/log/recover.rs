@@ -7,13 +7,13 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::index::Index;
-use super::record::{self, Change, Parsed, Record};
-use super::segment::{self, HEADER_BYTES, Header, Place};
+use super::index::LogIndex;
+use super::record::{self, LogOp, ParsedRecord, Record};
+use super::segment::{self, HEADER_BYTES, RecordLocation, SegmentHeader};
 use super::{LogOptions, Position};
 use crate::store::StoreError;
 use crate::store::file_system::open_file;
-use crate::store::high_water_mark::Mark;
+use crate::store::high_water_mark::MarkFile;
 
 /// How far ahead a sequence number after a torn record can be: far more than one group of writes holds.
 const SEQUENCE_WINDOW: u64 = 1 << 24;
@@ -29,33 +29,33 @@ pub(super) struct Tail {
 }
 
 #[derive(Debug)]
-pub(super) struct Recovered {
-    pub(super) index: Index,
+pub(super) struct RecoveredLog {
+    pub(super) index: LogIndex,
     pub(super) tail: Tail,
-    pub(super) mark: Mark,
+    pub(super) mark: MarkFile,
 }
 
-pub(super) fn recover(options: &LogOptions) -> Result<Recovered, StoreError> {
-    let mark = Mark::open(&options.path)?;
+pub(super) fn recover(options: &LogOptions) -> Result<RecoveredLog, StoreError> {
+    let mark = MarkFile::open(&options.path)?;
     let numbers = segment::list(&options.path)?;
     check_numbers(&options.path, &numbers)?;
-    let mut replay = Replay::new(options, mark.water().sequence);
+    let mut replay = Replay::new(options, mark.value().sequence);
     let mut tail = None;
-    for (at, number) in numbers.iter().enumerate() {
+    for (i, number) in numbers.iter().enumerate() {
         let (header, bytes) = segment::read(options, *number)?;
-        let is_last = at + 1 == numbers.len();
-        replay.begin(&header, at == 0)?;
-        let end = replay.scan(&header, &bytes, is_last)?;
+        let is_last = i + 1 == numbers.len();
+        replay.begin_segment(&header, i == 0)?;
+        let end = replay.replay_segment(&header, &bytes, is_last)?;
         if is_last {
             tail = Some(open_tail(options, &header, &bytes, end)?);
         }
     }
     let Some((number, file, offset, size)) = tail else {
-        return Err(StoreError::damaged(&options.path, "it has no segment"));
+        return Err(StoreError::corrupt(&options.path, "it has no segment"));
     };
     let next_sequence = replay.next_sequence;
     let index = replay.finish()?;
-    Ok(Recovered {
+    Ok(RecoveredLog {
         index,
         tail: Tail {
             number,
@@ -71,7 +71,7 @@ pub(super) fn recover(options: &LogOptions) -> Result<Recovered, StoreError> {
 fn check_numbers(path: &Path, numbers: &[u64]) -> Result<(), StoreError> {
     for pair in numbers.windows(2) {
         if pair[1] != pair[0] + 1 {
-            return Err(StoreError::damaged(
+            return Err(StoreError::corrupt(
                 path,
                 format!("segment {:016x} is missing", pair[0] + 1),
             ));
@@ -83,7 +83,7 @@ fn check_numbers(path: &Path, numbers: &[u64]) -> Result<(), StoreError> {
 /// Opens the last segment for writing and zeros what a torn write left behind its end.
 fn open_tail(
     options: &LogOptions,
-    header: &Header,
+    header: &SegmentHeader,
     bytes: &[u8],
     end: u64,
 ) -> Result<(u64, File, u64, u64), StoreError> {
@@ -100,7 +100,7 @@ fn open_tail(
     }
     // What was read may stand in the page cache only, if an earlier process was killed between its write and its sync.
     options
-        .media
+        .fs
         .sync_data(&file)
         .map_err(|e| StoreError::io("sync", &path, e))?;
     Ok((header.number, file, end, bytes.len() as u64))
@@ -109,29 +109,29 @@ fn open_tail(
 /// The replay of all records in order.
 struct Replay<'a> {
     options: &'a LogOptions,
-    index: Index,
+    index: LogIndex,
     next_sequence: u64,
     /// The sequence number that the high-water mark vouches for.
-    marked: u64,
+    high_water: u64,
     purged: Option<Position>,
     /// Entries up to here stood in segments that were removed.
     base: Option<Position>,
 }
 
 impl<'a> Replay<'a> {
-    fn new(options: &'a LogOptions, marked: u64) -> Self {
+    fn new(options: &'a LogOptions, high_water: u64) -> Self {
         Self {
             options,
-            index: Index::new(options.cache_bytes),
+            index: LogIndex::new(options.cache_bytes),
             next_sequence: 1,
-            marked,
+            high_water,
             purged: None,
             base: None,
         }
     }
 
     /// Takes over, or compares with, what the segment's header says was true when it was begun.
-    fn begin(&mut self, header: &Header, is_first: bool) -> Result<(), StoreError> {
+    fn begin_segment(&mut self, header: &SegmentHeader, is_first: bool) -> Result<(), StoreError> {
         let path = segment::file_path(&self.options.path, header.number);
         if !is_first {
             let state = self.index.state();
@@ -143,7 +143,7 @@ impl<'a> Replay<'a> {
                 || header.vote != state.vote
                 || (self.base.is_none() && header.last != last)
             {
-                return Err(StoreError::damaged(
+                return Err(StoreError::corrupt(
                     &path,
                     format!(
                         "it starts at record {}, but the previous segments end at record {}",
@@ -167,37 +167,44 @@ impl<'a> Replay<'a> {
     }
 
     /// Replays a segment's records; answers where they end.
-    fn scan(&mut self, header: &Header, bytes: &[u8], is_last: bool) -> Result<u64, StoreError> {
+    fn replay_segment(
+        &mut self,
+        header: &SegmentHeader,
+        bytes: &[u8],
+        is_last: bool,
+    ) -> Result<u64, StoreError> {
         let path = segment::file_path(&self.options.path, header.number);
         let mut offset = HEADER_BYTES as usize;
         loop {
-            let what = match record::parse(&bytes[offset..]) {
-                Parsed::Record(found, length) if found.sequence == self.next_sequence => {
-                    let place = Place {
+            let found_text = match record::parse(&bytes[offset..]) {
+                ParsedRecord::Record(found, length) if found.sequence == self.next_sequence => {
+                    let location = RecordLocation {
                         segment: header.number,
                         offset: offset as u64,
                         length: length as u32,
                     };
-                    self.apply(&path, found, place)?;
+                    self.apply(&path, found, location)?;
                     offset += length;
                     continue;
                 }
-                Parsed::Record(found, _) => format!(
+                ParsedRecord::Record(found, _) => format!(
                     "record {} instead of {}",
                     found.sequence, self.next_sequence
                 ),
-                Parsed::End if bytes[offset..].iter().all(|b| *b == 0) => String::from("zeros"),
-                Parsed::End => String::from("zeros followed by data"),
-                Parsed::Newer(found) => {
+                ParsedRecord::End if bytes[offset..].iter().all(|b| *b == 0) => {
+                    String::from("zeros")
+                }
+                ParsedRecord::End => String::from("zeros followed by data"),
+                ParsedRecord::Unsupported(found) => {
                     return Err(StoreError::Format {
                         path,
                         found: found.into(),
-                        known: record::FORMAT.into(),
+                        supported: record::FORMAT.into(),
                     });
                 }
-                Parsed::Invalid(what) => what.to_owned(),
+                ParsedRecord::Invalid(found_text) => found_text.to_owned(),
             };
-            self.check_end(&path, &bytes[offset..], offset, &what, is_last)?;
+            self.check_end(&path, &bytes[offset..], offset, &found_text, is_last)?;
             return Ok(offset as u64);
         }
     }
@@ -208,34 +215,36 @@ impl<'a> Replay<'a> {
         path: &Path,
         rest: &[u8],
         offset: usize,
-        what: &str,
+        found_text: &str,
         is_last: bool,
     ) -> Result<(), StoreError> {
         let expected = self.next_sequence;
-        let damaged = |why: String| {
-            Err(StoreError::damaged(
+        let corrupt = |reason: String| {
+            Err(StoreError::corrupt(
                 path,
-                format!("expected record {expected} at byte {offset}, but found {what}, and {why}"),
+                format!(
+                    "expected record {expected} at byte {offset}, but found {found_text}, and {reason}"
+                ),
             ))
         };
-        if what == "zeros" && !is_last {
+        if found_text == "zeros" && !is_last {
             // The next record did not fit. The next segment's header says whether one is missing.
             return Ok(());
         }
-        if self.marked >= expected {
-            return damaged(format!(
+        if self.high_water >= expected {
+            return corrupt(format!(
                 "the high-water mark shows that record {} was durable",
-                self.marked
+                self.high_water
             ));
         }
-        if what == "zeros" {
+        if found_text == "zeros" {
             return Ok(());
         }
         if !is_last {
-            return damaged("a later segment exists".into());
+            return corrupt("a later segment exists".into());
         }
         match find_later(rest, expected) {
-            Some(later) => damaged(format!(
+            Some(later) => corrupt(format!(
                 "the later record {} shows that it was durable",
                 later.sequence
             )),
@@ -243,23 +252,33 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn apply(&mut self, path: &Path, found: Record, place: Place) -> Result<(), StoreError> {
+    fn apply(
+        &mut self,
+        path: &Path,
+        found: Record,
+        location: RecordLocation,
+    ) -> Result<(), StoreError> {
         self.next_sequence += 1;
-        match found.change {
-            Change::Vote(vote) => self.index.set_vote(vote),
-            Change::Truncate { from } => self.truncate(from),
-            Change::Purge(position) => {
+        match found.op {
+            LogOp::Vote(vote) => self.index.set_vote(vote),
+            LogOp::Truncate { from } => self.truncate(from),
+            LogOp::Purge(position) => {
                 self.purged = Some(position);
                 self.index.purge(position);
                 if self.base.is_some_and(|base| base.index <= position.index) {
                     self.base = None;
                 }
             }
-            Change::Entry(entry) => self
+            LogOp::Entry(entry) => self
                 .index
-                .push(entry.position, entry.kind, Some(entry.payload), Some(place))
+                .push(
+                    entry.position,
+                    entry.kind,
+                    Some(entry.payload),
+                    Some(location),
+                )
                 .map_err(|e| {
-                    StoreError::damaged(path, format!("record {}: {e}", found.sequence))
+                    StoreError::corrupt(path, format!("record {}: {e}", found.sequence))
                 })?,
         }
         Ok(())
@@ -279,10 +298,10 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn finish(mut self) -> Result<Index, StoreError> {
+    fn finish(mut self) -> Result<LogIndex, StoreError> {
         let path = &self.options.path;
         if let Some(base) = self.base {
-            return Err(StoreError::damaged(
+            return Err(StoreError::corrupt(
                 path,
                 format!(
                     "the entries up to {} are missing and no snapshot covers them",
@@ -291,10 +310,10 @@ impl<'a> Replay<'a> {
             ));
         }
         self.index.set_purged(self.purged);
-        let mut before = self.purged.map_or(0, |purged| purged.term);
+        let mut last_term = self.purged.map_or(0, |purged| purged.term);
         for position in self.index.positions() {
-            if position.term < before {
-                return Err(StoreError::damaged(
+            if position.term < last_term {
+                return Err(StoreError::corrupt(
                     path,
                     format!(
                         "entry {} has a lower term than the previous entry",
@@ -302,13 +321,15 @@ impl<'a> Replay<'a> {
                     ),
                 ));
             }
-            before = position.term;
+            last_term = position.term;
         }
-        let voted = self.index.state().vote.map_or(0, |vote| vote.term);
-        if before > voted {
-            return Err(StoreError::damaged(
+        let vote_term = self.index.state().vote.map_or(0, |vote| vote.term);
+        if last_term > vote_term {
+            return Err(StoreError::corrupt(
                 path,
-                format!("it has entries of term {before}, but its latest vote is for term {voted}"),
+                format!(
+                    "it has entries of term {last_term}, but its latest vote is for term {vote_term}"
+                ),
             ));
         }
         Ok(self.index)
@@ -318,13 +339,13 @@ impl<'a> Replay<'a> {
 /// A whole record behind an unreadable one that knows record `expected` to be durable.
 fn find_later(rest: &[u8], expected: u64) -> Option<Record> {
     let window = expected + 1..expected + SEQUENCE_WINDOW;
-    for offset in 1..rest.len().saturating_sub(record::PREFIX + 8) {
-        let number = &rest[offset + record::PREFIX..][..8];
+    for offset in 1..rest.len().saturating_sub(record::PREFIX_BYTES + 8) {
+        let number = &rest[offset + record::PREFIX_BYTES..][..8];
         let sequence = u64::from_le_bytes(number.try_into().expect("a slice of eight bytes"));
         if !window.contains(&sequence) {
             continue;
         }
-        if let Parsed::Record(found, _) = record::parse(&rest[offset..])
+        if let ParsedRecord::Record(found, _) = record::parse(&rest[offset..])
             && found.synced >= expected
         {
             return Some(found);

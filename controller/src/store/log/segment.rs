@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
 
-use super::record::{self, Parsed};
+use super::record::{self, ParsedRecord};
 use super::{Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
 use crate::store::directory::DirectoryId;
-use crate::store::file_system::{self, Media};
+use crate::store::file_system::{self, FileSystem};
 
 const MAGIC: &[u8; 8] = b"MAILLELG";
 const FORMAT: u32 = 1;
@@ -23,11 +23,11 @@ pub(super) const HEADER_BYTES: u64 = 4096;
 const HEADER_USED: usize = 8 + 4 + 8 + 16 + 8 + 25 + 25 + 18 + 4;
 const SPARE: &str = "spare";
 /// Zeros are written in pieces of this size.
-const ZERO_PIECE: usize = 1 << 20;
+const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
 /// What was true when a segment was begun; makes each prefix of segments removable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct SegmentHeader {
     pub(super) number: u64,
     pub(super) directory: DirectoryId,
     /// The sequence number of its first record.
@@ -39,7 +39,7 @@ pub(super) struct Header {
 
 /// Where a record stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) segment: u64,
     pub(super) offset: u64,
     pub(super) length: u32,
@@ -60,7 +60,7 @@ pub(super) fn list(directory: &Path) -> Result<Vec<u64>, StoreError> {
             continue;
         };
         let number = u64::from_str_radix(stem, 16)
-            .map_err(|_| StoreError::damaged(&entry.path(), "its name is not a segment number"))?;
+            .map_err(|_| StoreError::corrupt(&entry.path(), "its name is not a segment number"))?;
         numbers.push(number);
     }
     numbers.sort_unstable();
@@ -80,8 +80,8 @@ pub(super) fn disk_bytes(directory: &Path) -> u64 {
 }
 
 pub(super) fn create_first(options: &LogOptions) -> Result<(), StoreError> {
-    prepare_spare(&options.path, options.segment_bytes, options.media.as_ref())?;
-    let header = Header {
+    prepare_spare(&options.path, options.segment_bytes, options.fs.as_ref())?;
+    let header = SegmentHeader {
         number: 1,
         directory: options.directory,
         first_sequence: 1,
@@ -89,21 +89,21 @@ pub(super) fn create_first(options: &LogOptions) -> Result<(), StoreError> {
         last: None,
         vote: None,
     };
-    begin(&options.path, &header, options.media.as_ref()).map(drop)
+    activate_spare(&options.path, &header, options.fs.as_ref()).map(drop)
 }
 
 /// Makes the spare file: all zeros, synced. Does nothing where there is one of the right size.
 pub(super) fn prepare_spare(
     directory: &Path,
     size: u64,
-    media: &dyn Media,
+    fs: &dyn FileSystem,
 ) -> Result<(), StoreError> {
     let path = directory.join(SPARE);
     if fs::metadata(&path).is_ok_and(|m| m.len() == size) {
         return Ok(());
     }
     let temporary = directory.join("spare.tmp");
-    let written = write_zeros(&temporary, size, media);
+    let written = write_zeros(&temporary, size, fs);
     if written.is_err() {
         // Give the room back: it is what is short.
         let _ = fs::remove_file(&temporary);
@@ -112,38 +112,35 @@ pub(super) fn prepare_spare(
     fs::rename(&temporary, &path).map_err(|e| StoreError::io("rename to", &path, e))
 }
 
-fn write_zeros(path: &Path, size: u64, media: &dyn Media) -> Result<(), StoreError> {
+fn write_zeros(path: &Path, size: u64, fs: &dyn FileSystem) -> Result<(), StoreError> {
     let mut file = File::create(path).map_err(|e| StoreError::io("create", path, e))?;
-    let zeros = vec![0; ZERO_PIECE.min(size as usize)];
-    let mut left = size;
-    while left > 0 {
-        let piece = left.min(zeros.len() as u64);
-        file.write_all(&zeros[..piece as usize])
+    let zeros = vec![0; ZERO_CHUNK_BYTES.min(size as usize)];
+    let mut remaining = size;
+    while remaining > 0 {
+        let chunk = remaining.min(zeros.len() as u64);
+        file.write_all(&zeros[..chunk as usize])
             .map_err(|e| StoreError::io("write", path, e))?;
-        left -= piece;
+        remaining -= chunk;
     }
-    media
-        .sync_data(&file)
+    fs.sync_data(&file)
         .map_err(|e| StoreError::io("sync", path, e))
 }
 
 /// Turns the spare file into the segment of `header`, durably.
-pub(super) fn begin(
+pub(super) fn activate_spare(
     directory: &Path,
-    header: &Header,
-    media: &dyn Media,
+    header: &SegmentHeader,
+    fs: &dyn FileSystem,
 ) -> Result<File, StoreError> {
     let spare = directory.join(SPARE);
     let path = file_path(directory, header.number);
     let file = file_system::open_file(&spare)?;
     file.write_all_at(&encode_header(header), 0)
         .map_err(|e| StoreError::io("write", &spare, e))?;
-    media
-        .sync_data(&file)
+    fs.sync_data(&file)
         .map_err(|e| StoreError::io("sync", &spare, e))?;
     fs::rename(&spare, &path).map_err(|e| StoreError::io("rename to", &path, e))?;
-    media
-        .sync_directory(directory)
+    fs.sync_directory(directory)
         .map_err(|e| StoreError::io("sync the directory", directory, e))?;
     Ok(file)
 }
@@ -152,33 +149,35 @@ pub(super) fn begin(
 pub(super) fn remove(
     directory: &Path,
     numbers: &[u64],
-    media: &dyn Media,
+    fs: &dyn FileSystem,
 ) -> Result<(), StoreError> {
     for number in numbers {
         let path = file_path(directory, *number);
         fs::remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;
-        media
-            .sync_directory(directory)
+        fs.sync_directory(directory)
             .map_err(|e| StoreError::io("sync the directory", directory, e))?;
     }
     Ok(())
 }
 
 /// Reads a segment whole and checks its header.
-pub(super) fn read(options: &LogOptions, number: u64) -> Result<(Header, Vec<u8>), StoreError> {
+pub(super) fn read(
+    options: &LogOptions,
+    number: u64,
+) -> Result<(SegmentHeader, Vec<u8>), StoreError> {
     let path = file_path(&options.path, number);
     let bytes = fs::read(&path).map_err(|e| StoreError::io("read", &path, e))?;
     let header = decode_header(&path, &bytes)?;
     if header.directory != options.directory {
         return Err(StoreError::Foreign {
             path,
-            what: "data directory",
+            kind: "data directory",
             found: header.directory.to_string(),
             expected: options.directory.to_string(),
         });
     }
     if header.number != number {
-        return Err(StoreError::damaged(
+        return Err(StoreError::corrupt(
             &path,
             format!("its header has segment number {}", header.number),
         ));
@@ -189,41 +188,46 @@ pub(super) fn read(options: &LogOptions, number: u64) -> Result<(Header, Vec<u8>
 /// Reads one entry's record again and checks that it is the one meant.
 pub(super) fn read_entry(
     directory: &Path,
-    place: Place,
+    location: RecordLocation,
     position: Position,
 ) -> Result<Entry, StoreError> {
-    let path = file_path(directory, place.segment);
+    let path = file_path(directory, location.segment);
     let file = OpenOptions::new()
         .read(true)
         .open(&path)
         .map_err(|e| match e.kind() {
             ErrorKind::NotFound => {
-                StoreError::Refused(format!("entry {} was already purged", position.index))
+                StoreError::Rejected(format!("entry {} was already purged", position.index))
             }
             _ => StoreError::io("open", &path, e),
         })?;
-    let mut bytes = vec![0; place.length as usize];
-    file.read_exact_at(&mut bytes, place.offset)
+    let mut bytes = vec![0; location.length as usize];
+    file.read_exact_at(&mut bytes, location.offset)
         .map_err(|e| StoreError::io("read", &path, e))?;
     match record::parse(&bytes) {
-        Parsed::Record(found, _) => match found.change {
-            record::Change::Entry(entry) if entry.position == position => Ok(entry),
-            _ => Err(StoreError::damaged(
+        ParsedRecord::Record(found, _) => match found.op {
+            record::LogOp::Entry(entry) if entry.position == position => Ok(entry),
+            _ => Err(StoreError::corrupt(
                 &path,
-                format!("entry {} is not at byte {}", position.index, place.offset),
+                format!(
+                    "entry {} is not at byte {}",
+                    position.index, location.offset
+                ),
             )),
         },
-        Parsed::End | Parsed::Newer(_) | Parsed::Invalid(_) => Err(StoreError::damaged(
-            &path,
-            format!(
-                "entry {} at byte {} failed verification",
-                position.index, place.offset
-            ),
-        )),
+        ParsedRecord::End | ParsedRecord::Unsupported(_) | ParsedRecord::Invalid(_) => {
+            Err(StoreError::corrupt(
+                &path,
+                format!(
+                    "entry {} at byte {} failed verification",
+                    position.index, location.offset
+                ),
+            ))
+        }
     }
 }
 
-fn encode_header(header: &Header) -> Vec<u8> {
+fn encode_header(header: &SegmentHeader) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES as usize);
     out.put_slice(MAGIC);
     out.put_u32_le(FORMAT);
@@ -246,9 +250,9 @@ fn encode_header(header: &Header) -> Vec<u8> {
     out
 }
 
-fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, StoreError> {
+fn decode_header(path: &Path, bytes: &[u8]) -> Result<SegmentHeader, StoreError> {
     if (bytes.len() as u64) < HEADER_BYTES || &bytes[..8] != MAGIC {
-        return Err(StoreError::damaged(path, "it has no segment header"));
+        return Err(StoreError::corrupt(path, "it has no segment header"));
     }
     let (content, mut checksum) = bytes[..HEADER_USED].split_at(HEADER_USED - 4);
     let mut rest = &content[8..];
@@ -258,11 +262,11 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, StoreError> {
         return Err(StoreError::Format {
             path: path.to_path_buf(),
             found: format,
-            known: FORMAT,
+            supported: FORMAT,
         });
     }
     if crc32c::crc32c(content) != checksum.get_u32_le() {
-        return Err(StoreError::damaged(path, "header checksum mismatch"));
+        return Err(StoreError::corrupt(path, "header checksum mismatch"));
     }
     let number = rest.get_u64_le();
     let mut directory = [0; 16];
@@ -276,7 +280,7 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, StoreError> {
         node: rest.get_u64_le(),
         committed: rest.get_u8() != 0,
     };
-    Ok(Header {
+    Ok(SegmentHeader {
         number,
         directory: DirectoryId::from_bytes(directory),
         first_sequence,
@@ -310,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_of_format_1_keeps_its_bytes() {
+    fn header_format_1_matches_golden_bytes() {
         let position = |index| {
             Some(Position {
                 term: 4,
@@ -318,7 +322,7 @@ mod tests {
                 index,
             })
         };
-        let header = Header {
+        let header = SegmentHeader {
             number: 3,
             directory: DirectoryId::from_bytes(*b"0123456789abcdef"),
             first_sequence: 77,

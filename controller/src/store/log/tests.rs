@@ -10,15 +10,15 @@ use std::sync::mpsc;
 
 use super::*;
 use crate::store::file_system::Disk;
-use crate::store::file_system::tests::Panicking;
+use crate::store::file_system::tests::PanickingFs;
 
 const SMALL_SEGMENT: u64 = 64 << 10;
 
-fn options(home: &Path) -> LogOptions {
+fn options(dir: &Path) -> LogOptions {
     LogOptions {
         segment_bytes: SMALL_SEGMENT,
         ..LogOptions::new(
-            home,
+            dir,
             DirectoryId::from_bytes([7; 16]),
             Arc::new(Disk),
             OnFailure(Arc::new(|_| ())),
@@ -26,8 +26,8 @@ fn options(home: &Path) -> LogOptions {
     }
 }
 
-fn open(home: &Path) -> Result<SegmentLog, StoreError> {
-    let options = options(home);
+fn open(dir: &Path) -> Result<SegmentLog, StoreError> {
+    let options = options(dir);
     SegmentLog::create(&options)?;
     SegmentLog::open(options)
 }
@@ -57,11 +57,10 @@ fn vote(term: u64) -> Vote {
 }
 
 /// Calls and waits for the answer.
-fn wait(call: impl FnOnce(Done)) -> Result<(), StoreError> {
-    let (answer, answered) = mpsc::channel();
-    call(Box::new(move |result| answer.send(result).unwrap()));
-    answered
-        .recv_timeout(std::time::Duration::from_secs(20))
+fn wait(call: impl FnOnce(Completion)) -> Result<(), StoreError> {
+    let (tx, rx) = mpsc::channel();
+    call(Box::new(move |result| tx.send(result).unwrap()));
+    rx.recv_timeout(std::time::Duration::from_secs(20))
         .expect("no answer within 20 s")
 }
 
@@ -74,7 +73,7 @@ fn fill(log: &SegmentLog, term: u64, indices: Range<u64>) {
     }
 }
 
-fn everything(log: &SegmentLog) -> Vec<Entry> {
+fn read_all(log: &SegmentLog) -> Vec<Entry> {
     log.read(0..u64::MAX, usize::MAX).unwrap()
 }
 
@@ -82,13 +81,13 @@ fn entries(term: u64, indices: Range<u64>) -> Vec<Entry> {
     indices.map(|index| entry(term, index)).collect()
 }
 
-fn last_segment(home: &Path) -> std::path::PathBuf {
-    let numbers = segment::list(home).unwrap();
-    segment::file_path(home, *numbers.last().unwrap())
+fn last_segment(dir: &Path) -> std::path::PathBuf {
+    let numbers = segment::list(dir).unwrap();
+    segment::file_path(dir, *numbers.last().unwrap())
 }
 
 /// The offset behind the last byte that is not zero.
-fn written(path: &Path) -> usize {
+fn data_end(path: &Path) -> usize {
     fs::read(path)
         .unwrap()
         .iter()
@@ -103,9 +102,9 @@ fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_reopening() {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn acknowledged_writes_survive_reopening() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     // Some 140 bytes each: several segments.
     fill(&log, 1, 0..1500);
     wait(|done| log.truncate(1200, done)).unwrap();
@@ -115,18 +114,18 @@ fn what_was_acknowledged_is_there_after_reopening() {
     // Segments are removed after the answer, and before the next one.
     wait(|done| log.save_vote(vote(2), done)).unwrap();
     assert!(
-        segment::list(home.path()).unwrap()[0] > 1,
+        segment::list(dir.path()).unwrap()[0] > 1,
         "no segment was removed"
     );
     drop(log);
 
-    let log = open(home.path()).unwrap();
+    let log = open(dir.path()).unwrap();
     assert_eq!(log.state(), state);
     assert_eq!(state.purged, Some(position(1, 700)));
     assert_eq!(state.vote, Some(vote(2)));
     let mut expected = entries(1, 701..1200);
     expected.extend(entries(2, 1200..1300));
-    assert_eq!(everything(&log), expected);
+    assert_eq!(read_all(&log), expected);
     assert_eq!(log.read(0..800, 1).unwrap(), entries(1, 701..702));
     assert_eq!(
         log.read(1299..1305, usize::MAX).unwrap(),
@@ -135,24 +134,24 @@ fn what_was_acknowledged_is_there_after_reopening() {
 }
 
 #[test]
-fn a_truncation_into_removed_segments_is_replayed() {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn truncation_into_deleted_segments_is_replayed() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..800);
     // The entries from 500 on are written again in later segments, then the first segments go.
     wait(|done| log.truncate(500, done)).unwrap();
     fill(&log, 2, 500..1200);
     wait(|done| log.purge(position(2, 1000), done)).unwrap();
     drop(log);
-    let log = open(home.path()).unwrap();
-    assert_eq!(everything(&log), entries(2, 1001..1200));
+    let log = open(dir.path()).unwrap();
+    assert_eq!(read_all(&log), entries(2, 1001..1200));
 }
 
 /// Opens a copy of the log at each change of its directory, as after a crash there.
 #[derive(Debug)]
-struct Crashing;
+struct CrashCheckFs;
 
-impl Media for Crashing {
+impl FileSystem for CrashCheckFs {
     fn sync_data(&self, file: &fs::File) -> std::io::Result<()> {
         file.sync_data()
     }
@@ -160,7 +159,7 @@ impl Media for Crashing {
     fn sync_directory(&self, path: &Path) -> std::io::Result<()> {
         let copy = tempfile::tempdir()?;
         for number in segment::list(path)? {
-            let [from, to] = [path, copy.path()].map(|home| segment::file_path(home, number));
+            let [from, to] = [path, copy.path()].map(|dir| segment::file_path(dir, number));
             fs::copy(from, to)?;
         }
         fs::copy(path.join("mark"), copy.path().join("mark"))?;
@@ -171,84 +170,86 @@ impl Media for Crashing {
 
 /// Purges ten entries of 1,500, and calls `next` before segments are removed. Answers the first that is left.
 #[track_caller]
-fn first_left(next: fn(&SegmentLog)) -> u64 {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
-    let (told, failures) = mpsc::channel();
+fn first_remaining_segment(next: fn(&SegmentLog)) -> u64 {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let (failure_tx, failures) = mpsc::channel();
     let log = SegmentLog::open(LogOptions {
-        media: Arc::new(Crashing),
-        on_failure: OnFailure(Arc::new(move |error| told.send(error.full_text()).unwrap())),
-        ..options(home.path())
+        fs: Arc::new(CrashCheckFs),
+        on_failure: OnFailure(Arc::new(move |error| {
+            failure_tx.send(error.full_text()).unwrap()
+        })),
+        ..options(dir.path())
     });
     let log = Arc::new(log.unwrap());
     fill(&log, 1, 0..1500);
-    let called = log.clone();
+    let handle = log.clone();
     wait(|done| {
-        let then = move |result| {
-            next(&called);
+        let callback = move |result| {
+            next(&handle);
             // The last one that holds the log waits for this thread.
-            drop(called);
+            drop(handle);
             done(result);
         };
-        log.purge(position(1, 9), Box::new(then));
+        log.purge(position(1, 9), Box::new(callback));
     })
     .unwrap();
     drop(log);
     assert_eq!(failures.iter().next(), None);
-    segment::list(home.path()).unwrap()[0]
+    segment::list(dir.path()).unwrap()[0]
 }
 
 #[test]
-fn a_segment_goes_only_after_what_makes_it_superfluous_is_durable() {
-    let purged = first_left(|log| log.purge(position(1, 1000), Box::new(|_| ())));
+fn segment_is_deleted_only_after_its_purge_is_durable() {
+    let purged = first_remaining_segment(|log| log.purge(position(1, 1000), Box::new(|_| ())));
     assert!(purged > 1, "no segment was removed");
-    let truncated = first_left(|log| log.truncate(10, Box::new(|_| ())));
+    let truncated = first_remaining_segment(|log| log.truncate(10, Box::new(|_| ())));
     assert_eq!(truncated, 1);
 }
 
 #[test]
-fn entries_that_left_memory_are_read_from_the_disk() {
-    let home = tempfile::tempdir().unwrap();
+fn evicted_entries_are_read_from_disk() {
+    let dir = tempfile::tempdir().unwrap();
     let small = LogOptions {
         cache_bytes: 1000,
-        ..options(home.path())
+        ..options(dir.path())
     };
     SegmentLog::create(&small).unwrap();
     let log = SegmentLog::open(small.clone()).unwrap();
     fill(&log, 1, 0..600);
-    assert_eq!(everything(&log), entries(1, 0..600));
+    assert_eq!(read_all(&log), entries(1, 0..600));
     drop(log);
     let log = SegmentLog::open(small).unwrap();
-    assert_eq!(everything(&log), entries(1, 0..600));
+    assert_eq!(read_all(&log), entries(1, 0..600));
 }
 
 #[test]
-fn a_hole_and_a_giant_are_refused() {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn gaps_and_oversized_entries_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..3);
-    let refused = log.append(vec![entry(1, 5)], Box::new(|_| ())).unwrap_err();
-    assert!(matches!(refused, StoreError::Refused(_)), "{refused}");
-    let giant = Entry {
+    let error = log.append(vec![entry(1, 5)], Box::new(|_| ())).unwrap_err();
+    assert!(matches!(error, StoreError::Rejected(_)), "{error}");
+    let oversized = Entry {
         payload: vec![0; SMALL_SEGMENT as usize].into(),
         ..entry(1, 3)
     };
-    let refused = log.append(vec![giant], Box::new(|_| ())).unwrap_err();
-    assert!(matches!(refused, StoreError::Refused(_)), "{refused}");
+    let error = log.append(vec![oversized], Box::new(|_| ())).unwrap_err();
+    assert!(matches!(error, StoreError::Rejected(_)), "{error}");
     fill(&log, 1, 3..4);
-    assert_eq!(everything(&log), entries(1, 0..4));
+    assert_eq!(read_all(&log), entries(1, 0..4));
 }
 
 /// Damages a log of 1,000 entries by `harm` and expects to be refused with a text that holds `expected`.
 #[track_caller]
-fn check_damage(harm: impl FnOnce(&Path), expected: &str) {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn check_corruption(corrupt: impl FnOnce(&Path), expected: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..1000);
     drop(log);
-    harm(home.path());
-    let error = open(home.path()).unwrap_err();
-    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+    corrupt(dir.path());
+    let error = open(dir.path()).unwrap_err();
+    assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
     let text = error.to_string();
     assert!(
         text.contains(expected) && text.contains("maille members remove"),
@@ -257,58 +258,58 @@ fn check_damage(harm: impl FnOnce(&Path), expected: &str) {
 }
 
 #[test]
-fn damage_is_refused_with_the_remedy() {
-    let first = |home: &Path| segment::file_path(home, 1);
-    check_damage(
-        |home| overwrite(&first(home), 10_000, &[0xff; 3]),
+fn corruption_is_rejected_with_a_remedy() {
+    let first = |dir: &Path| segment::file_path(dir, 1);
+    check_corruption(
+        |dir| overwrite(&first(dir), 10_000, &[0xff; 3]),
         "high-water mark shows",
     );
-    check_damage(
-        |home| overwrite(&first(home), 10_000, &[0; 4096]),
+    check_corruption(
+        |dir| overwrite(&first(dir), 10_000, &[0; 4096]),
         "high-water mark shows",
     );
-    check_damage(
-        |home| overwrite(&first(home), 30, &[0xff]),
+    check_corruption(
+        |dir| overwrite(&first(dir), 30, &[0xff]),
         "header checksum mismatch",
     );
-    check_damage(|home| fs::remove_file(first(home)).unwrap(), "are missing");
-    check_damage(
-        |home| fs::remove_file(segment::file_path(home, 2)).unwrap(),
+    check_corruption(|dir| fs::remove_file(first(dir)).unwrap(), "are missing");
+    check_corruption(
+        |dir| fs::remove_file(segment::file_path(dir, 2)).unwrap(),
         "segment 0000000000000002 is missing",
     );
-    check_damage(
-        |home| fs::remove_file(last_segment(home)).unwrap(),
+    check_corruption(
+        |dir| fs::remove_file(last_segment(dir)).unwrap(),
         "high-water mark shows",
     );
-    check_damage(
-        |home| {
-            for number in segment::list(home).unwrap() {
-                fs::remove_file(segment::file_path(home, number)).unwrap();
+    check_corruption(
+        |dir| {
+            for number in segment::list(dir).unwrap() {
+                fs::remove_file(segment::file_path(dir, number)).unwrap();
             }
         },
         "high-water mark shows",
     );
-    check_damage(
-        |home| fs::remove_file(home.join("mark")).unwrap(),
+    check_corruption(
+        |dir| fs::remove_file(dir.join("mark")).unwrap(),
         "high-water mark is missing",
     );
-    check_damage(
-        |home| overwrite(&home.join("mark"), 0, &[1; 1024]),
+    check_corruption(
+        |dir| overwrite(&dir.join("mark"), 0, &[1; 1024]),
         "no slot of the high-water mark",
     );
-    check_damage(
-        |home| {
-            let path = last_segment(home);
-            let end = written(&path);
+    check_corruption(
+        |dir| {
+            let path = last_segment(dir);
+            let end = data_end(&path);
             overwrite(&path, end - 20, &[0; 20]);
         },
         "high-water mark shows",
     );
-    check_damage(
-        |home| {
+    check_corruption(
+        |dir| {
             let file = fs::OpenOptions::new()
                 .write(true)
-                .open(last_segment(home))
+                .open(last_segment(dir))
                 .unwrap();
             file.set_len(segment::HEADER_BYTES + 100).unwrap();
         },
@@ -317,15 +318,16 @@ fn damage_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn damage_before_the_mark_moves_is_told_by_later_records() {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn corruption_beyond_the_mark_is_detected_from_later_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     let copy = tempfile::tempdir().unwrap();
-    let take = |path: &Path| fs::copy(path, copy.path().join(path.file_name().unwrap())).unwrap();
+    let copy_file =
+        |path: &Path| fs::copy(path, copy.path().join(path.file_name().unwrap())).unwrap();
     // The directory as it is while the log is in use. The mark still stands at the beginning: it moves when the log has rested for a second.
-    take(&home.path().join("mark"));
+    copy_file(&dir.path().join("mark"));
     fill(&log, 1, 0..20);
-    take(&last_segment(home.path()));
+    copy_file(&last_segment(dir.path()));
     overwrite(
         &last_segment(copy.path()),
         segment::HEADER_BYTES as usize + 500,
@@ -339,14 +341,14 @@ fn damage_before_the_mark_moves_is_told_by_later_records() {
 }
 
 #[test]
-fn a_torn_write_is_removed_and_the_log_goes_on() {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn torn_write_is_removed_and_the_log_continues() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..20);
     drop(log);
     // A group of three records whose first was torn: none was acknowledged.
-    let path = last_segment(home.path());
-    let end = written(&path);
+    let path = last_segment(dir.path());
+    let end = data_end(&path);
     let mut group = Vec::new();
     for index in 20..23 {
         record::put_entry(&mut group, index + 2, 21, &entry(1, index));
@@ -354,60 +356,60 @@ fn a_torn_write_is_removed_and_the_log_goes_on() {
     group[50..90].fill(0);
     overwrite(&path, end, &group);
 
-    let log = open(home.path()).unwrap();
-    assert_eq!(everything(&log), entries(1, 0..20));
+    let log = open(dir.path()).unwrap();
+    assert_eq!(read_all(&log), entries(1, 0..20));
     fill(&log, 2, 20..25);
     drop(log);
-    let log = open(home.path()).unwrap();
+    let log = open(dir.path()).unwrap();
     let mut expected = entries(1, 0..20);
     expected.extend(entries(2, 20..25));
-    assert_eq!(everything(&log), expected);
+    assert_eq!(read_all(&log), expected);
 }
 
 #[test]
-fn a_newer_versions_record_is_no_torn_write() {
-    let home = tempfile::tempdir().unwrap();
-    let log = open(home.path()).unwrap();
+fn record_from_a_newer_version_is_not_a_torn_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..20);
     drop(log);
     // The newer version was killed before the mark moved.
-    let path = last_segment(home.path());
+    let path = last_segment(dir.path());
     let mut newer = Vec::new();
     record::put_entry(&mut newer, 22, 21, &entry(1, 20));
-    newer[record::PREFIX + record::FORMAT_AT] = 2;
-    let checksum = crc32c::crc32c(&newer[record::PREFIX..]);
-    newer[4..record::PREFIX].copy_from_slice(&checksum.to_le_bytes());
-    overwrite(&path, written(&path), &newer);
+    newer[record::PREFIX_BYTES + record::FORMAT_OFFSET] = 2;
+    let checksum = crc32c::crc32c(&newer[record::PREFIX_BYTES..]);
+    newer[4..record::PREFIX_BYTES].copy_from_slice(&checksum.to_le_bytes());
+    overwrite(&path, data_end(&path), &newer);
 
     let before = fs::read(&path).unwrap();
-    let error = open(home.path()).unwrap_err();
+    let error = open(dir.path()).unwrap_err();
     let is_newer = matches!(error, StoreError::Format { found: 2, .. });
     assert!(is_newer, "{error}");
     assert!(fs::read(&path).unwrap() == before, "it was changed");
 }
 
 #[test]
-fn what_a_newer_version_wrote_is_no_damage() {
+fn newer_file_format_is_not_reported_as_corruption() {
     let check = |file: fn(&Path) -> std::path::PathBuf| {
-        let home = tempfile::tempdir().unwrap();
-        drop(open(home.path()).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()).unwrap());
         // The format, behind what tells kinds of files apart.
-        overwrite(&file(home.path()), 8, &[2]);
-        let error = open(home.path()).unwrap_err();
+        overwrite(&file(dir.path()), 8, &[2]);
+        let error = open(dir.path()).unwrap_err();
         let is_newer = matches!(error, StoreError::Format { found: 2, .. });
         assert!(is_newer, "{error}");
     };
     check(last_segment);
-    check(|home| home.join("mark"));
+    check(|dir| dir.join("mark"));
 }
 
 #[test]
-fn a_log_of_another_directory_is_refused() {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
+fn log_of_another_directory_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
     let other = LogOptions {
         directory: DirectoryId::from_bytes([8; 16]),
-        ..options(home.path())
+        ..options(dir.path())
     };
     let error = SegmentLog::open(other).unwrap_err();
     assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
@@ -416,16 +418,16 @@ fn a_log_of_another_directory_is_refused() {
 /// Fails the sync with this number, and counts those after it.
 #[derive(Debug)]
 struct FailingSync {
-    left: AtomicU32,
+    remaining: AtomicU32,
     after: AtomicU32,
 }
 
-impl Media for FailingSync {
+impl FileSystem for FailingSync {
     fn sync_data(&self, file: &fs::File) -> std::io::Result<()> {
         match self
-            .left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
-                left.checked_sub(1)
+            .remaining
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| {
+                remaining.checked_sub(1)
             }) {
             Ok(1) => Err(std::io::Error::other("the disk has gone")),
             Ok(_) => file.sync_data(),
@@ -442,36 +444,38 @@ impl Media for FailingSync {
 }
 
 #[test]
-fn the_first_failed_sync_is_the_last() {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
-    let media = Arc::new(FailingSync {
-        left: AtomicU32::new(u32::MAX),
+fn no_sync_is_attempted_after_a_failed_one() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let fs = Arc::new(FailingSync {
+        remaining: AtomicU32::new(u32::MAX),
         after: AtomicU32::new(0),
     });
-    let (told, failures) = mpsc::channel();
+    let (failure_tx, failures) = mpsc::channel();
     let log = SegmentLog::open(LogOptions {
-        media: media.clone(),
-        on_failure: OnFailure(Arc::new(move |error| told.send(error.full_text()).unwrap())),
-        ..options(home.path())
+        fs: fs.clone(),
+        on_failure: OnFailure(Arc::new(move |error| {
+            failure_tx.send(error.full_text()).unwrap()
+        })),
+        ..options(dir.path())
     })
     .unwrap();
     fill(&log, 1, 0..3);
     // The spare segment's own sync must not be the one that fails.
-    let spare = home.path().join("spare");
+    let spare = dir.path().join("spare");
     let started = std::time::Instant::now();
     while !spare.exists() {
         assert!(started.elapsed().as_secs() < 20, "no spare segment");
         std::thread::yield_now();
     }
-    media.left.store(1, Ordering::SeqCst);
+    fs.remaining.store(1, Ordering::SeqCst);
     let error = wait(|done| log.append(vec![entry(1, 3)], done).unwrap()).unwrap_err();
     assert!(error.full_text().contains("the disk has gone"), "{error}");
     let error = wait(|done| log.append(vec![entry(1, 4)], done).unwrap()).unwrap_err();
     assert!(matches!(error, StoreError::Closed(_)), "{error}");
     drop(log);
     assert_eq!(
-        media.after.load(Ordering::SeqCst),
+        fs.after.load(Ordering::SeqCst),
         0,
         "it synced again after a failure"
     );
@@ -479,27 +483,29 @@ fn the_first_failed_sync_is_the_last() {
 }
 
 #[test]
-fn a_writer_that_panics_has_failed() {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
-    let (tell, told) = mpsc::channel();
+fn writer_panic_is_reported_as_a_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let (failure_tx, failures) = mpsc::channel();
     let log = SegmentLog::open(LogOptions {
-        media: Arc::new(Panicking),
-        on_failure: OnFailure(Arc::new(move |error| tell.send(error.full_text()).unwrap())),
-        ..options(home.path())
+        fs: Arc::new(PanickingFs),
+        on_failure: OnFailure(Arc::new(move |error| {
+            failure_tx.send(error.full_text()).unwrap()
+        })),
+        ..options(dir.path())
     })
     .unwrap();
     log.save_vote(vote(1), Box::new(|_| ()));
-    let failure = told.recv_timeout(std::time::Duration::from_secs(20));
+    let failure = failures.recv_timeout(std::time::Duration::from_secs(20));
     let failure = failure.unwrap();
     assert!(failure.contains("panicked"), "{failure}");
 }
 
 #[test]
-fn an_answer_comes_after_the_sync_and_in_order() {
+fn writes_complete_in_order_after_the_sync() {
     #[derive(Debug, Default)]
     struct Counting(AtomicU32);
-    impl Media for Counting {
+    impl FileSystem for Counting {
         fn sync_data(&self, file: &fs::File) -> std::io::Result<()> {
             file.sync_data()?;
             self.0.fetch_add(1, Ordering::SeqCst);
@@ -509,21 +515,20 @@ fn an_answer_comes_after_the_sync_and_in_order() {
             Disk.sync_directory(path)
         }
     }
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
-    let media = Arc::new(Counting::default());
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    let fs = Arc::new(Counting::default());
     let log = SegmentLog::open(LogOptions {
-        media: media.clone(),
-        ..options(home.path())
+        fs: fs.clone(),
+        ..options(dir.path())
     })
     .unwrap();
-    let (answer, answers) = mpsc::channel();
-    let before = media.0.load(Ordering::SeqCst);
+    let (tx, completions) = mpsc::channel();
+    let before = fs.0.load(Ordering::SeqCst);
     for index in 0..200 {
-        let (answer, media) = (answer.clone(), media.clone());
+        let (tx, fs) = (tx.clone(), fs.clone());
         let done = move |result: Result<(), StoreError>| {
-            answer
-                .send((index, result.is_ok(), media.0.load(Ordering::SeqCst)))
+            tx.send((index, result.is_ok(), fs.0.load(Ordering::SeqCst)))
                 .unwrap()
         };
         log.append(vec![entry(0, index)], Box::new(done)).unwrap();
@@ -533,37 +538,39 @@ fn an_answer_comes_after_the_sync_and_in_order() {
         );
     }
     drop(log);
-    drop(answer);
-    let answers: Vec<_> = answers.iter().collect();
+    drop(tx);
+    let completions: Vec<_> = completions.iter().collect();
     assert_eq!(
-        answers.iter().map(|a| a.0).collect::<Vec<_>>(),
+        completions.iter().map(|a| a.0).collect::<Vec<_>>(),
         (0..200).collect::<Vec<_>>()
     );
     assert!(
-        answers.iter().all(|(_, ok, syncs)| *ok && *syncs > before),
-        "{answers:?}"
+        completions
+            .iter()
+            .all(|(_, ok, syncs)| *ok && *syncs > before),
+        "{completions:?}"
     );
 }
 
 /// Has no room for another segment, so many times.
 #[derive(Debug)]
-struct Full {
+struct FullDisk {
     times: u32,
-    tried: AtomicU32,
+    attempts: AtomicU32,
 }
 
-impl Full {
+impl FullDisk {
     fn times(times: u32) -> Arc<Self> {
-        let tried = AtomicU32::new(0);
-        Arc::new(Self { times, tried })
+        let attempts = AtomicU32::new(0);
+        Arc::new(Self { times, attempts })
     }
 }
 
-impl Media for Full {
+impl FileSystem for FullDisk {
     fn sync_data(&self, file: &fs::File) -> std::io::Result<()> {
         let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
         let is_spare = path.ends_with("spare.tmp");
-        match is_spare && self.tried.fetch_add(1, Ordering::SeqCst) < self.times {
+        match is_spare && self.attempts.fetch_add(1, Ordering::SeqCst) < self.times {
             true => Err(std::io::ErrorKind::StorageFull.into()),
             false => file.sync_data(),
         }
@@ -575,27 +582,27 @@ impl Media for Full {
 }
 
 #[test]
-fn a_log_that_waits_for_room_can_be_closed() {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
-    fs::remove_file(home.path().join("spare")).unwrap();
-    let (told, failures) = mpsc::channel();
+fn log_blocked_on_a_full_disk_can_be_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    fs::remove_file(dir.path().join("spare")).unwrap();
+    let (failure_tx, failures) = mpsc::channel();
     let log = SegmentLog::open(LogOptions {
-        media: Full::times(u32::MAX),
-        on_failure: OnFailure(Arc::new(move |error| told.send(error.full_text()).unwrap())),
-        ..options(home.path())
+        fs: FullDisk::times(u32::MAX),
+        on_failure: OnFailure(Arc::new(move |error| {
+            failure_tx.send(error.full_text()).unwrap()
+        })),
+        ..options(dir.path())
     })
     .unwrap();
-    let (answer, answered) = mpsc::channel();
-    let done = move |result: Result<(), StoreError>| answer.send(result).unwrap();
+    let (reply, rx) = mpsc::channel();
+    let done = move |result: Result<(), StoreError>| reply.send(result).unwrap();
     // More than a segment takes.
     log.append(entries(0, 0..1_000), Box::new(done)).unwrap();
     std::thread::spawn(move || drop(log));
-    let limit = std::time::Duration::from_secs(20);
-    let answer = answered
-        .recv_timeout(limit)
-        .expect("the log does not close");
-    assert!(answer.unwrap_err().is_full());
+    let timeout = std::time::Duration::from_secs(20);
+    let reply = rx.recv_timeout(timeout).expect("the log does not close");
+    assert!(reply.unwrap_err().is_disk_full());
     assert_eq!(
         failures.iter().count(),
         0,
@@ -604,30 +611,31 @@ fn a_log_that_waits_for_room_can_be_closed() {
 }
 
 #[test]
-fn a_wait_for_room_is_told_once_and_so_is_its_end() {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path()).unwrap());
-    fs::remove_file(home.path().join("spare")).unwrap();
+fn disk_full_and_recovery_are_each_logged_once() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()).unwrap());
+    fs::remove_file(dir.path().join("spare")).unwrap();
     let options = LogOptions {
-        media: Full::times(2),
-        ..options(home.path())
+        fs: FullDisk::times(2),
+        ..options(dir.path())
     };
     let recovered = recover::recover(&options).unwrap();
     let index = Arc::new(Mutex::new(recovered.index));
     let (jobs, queue) = mpsc::channel();
     let (tail, mark) = (recovered.tail, recovered.mark);
-    let writer = Writer::new(options, tail, mark, index.clone(), queue, Arc::default());
+    let writer = LogWriter::new(options, tail, mark, index.clone(), queue, Arc::default());
     // More than a segment takes.
     let entries = entries(0, 0..1_000);
     index.lock().unwrap().append(&entries).unwrap();
-    jobs.send(Job::Append(entries, Box::new(|_| ()))).unwrap();
+    jobs.send(LogJob::Append(entries, Box::new(|_| ())))
+        .unwrap();
     drop(jobs);
-    let told = tempfile::NamedTempFile::new().unwrap();
-    let lines = tracing_subscriber::fmt().with_writer(told.reopen().unwrap());
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(output.reopen().unwrap());
     // On this thread, where its lines can be read.
-    tracing::subscriber::with_default(lines.finish(), || writer.run());
-    let told = fs::read_to_string(told.path()).unwrap();
-    for words in ["the disk is full", "space is available again"] {
-        assert_eq!(told.matches(words).count(), 1, "{told}");
+    tracing::subscriber::with_default(subscriber.finish(), || writer.run());
+    let output = fs::read_to_string(output.path()).unwrap();
+    for message in ["the disk is full", "space is available again"] {
+        assert_eq!(output.matches(message).count(), 1, "{output}");
     }
 }

@@ -8,37 +8,37 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::index::Index;
-use super::record::{self, Change};
+use super::index::LogIndex;
+use super::record::{self, LogOp};
 use super::recover::Tail;
-use super::segment::{self, HEADER_BYTES, Header, Place};
-use super::{Done, Entry, LogOptions, Position, Vote};
+use super::segment::{self, HEADER_BYTES, RecordLocation, SegmentHeader};
+use super::{Completion, Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
-use crate::store::high_water_mark::{Mark, Water};
+use crate::store::high_water_mark::{HighWaterMark, MarkFile};
 
 /// Bytes after which a group is synced even if more jobs wait: bounds how long the first of them waits.
-const GROUP_BYTES: usize = 4 << 20;
+const MAX_GROUP_BYTES: usize = 4 << 20;
 /// Groups after which the high-water mark is moved under load.
 const GROUPS_PER_MARK: u32 = 64;
 /// Idle time after which it is moved.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a full disk is tried again. Nothing is lost meanwhile: no answer is given.
-const FULL_RETRY: Duration = Duration::from_millis(500);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
 
 /// One thing to write.
-pub(super) enum Job {
-    Append(Vec<Entry>, Done),
-    Vote(Vote, Done),
+pub(super) enum LogJob {
+    Append(Vec<Entry>, Completion),
+    Vote(Vote, Completion),
     Truncate {
         from: u64,
         /// The last entry that it leaves.
         last: Option<Position>,
-        done: Done,
+        done: Completion,
     },
-    Purge(Position, Done),
+    Purge(Position, Completion),
 }
 
-impl Job {
+impl LogJob {
     pub(super) fn finish(self, result: Result<(), StoreError>) {
         match self {
             Self::Append(_, done)
@@ -50,10 +50,10 @@ impl Job {
 }
 
 /// The writer's state; lives on its thread.
-pub(super) struct Writer {
+pub(super) struct LogWriter {
     options: LogOptions,
-    index: Arc<Mutex<Index>>,
-    queue: Receiver<Job>,
+    index: Arc<Mutex<LogIndex>>,
+    queue: Receiver<LogJob>,
     /// Whether the log is being closed: then a full disk is not waited for.
     closing: Arc<AtomicBool>,
     file: File,
@@ -64,26 +64,26 @@ pub(super) struct Writer {
     /// Every record up to here is durable.
     synced: u64,
     buffer: Vec<u8>,
-    placed: Vec<(Position, Place)>,
-    waiting: Vec<Done>,
+    locations: Vec<(Position, RecordLocation)>,
+    completions: Vec<Completion>,
     /// Where the log stands by what was written, in the order of the jobs: goes into the next segment's header.
     last: Option<Position>,
     purged: Option<Position>,
     vote: Option<Vote>,
     purging: bool,
     spare: Option<JoinHandle<Result<(), StoreError>>>,
-    mark: Mark,
+    mark: MarkFile,
     groups_since_mark: u32,
     failed: Option<StoreError>,
 }
 
-impl Writer {
+impl LogWriter {
     pub(super) fn new(
         options: LogOptions,
         tail: Tail,
-        mark: Mark,
-        index: Arc<Mutex<Index>>,
-        queue: Receiver<Job>,
+        mark: MarkFile,
+        index: Arc<Mutex<LogIndex>>,
+        queue: Receiver<LogJob>,
         closing: Arc<AtomicBool>,
     ) -> Self {
         let state = index
@@ -102,8 +102,8 @@ impl Writer {
             next_sequence: tail.next_sequence,
             synced: tail.next_sequence - 1,
             buffer: Vec::new(),
-            placed: Vec::new(),
-            waiting: Vec::new(),
+            locations: Vec::new(),
+            completions: Vec::new(),
             last: state.last,
             purged: state.purged,
             vote: state.vote,
@@ -119,12 +119,12 @@ impl Writer {
         self.prepare_spare();
         loop {
             match self.queue.recv_timeout(MARK_INTERVAL) {
-                Ok(job) => self.group(job),
-                Err(RecvTimeoutError::Timeout) => self.move_mark(),
+                Ok(job) => self.group_commit(job),
+                Err(RecvTimeoutError::Timeout) => self.advance_mark(),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        self.move_mark();
+        self.advance_mark();
         if let Some(spare) = self.spare.take()
             && let Ok(Err(error)) = spare.join()
         {
@@ -136,15 +136,15 @@ impl Writer {
     }
 
     /// One group commit: this job and all that wait behind it.
-    fn group(&mut self, first: Job) {
+    fn group_commit(&mut self, first: LogJob) {
         let mut next = Some(first);
         while let Some(job) = next {
             if let Some(error) = &self.failed {
                 job.finish(Err(error.clone()));
-            } else if let Err(error) = self.take(job) {
+            } else if let Err(error) = self.buffer_job(job) {
                 self.fail(error);
             }
-            next = match self.buffer.len() < GROUP_BYTES {
+            next = match self.buffer.len() < MAX_GROUP_BYTES {
                 true => self.queue.try_recv().ok(),
                 false => None,
             };
@@ -156,37 +156,37 @@ impl Writer {
         }
     }
 
-    fn take(&mut self, job: Job) -> Result<(), StoreError> {
+    fn buffer_job(&mut self, job: LogJob) -> Result<(), StoreError> {
         match job {
-            Job::Append(entries, done) => {
-                self.waiting.push(done);
+            LogJob::Append(entries, done) => {
+                self.completions.push(done);
                 for entry in &entries {
-                    self.room(record::entry_bytes(entry))?;
+                    self.reserve(record::entry_bytes(entry))?;
                     let start = self.buffer.len();
                     record::put_entry(&mut self.buffer, self.next_sequence, self.synced, entry);
                     self.next_sequence += 1;
-                    let place = Place {
+                    let location = RecordLocation {
                         segment: self.number,
                         offset: self.offset + start as u64,
                         length: (self.buffer.len() - start) as u32,
                     };
-                    self.placed.push((entry.position, place));
+                    self.locations.push((entry.position, location));
                     self.last = Some(entry.position);
                 }
             }
-            Job::Vote(vote, done) => {
-                self.waiting.push(done);
-                self.put(&Change::Vote(vote))?;
+            LogJob::Vote(vote, done) => {
+                self.completions.push(done);
+                self.buffer_op(&LogOp::Vote(vote))?;
                 self.vote = Some(vote);
             }
-            Job::Truncate { from, last, done } => {
-                self.waiting.push(done);
-                self.put(&Change::Truncate { from })?;
+            LogJob::Truncate { from, last, done } => {
+                self.completions.push(done);
+                self.buffer_op(&LogOp::Truncate { from })?;
                 self.last = last;
             }
-            Job::Purge(position, done) => {
-                self.waiting.push(done);
-                self.put(&Change::Purge(position))?;
+            LogJob::Purge(position, done) => {
+                self.completions.push(done);
+                self.buffer_op(&LogOp::Purge(position))?;
                 self.purging = true;
                 self.purged = Some(position);
                 self.last = self
@@ -198,21 +198,21 @@ impl Writer {
         Ok(())
     }
 
-    fn put(&mut self, change: &Change) -> Result<(), StoreError> {
+    fn buffer_op(&mut self, op: &LogOp) -> Result<(), StoreError> {
         // Any record but an entry is far under this.
         const SMALL_RECORD: usize = 128;
-        self.room(SMALL_RECORD)?;
-        record::put_change(&mut self.buffer, self.next_sequence, self.synced, change);
+        self.reserve(SMALL_RECORD)?;
+        record::put_op(&mut self.buffer, self.next_sequence, self.synced, op);
         self.next_sequence += 1;
         Ok(())
     }
 
     /// Makes sure that a record of `bytes` fits, in a new segment if need be.
-    fn room(&mut self, bytes: usize) -> Result<(), StoreError> {
-        let most = self.options.segment_bytes - HEADER_BYTES;
-        if bytes as u64 > most {
-            return Err(StoreError::Refused(format!(
-                "a record of {bytes} bytes exceeds the segment capacity of {most}"
+    fn reserve(&mut self, bytes: usize) -> Result<(), StoreError> {
+        let capacity = self.options.segment_bytes - HEADER_BYTES;
+        if bytes as u64 > capacity {
+            return Err(StoreError::Rejected(format!(
+                "a record of {bytes} bytes exceeds the segment capacity of {capacity}"
             )));
         }
         if self.offset + (self.buffer.len() + bytes) as u64 <= self.size {
@@ -229,7 +229,7 @@ impl Writer {
             .write_all_at(&self.buffer, self.offset)
             .map_err(|e| StoreError::io("write", &path, e))?;
         self.options
-            .media
+            .fs
             .sync_data(&self.file)
             .map_err(|e| StoreError::io("sync", &path, e))?;
         self.offset += self.buffer.len() as u64;
@@ -239,8 +239,8 @@ impl Writer {
             .index
             .lock()
             .expect("the index is only held for short, panic-free sections");
-        for (position, place) in self.placed.drain(..) {
-            index.placed(position, place);
+        for (position, location) in self.locations.drain(..) {
+            index.set_location(position, location);
         }
         index.evict();
         Ok(())
@@ -248,7 +248,7 @@ impl Writer {
 
     fn commit(&mut self) -> Result<(), StoreError> {
         self.write()?;
-        for done in self.waiting.drain(..) {
+        for done in self.completions.drain(..) {
             done(Ok(()));
         }
         if std::mem::take(&mut self.purging) {
@@ -265,7 +265,7 @@ impl Writer {
     fn rotate(&mut self) -> Result<(), StoreError> {
         let mut has_waited = false;
         loop {
-            let made = match self.spare.take() {
+            let prepared = match self.spare.take() {
                 Some(spare) => spare.join().unwrap_or_else(|_| {
                     Err(StoreError::Closed(
                         "the thread that prepares segments panicked".into(),
@@ -274,19 +274,19 @@ impl Writer {
                 None => segment::prepare_spare(
                     &self.options.path,
                     self.options.segment_bytes,
-                    self.options.media.as_ref(),
+                    self.options.fs.as_ref(),
                 ),
             };
-            match made {
+            match prepared {
                 Ok(()) => break,
-                Err(error) if error.is_full() && !self.is_closing() => {
+                Err(error) if error.is_disk_full() && !self.is_closing() => {
                     if !std::mem::replace(&mut has_waited, true) {
                         tracing::error!(
                             error = error.full_text(),
                             "the disk is full; Raft log writes are blocked and not acknowledged until space is freed"
                         );
                     }
-                    std::thread::sleep(FULL_RETRY);
+                    std::thread::sleep(DISK_FULL_RETRY);
                 }
                 Err(error) => return Err(error),
             }
@@ -294,7 +294,7 @@ impl Writer {
         if has_waited {
             tracing::info!("disk space is available again; Raft log writes have resumed");
         }
-        let header = Header {
+        let header = SegmentHeader {
             number: self.number + 1,
             directory: self.options.directory,
             first_sequence: self.next_sequence,
@@ -302,7 +302,7 @@ impl Writer {
             last: self.last,
             vote: self.vote,
         };
-        self.file = segment::begin(&self.options.path, &header, self.options.media.as_ref())?;
+        self.file = segment::activate_spare(&self.options.path, &header, self.options.fs.as_ref())?;
         self.number += 1;
         self.offset = HEADER_BYTES;
         self.size = self.options.segment_bytes;
@@ -316,7 +316,7 @@ impl Writer {
         let spawned = std::thread::Builder::new()
             .name("log-spare".into())
             .spawn(move || {
-                segment::prepare_spare(&options.path, options.segment_bytes, options.media.as_ref())
+                segment::prepare_spare(&options.path, options.segment_bytes, options.fs.as_ref())
             });
         match spawned {
             Ok(handle) => self.spare = Some(handle),
@@ -351,10 +351,10 @@ impl Writer {
             .into_iter()
             .filter(|number| *number < keep.min(self.number))
             .collect();
-        segment::remove(&self.options.path, &old, self.options.media.as_ref())
+        segment::remove(&self.options.path, &old, self.options.fs.as_ref())
     }
 
-    fn move_mark(&mut self) {
+    fn advance_mark(&mut self) {
         if self.failed.is_none()
             && let Err(error) = self.write_mark()
         {
@@ -364,7 +364,7 @@ impl Writer {
 
     fn write_mark(&mut self) -> Result<(), StoreError> {
         self.groups_since_mark = 0;
-        self.mark.write(Water {
+        self.mark.write(HighWaterMark {
             sequence: self.synced,
             last: self.last,
         })
@@ -377,14 +377,14 @@ impl Writer {
             error = error.full_text(),
             "the Raft log can no longer be written"
         );
-        for done in self.waiting.drain(..) {
+        for done in self.completions.drain(..) {
             done(Err(error.clone()));
         }
         self.buffer.clear();
-        self.placed.clear();
+        self.locations.clear();
         self.failed = Some(StoreError::Closed(error.full_text()));
         // Whoever closes the log has given up waiting for room. Nothing that was answered is lost.
-        if !(error.is_full() && self.is_closing()) {
+        if !(error.is_disk_full() && self.is_closing()) {
             (self.options.on_failure.0)(&error);
         }
     }

@@ -10,16 +10,16 @@ use crate::store::log::Position;
 /// The format that this version writes.
 pub const FORMAT: u32 = 1;
 /// The largest chunk: what a reader must be ready to hold.
-pub const LARGEST_CHUNK: usize = 1 << 20;
+pub const MAX_CHUNK_BYTES: usize = 1 << 20;
 pub(super) const MAGIC: &[u8; 8] = b"MAILLESN";
 /// Magic, format and header length.
-pub(super) const LEAD: usize = 16;
+pub(super) const PREAMBLE_BYTES: usize = 16;
 /// The largest header: a cluster id and a few members.
-const LARGEST_HEADER: usize = 1 << 20;
+const MAX_HEADER_BYTES: usize = 1 << 20;
 
 /// What a snapshot is of.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Header {
+pub struct SnapshotHeader {
     /// The cluster's id.
     pub cluster: String,
     /// The feature level that its body is written at.
@@ -30,7 +30,7 @@ pub struct Header {
     pub membership: Bytes,
 }
 
-pub(super) fn encode(header: &Header) -> Vec<u8> {
+pub(super) fn encode(header: &SnapshotHeader) -> Vec<u8> {
     let mut body = Vec::new();
     put_bytes(&mut body, header.cluster.as_bytes());
     body.put_u32_le(header.level);
@@ -40,7 +40,7 @@ pub(super) fn encode(header: &Header) -> Vec<u8> {
     body.put_u64_le(position.leader);
     body.put_u64_le(position.index);
     put_bytes(&mut body, &header.membership);
-    let mut out = Vec::with_capacity(LEAD + body.len() + 4);
+    let mut out = Vec::with_capacity(PREAMBLE_BYTES + body.len() + 4);
     out.put_slice(MAGIC);
     out.put_u32_le(FORMAT);
     out.put_u32_le(body.len() as u32);
@@ -50,25 +50,28 @@ pub(super) fn encode(header: &Header) -> Vec<u8> {
 }
 
 /// The length of the header's body, from the file's first bytes.
-pub(super) fn body_length(path: &Path, lead: &[u8; LEAD]) -> Result<usize, StoreError> {
-    if &lead[..8] != MAGIC {
-        return Err(StoreError::damaged(
+pub(super) fn body_length(
+    path: &Path,
+    preamble: &[u8; PREAMBLE_BYTES],
+) -> Result<usize, StoreError> {
+    if &preamble[..8] != MAGIC {
+        return Err(StoreError::corrupt(
             path,
             "it is not a Maille controller snapshot",
         ));
     }
-    let mut rest = &lead[8..];
+    let mut rest = &preamble[8..];
     let format = rest.get_u32_le();
     if format != FORMAT {
         return Err(StoreError::Format {
             path: path.to_path_buf(),
             found: format,
-            known: FORMAT,
+            supported: FORMAT,
         });
     }
     match rest.get_u32_le() as usize {
-        length if length <= LARGEST_HEADER => Ok(length),
-        _ => Err(StoreError::damaged(
+        length if length <= MAX_HEADER_BYTES => Ok(length),
+        _ => Err(StoreError::corrupt(
             path,
             "its header has an invalid length",
         )),
@@ -76,14 +79,18 @@ pub(super) fn body_length(path: &Path, lead: &[u8; LEAD]) -> Result<usize, Store
 }
 
 /// The header from its body and the checksum behind it.
-pub(super) fn decode(path: &Path, body: &[u8], checksum: u32) -> Result<Header, StoreError> {
+pub(super) fn decode(
+    path: &Path,
+    body: &[u8],
+    checksum: u32,
+) -> Result<SnapshotHeader, StoreError> {
     if crc32c::crc32c(body) != checksum {
-        return Err(StoreError::damaged(path, "header checksum mismatch"));
+        return Err(StoreError::corrupt(path, "header checksum mismatch"));
     }
-    decode_body(body).ok_or_else(|| StoreError::damaged(path, "its header is truncated"))
+    decode_body(body).ok_or_else(|| StoreError::corrupt(path, "its header is truncated"))
 }
 
-fn decode_body(mut body: &[u8]) -> Option<Header> {
+fn decode_body(mut body: &[u8]) -> Option<SnapshotHeader> {
     let cluster = String::from_utf8(take_bytes(&mut body)?.to_vec()).ok()?;
     let level = body.try_get_u32_le().ok()?;
     let present = body.try_get_u8().ok()? != 0;
@@ -93,7 +100,7 @@ fn decode_body(mut body: &[u8]) -> Option<Header> {
         index: body.try_get_u64_le().ok()?,
     };
     let membership = take_bytes(&mut body)?;
-    Some(Header {
+    Some(SnapshotHeader {
         cluster,
         level,
         position: present.then_some(position),

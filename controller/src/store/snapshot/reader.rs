@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest;
 use bytes::Bytes;
 
-use super::format::{self, Header, LARGEST_CHUNK, LEAD};
+use super::format::{self, MAX_CHUNK_BYTES, PREAMBLE_BYTES, SnapshotHeader};
 use super::writer::checksum;
 use crate::store::StoreError;
 
@@ -19,14 +19,14 @@ use crate::store::StoreError;
 pub struct SnapshotFile {
     path: PathBuf,
     file: Arc<File>,
-    inspection: Arc<Inspection>,
+    info: Arc<SnapshotInfo>,
 }
 
 /// What a snapshot file holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inspection {
+pub struct SnapshotInfo {
     /// What it is of.
-    pub header: Header,
+    pub header: SnapshotHeader,
     /// The number of chunks.
     pub chunks: u64,
     /// The file's size.
@@ -44,31 +44,31 @@ impl fmt::Debug for SnapshotFile {
 }
 
 /// Reads a whole file and says what it is; an error where anything in it is not as it was written.
-pub fn inspect(path: &Path) -> Result<Inspection, StoreError> {
+pub fn inspect(path: &Path) -> Result<SnapshotInfo, StoreError> {
     let file = File::open(path).map_err(|e| StoreError::io("open", path, e))?;
-    Walk::new(path, &file)?.read_all(|_| Ok(()))
+    SnapshotReader::new(path, &file)?.read_all(|_| Ok(()))
 }
 
 impl SnapshotFile {
     /// Opens a file and verifies all of it.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let file = File::open(path).map_err(|e| StoreError::io("open", path, e))?;
-        let inspection = Walk::new(path, &file)?.read_all(|_| Ok(()))?;
+        let info = SnapshotReader::new(path, &file)?.read_all(|_| Ok(()))?;
         Ok(Self {
             path: path.to_path_buf(),
             file: Arc::new(file),
-            inspection: Arc::new(inspection),
+            info: Arc::new(info),
         })
     }
 
     /// What it is of.
-    pub fn header(&self) -> &Header {
-        &self.inspection.header
+    pub fn header(&self) -> &SnapshotHeader {
+        &self.info.header
     }
 
     /// What was found in it.
-    pub fn inspection(&self) -> &Inspection {
-        &self.inspection
+    pub fn info(&self) -> &SnapshotInfo {
+        &self.info
     }
 
     /// Where it stands.
@@ -79,7 +79,7 @@ impl SnapshotFile {
     /// Reads the chunks in order, verifying them again.
     pub fn chunks(&self) -> Result<Vec<Bytes>, StoreError> {
         let mut chunks = Vec::new();
-        Walk::new(&self.path, &self.file)?.read_all(|chunk| {
+        SnapshotReader::new(&self.path, &self.file)?.read_all(|chunk| {
             chunks.push(chunk);
             Ok(())
         })?;
@@ -88,8 +88,8 @@ impl SnapshotFile {
 
     /// Up to `length` raw bytes of the file from `offset` on; empty at its end.
     pub fn read_raw(&self, offset: u64, length: usize) -> Result<Bytes, StoreError> {
-        let left = self.inspection.bytes.saturating_sub(offset);
-        let mut bytes = vec![0; length.min(left as usize)];
+        let remaining = self.info.bytes.saturating_sub(offset);
+        let mut bytes = vec![0; length.min(remaining as usize)];
         self.file
             .read_exact_at(&mut bytes, offset)
             .map_err(|e| StoreError::io("read", &self.path, e))?;
@@ -98,20 +98,20 @@ impl SnapshotFile {
 }
 
 /// One pass over a file. Reads at offsets, so that a shared handle has no cursor to fight over.
-struct Walk<'a> {
+struct SnapshotReader<'a> {
     path: &'a Path,
-    input: BufReader<At<'a>>,
+    input: BufReader<OffsetReader<'a>>,
     digest: digest::Context,
-    read: u64,
-    header: Header,
+    bytes_read: u64,
+    header: SnapshotHeader,
 }
 
-struct At<'a> {
+struct OffsetReader<'a> {
     file: &'a File,
     offset: u64,
 }
 
-impl Read for At<'_> {
+impl Read for OffsetReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let read = self.file.read_at(buffer, self.offset)?;
         self.offset += read as u64;
@@ -119,65 +119,65 @@ impl Read for At<'_> {
     }
 }
 
-impl<'a> Walk<'a> {
+impl<'a> SnapshotReader<'a> {
     fn new(path: &'a Path, file: &'a File) -> Result<Self, StoreError> {
-        let mut walk = Self {
+        let mut reader = Self {
             path,
-            input: BufReader::new(At { file, offset: 0 }),
+            input: BufReader::new(OffsetReader { file, offset: 0 }),
             digest: digest::Context::new(&digest::SHA256),
-            read: 0,
-            header: Header {
+            bytes_read: 0,
+            header: SnapshotHeader {
                 cluster: String::new(),
                 level: 0,
                 position: None,
                 membership: Bytes::new(),
             },
         };
-        let mut lead = [0; LEAD];
-        walk.take(&mut lead)?;
-        let mut body = vec![0; format::body_length(path, &lead)?];
-        walk.take(&mut body)?;
-        let checksum = walk.take_u32()?;
-        walk.header = format::decode(path, &body, checksum)?;
-        Ok(walk)
+        let mut preamble = [0; PREAMBLE_BYTES];
+        reader.read_hashed(&mut preamble)?;
+        let mut body = vec![0; format::body_length(path, &preamble)?];
+        reader.read_hashed(&mut body)?;
+        let checksum = reader.read_u32()?;
+        reader.header = format::decode(path, &body, checksum)?;
+        Ok(reader)
     }
 
     fn read_all(
         mut self,
-        mut each: impl FnMut(Bytes) -> Result<(), StoreError>,
-    ) -> Result<Inspection, StoreError> {
+        mut on_chunk: impl FnMut(Bytes) -> Result<(), StoreError>,
+    ) -> Result<SnapshotInfo, StoreError> {
         let mut chunks = 0;
         loop {
-            let length = self.take_u32()? as usize;
+            let length = self.read_u32()? as usize;
             if length == 0 {
                 break;
             }
-            if length > LARGEST_CHUNK {
-                return Err(self.damaged(format!("chunk {chunks} has an invalid length")));
+            if length > MAX_CHUNK_BYTES {
+                return Err(self.corrupt(format!("chunk {chunks} has an invalid length")));
             }
-            let expected = self.take_u32()?;
+            let expected = self.read_u32()?;
             let mut data = vec![0; length];
-            self.take(&mut data)?;
+            self.read_hashed(&mut data)?;
             if checksum(chunks, &data) != expected {
-                return Err(self.damaged(format!("chunk {chunks} has a checksum mismatch")));
+                return Err(self.corrupt(format!("chunk {chunks} has a checksum mismatch")));
             }
             chunks += 1;
-            each(data.into())?;
+            on_chunk(data.into())?;
         }
-        self.trailer(chunks)
+        self.read_trailer(chunks)
     }
 
-    fn trailer(mut self, chunks: u64) -> Result<Inspection, StoreError> {
+    fn read_trailer(mut self, chunks: u64) -> Result<SnapshotInfo, StoreError> {
         let mut count = [0; 8];
-        self.take(&mut count)?;
+        self.read_hashed(&mut count)?;
         if u64::from_le_bytes(count) != chunks {
-            return Err(self.damaged("chunk count mismatch".into()));
+            return Err(self.corrupt("chunk count mismatch".into()));
         }
         let computed = self.digest.clone().finish();
         let mut sha256 = [0; 32];
-        self.take(&mut sha256)?;
+        self.read_hashed(&mut sha256)?;
         if computed.as_ref() != sha256 {
-            return Err(self.damaged("SHA-256 mismatch".into()));
+            return Err(self.corrupt("SHA-256 mismatch".into()));
         }
         if self
             .input
@@ -185,33 +185,33 @@ impl<'a> Walk<'a> {
             .map_err(|e| StoreError::io("read", self.path, e))?
             != 0
         {
-            return Err(self.damaged("it has trailing data".into()));
+            return Err(self.corrupt("it has trailing data".into()));
         }
-        Ok(Inspection {
+        Ok(SnapshotInfo {
             header: self.header,
             chunks,
-            bytes: self.read,
+            bytes: self.bytes_read,
             sha256,
         })
     }
 
-    fn take_u32(&mut self) -> Result<u32, StoreError> {
+    fn read_u32(&mut self) -> Result<u32, StoreError> {
         let mut bytes = [0; 4];
-        self.take(&mut bytes)?;
+        self.read_hashed(&mut bytes)?;
         Ok(u32::from_le_bytes(bytes))
     }
 
-    fn take(&mut self, bytes: &mut [u8]) -> Result<(), StoreError> {
+    fn read_hashed(&mut self, bytes: &mut [u8]) -> Result<(), StoreError> {
         self.input.read_exact(bytes).map_err(|e| match e.kind() {
-            std::io::ErrorKind::UnexpectedEof => StoreError::damaged(self.path, "it is truncated"),
+            std::io::ErrorKind::UnexpectedEof => StoreError::corrupt(self.path, "it is truncated"),
             _ => StoreError::io("read", self.path, e),
         })?;
         self.digest.update(bytes);
-        self.read += bytes.len() as u64;
+        self.bytes_read += bytes.len() as u64;
         Ok(())
     }
 
-    fn damaged(&self, what: String) -> StoreError {
-        StoreError::damaged(self.path, what)
+    fn corrupt(&self, reason: String) -> StoreError {
+        StoreError::corrupt(self.path, reason)
     }
 }

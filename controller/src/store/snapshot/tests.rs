@@ -6,8 +6,8 @@ use std::fs;
 use super::*;
 use crate::store::file_system::Disk;
 
-fn header(index: u64) -> Header {
-    Header {
+fn header(index: u64) -> SnapshotHeader {
+    SnapshotHeader {
         cluster: "c1".into(),
         level: 1,
         position: Some(Position {
@@ -23,130 +23,130 @@ fn body(index: u64) -> Vec<u8> {
     (0..3_000_000u64).map(|n| (n * index / 7) as u8).collect()
 }
 
-fn publish(snapshots: &Snapshots, index: u64) -> Result<SnapshotFile, StoreError> {
+fn publish(snapshots: &SnapshotStore, index: u64) -> Result<SnapshotFile, StoreError> {
     let mut writer = snapshots.create(&header(index)).unwrap();
     writer.write(&body(index)).unwrap();
     snapshots.publish(writer.finish().unwrap())
 }
 
-fn open(path: &Path) -> Snapshots {
-    Snapshots::open(path, Arc::new(Disk)).unwrap()
+fn open(path: &Path) -> SnapshotStore {
+    SnapshotStore::open(path, Arc::new(Disk)).unwrap()
 }
 
-fn names(path: &Path) -> usize {
+fn file_count(path: &Path) -> usize {
     fs::read_dir(path).unwrap().count()
 }
 
 #[test]
-fn a_snapshot_reads_back_and_the_one_before_it_is_kept() {
-    let home = tempfile::tempdir().unwrap();
-    let snapshots = open(home.path());
+fn snapshot_round_trips_and_the_previous_one_is_retained() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = open(dir.path());
     for index in [10, 20, 30] {
         publish(&snapshots, index).unwrap();
     }
     drop(snapshots.create(&header(40)).unwrap());
-    assert_eq!(names(home.path()), KEPT);
-    let current = open(home.path()).current().unwrap();
+    assert_eq!(file_count(dir.path()), RETAINED_SNAPSHOTS);
+    let current = open(dir.path()).current().unwrap();
     assert_eq!(current.header(), &header(30));
     assert_eq!(current.chunks().unwrap().concat(), body(30));
-    assert_eq!(inspect(current.path()).unwrap(), *current.inspection());
+    assert_eq!(inspect(current.path()).unwrap(), *current.info());
 }
 
 #[test]
 fn equal_content_gives_equal_bytes() {
-    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let one = publish(&open(one.path()), 10).unwrap();
-    let two = publish(&open(two.path()), 10).unwrap();
-    assert_eq!(one.inspection(), two.inspection());
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = publish(&open(first.path()), 10).unwrap();
+    let second = publish(&open(second.path()), 10).unwrap();
+    assert_eq!(first.info(), second.info());
 }
 
 #[test]
-fn an_older_snapshot_does_not_replace_a_newer() {
-    let home = tempfile::tempdir().unwrap();
-    let snapshots = open(home.path());
+fn older_snapshot_does_not_replace_a_newer_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = open(dir.path());
     publish(&snapshots, 20).unwrap();
     assert!(matches!(
         publish(&snapshots, 10),
-        Err(StoreError::Refused(_))
+        Err(StoreError::Rejected(_))
     ));
     // A state that was being written while a peer's newer snapshot came: the newer one serves, and nothing has failed.
     let late = snapshots.create(&header(10)).unwrap().finish().unwrap();
     let newest = snapshots.publish_unless_newer(late).unwrap();
     assert_eq!(newest.header(), &header(20));
-    assert_eq!(names(home.path()), 1);
+    assert_eq!(file_count(dir.path()), 1);
     assert_eq!(snapshots.current().unwrap().header(), &header(20));
 }
 
 #[test]
-fn a_snapshot_travels_as_raw_bytes() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let sent = publish(&open(here.path()), 10).unwrap();
-    let snapshots = open(there.path());
+fn snapshot_is_transferred_as_raw_bytes() {
+    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let sent = publish(&open(source.path()), 10).unwrap();
+    let snapshots = open(target.path());
     let mut receiver = snapshots.receive().unwrap();
     let mut offset = 0;
     loop {
-        let piece = sent.read_raw(offset, 70_000).unwrap();
-        if piece.is_empty() {
+        let chunk = sent.read_raw(offset, 70_000).unwrap();
+        if chunk.is_empty() {
             break;
         }
-        offset += piece.len() as u64;
-        receiver.write(&piece).unwrap();
+        offset += chunk.len() as u64;
+        receiver.write(&chunk).unwrap();
     }
     let received = snapshots.publish(receiver.finish().unwrap()).unwrap();
-    assert_eq!(received.inspection(), sent.inspection());
+    assert_eq!(received.info(), sent.info());
 }
 
 #[test]
-fn a_half_received_snapshot_is_refused_and_removed() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let sent = publish(&open(here.path()), 10).unwrap();
-    let snapshots = open(there.path());
+fn partially_received_snapshot_is_rejected_and_removed() {
+    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let sent = publish(&open(source.path()), 10).unwrap();
+    let snapshots = open(target.path());
     let mut receiver = snapshots.receive().unwrap();
     receiver
         .write(&sent.read_raw(0, 2_000_000).unwrap())
         .unwrap();
     assert!(matches!(
         snapshots.publish(receiver.finish().unwrap()),
-        Err(StoreError::Damaged { .. })
+        Err(StoreError::Corrupt { .. })
     ));
-    assert_eq!(names(there.path()), 0);
+    assert_eq!(file_count(target.path()), 0);
 }
 
 #[test]
-fn the_one_before_stands_in_for_a_damaged_newest() {
-    let home = tempfile::tempdir().unwrap();
-    let snapshots = open(home.path());
+fn corrupt_snapshot_falls_back_to_the_previous_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = open(dir.path());
     publish(&snapshots, 10).unwrap();
     let newest = publish(&snapshots, 20).unwrap();
     let mut bytes = fs::read(newest.path()).unwrap();
     bytes[1_500_000] ^= 1;
     fs::write(newest.path(), &bytes).unwrap();
-    assert_eq!(open(home.path()).current().unwrap().header(), &header(10));
-    fs::remove_file(home.path().join(file_name(header(10).position))).unwrap();
-    let error = Snapshots::open(home.path(), Arc::new(Disk)).unwrap_err();
-    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+    assert_eq!(open(dir.path()).current().unwrap().header(), &header(10));
+    fs::remove_file(dir.path().join(file_name(header(10).position))).unwrap();
+    let error = SnapshotStore::open(dir.path(), Arc::new(Disk)).unwrap_err();
+    assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
 }
 
 #[test]
-fn any_changed_byte_is_seen() {
-    let home = tempfile::tempdir().unwrap();
-    let snapshots = open(home.path());
+fn any_changed_byte_is_detected() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = open(dir.path());
     let mut writer = snapshots.create(&header(3)).unwrap();
     writer.write(b"some rows").unwrap();
     let written = snapshots.publish(writer.finish().unwrap()).unwrap();
-    let whole = fs::read(written.path()).unwrap();
+    let original = fs::read(written.path()).unwrap();
     let golden = include_str!("golden/snapshot-1.hex");
     assert_eq!(
-        hex::encode(&whole),
+        hex::encode(&original),
         golden.split_whitespace().collect::<String>()
     );
-    let path = home.path().join("changed");
-    for at in 0..whole.len() {
-        let mut bytes = whole.clone();
-        bytes[at] ^= 0x40;
+    let path = dir.path().join("changed");
+    for offset in 0..original.len() {
+        let mut bytes = original.clone();
+        bytes[offset] ^= 0x40;
         fs::write(&path, &bytes).unwrap();
-        assert!(inspect(&path).is_err(), "byte {at}");
-        fs::write(&path, &whole[..at]).unwrap();
-        assert!(inspect(&path).is_err(), "cut at {at}");
+        assert!(inspect(&path).is_err(), "byte {offset}");
+        fs::write(&path, &original[..offset]).unwrap();
+        assert!(inspect(&path).is_err(), "cut at {offset}");
     }
 }

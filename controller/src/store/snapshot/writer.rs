@@ -6,48 +6,48 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
 
-use super::format::{self, Header, LARGEST_CHUNK};
+use super::format::{self, MAX_CHUNK_BYTES, SnapshotHeader};
 use super::reader::{SnapshotFile, inspect};
 use crate::store::StoreError;
-use crate::store::file_system::Media;
+use crate::store::file_system::FileSystem;
 
 /// A snapshot being written.
-pub struct Writer {
+pub struct SnapshotWriter {
     file: BufWriter<File>,
-    unpublished: Unpublished,
+    pending: PendingSnapshot,
     digest: digest::Context,
     chunks: u64,
 }
 
 /// A snapshot file being received.
-pub struct Receiver {
+pub struct SnapshotReceiver {
     file: BufWriter<File>,
-    unpublished: Unpublished,
+    pending: PendingSnapshot,
 }
 
 /// A file that nobody relies on yet; removed when it is dropped.
-pub struct Unpublished {
+pub struct PendingSnapshot {
     path: PathBuf,
     is_published: bool,
 }
 
-impl std::fmt::Debug for Writer {
+impl std::fmt::Debug for SnapshotWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Writer")
-            .field("path", &self.unpublished.path)
+            .field("path", &self.pending.path)
             .finish_non_exhaustive()
     }
 }
 
-impl std::fmt::Debug for Receiver {
+impl std::fmt::Debug for SnapshotReceiver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Receiver")
-            .field("path", &self.unpublished.path)
+            .field("path", &self.pending.path)
             .finish_non_exhaustive()
     }
 }
 
-impl std::fmt::Debug for Unpublished {
+impl std::fmt::Debug for PendingSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Unpublished")
             .field("path", &self.path)
@@ -55,57 +55,57 @@ impl std::fmt::Debug for Unpublished {
     }
 }
 
-impl Writer {
-    pub(super) fn create(path: &Path, header: &Header) -> Result<Self, StoreError> {
+impl SnapshotWriter {
+    pub(super) fn create(path: &Path, header: &SnapshotHeader) -> Result<Self, StoreError> {
         let file = File::create(path).map_err(|e| StoreError::io("create", path, e))?;
         let mut writer = Self {
             file: BufWriter::new(file),
-            unpublished: Unpublished::new(path),
+            pending: PendingSnapshot::new(path),
             digest: digest::Context::new(&digest::SHA256),
             chunks: 0,
         };
-        writer.put(&format::encode(header))?;
+        writer.write_hashed(&format::encode(header))?;
         Ok(writer)
     }
 
     /// Writes data, cutting it into chunks of the largest size.
     pub fn write(&mut self, data: &[u8]) -> Result<(), StoreError> {
-        for piece in data.chunks(LARGEST_CHUNK) {
+        for chunk in data.chunks(MAX_CHUNK_BYTES) {
             let mut head = [0; 8];
-            head[..4].copy_from_slice(&(piece.len() as u32).to_le_bytes());
-            head[4..].copy_from_slice(&checksum(self.chunks, piece).to_le_bytes());
-            self.put(&head)?;
-            self.put(piece)?;
+            head[..4].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
+            head[4..].copy_from_slice(&checksum(self.chunks, chunk).to_le_bytes());
+            self.write_hashed(&head)?;
+            self.write_hashed(chunk)?;
             self.chunks += 1;
         }
         Ok(())
     }
 
     /// Writes the trailer.
-    pub fn finish(mut self) -> Result<Unpublished, StoreError> {
-        self.put(&0u32.to_le_bytes())?;
+    pub fn finish(mut self) -> Result<PendingSnapshot, StoreError> {
+        self.write_hashed(&0u32.to_le_bytes())?;
         let chunks = self.chunks;
-        self.put(&chunks.to_le_bytes())?;
+        self.write_hashed(&chunks.to_le_bytes())?;
         let digest = self.digest.clone().finish();
-        self.put(digest.as_ref())?;
-        finish_file(self.file, &self.unpublished.path)?;
-        Ok(self.unpublished)
+        self.write_hashed(digest.as_ref())?;
+        finish_file(self.file, &self.pending.path)?;
+        Ok(self.pending)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+    fn write_hashed(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.digest.update(bytes);
         self.file
             .write_all(bytes)
-            .map_err(|e| StoreError::io("write", &self.unpublished.path, e))
+            .map_err(|e| StoreError::io("write", &self.pending.path, e))
     }
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     pub(super) fn create(path: &Path) -> Result<Self, StoreError> {
         let file = File::create(path).map_err(|e| StoreError::io("create", path, e))?;
         Ok(Self {
             file: BufWriter::new(file),
-            unpublished: Unpublished::new(path),
+            pending: PendingSnapshot::new(path),
         })
     }
 
@@ -113,17 +113,17 @@ impl Receiver {
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.file
             .write_all(bytes)
-            .map_err(|e| StoreError::io("write", &self.unpublished.path, e))
+            .map_err(|e| StoreError::io("write", &self.pending.path, e))
     }
 
     /// All bytes have come.
-    pub fn finish(self) -> Result<Unpublished, StoreError> {
-        finish_file(self.file, &self.unpublished.path)?;
-        Ok(self.unpublished)
+    pub fn finish(self) -> Result<PendingSnapshot, StoreError> {
+        finish_file(self.file, &self.pending.path)?;
+        Ok(self.pending)
     }
 }
 
-impl Unpublished {
+impl PendingSnapshot {
     fn new(path: &Path) -> Self {
         Self {
             path: path.to_path_buf(),
@@ -144,21 +144,20 @@ impl Unpublished {
     }
 
     /// The file has its final name.
-    pub(super) fn published(mut self) {
+    pub(super) fn mark_published(mut self) {
         self.is_published = true;
     }
 
     /// Syncs the file and reads it back.
-    pub(super) fn sync_and_verify(&self, media: &dyn Media) -> Result<SnapshotFile, StoreError> {
+    pub(super) fn sync_and_verify(&self, fs: &dyn FileSystem) -> Result<SnapshotFile, StoreError> {
         let file = File::open(&self.path).map_err(|e| StoreError::io("open", &self.path, e))?;
-        media
-            .sync_data(&file)
+        fs.sync_data(&file)
             .map_err(|e| StoreError::io("sync", &self.path, e))?;
         SnapshotFile::open(&self.path)
     }
 }
 
-impl Drop for Unpublished {
+impl Drop for PendingSnapshot {
     fn drop(&mut self) {
         if !self.is_published
             && let Err(error) = fs::remove_file(&self.path)

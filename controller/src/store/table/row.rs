@@ -8,10 +8,10 @@ use super::Table;
 use crate::store::StoreError;
 
 const FORMAT: u8 = 1;
-const HEAD: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 pub(super) fn encode(table: Table, key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEAD + value.len());
+    let mut out = Vec::with_capacity(HEADER_BYTES + value.len());
     out.put_u8(FORMAT);
     out.put_u32_le(checksum(table, key, value));
     out.put_slice(value);
@@ -24,25 +24,29 @@ pub(super) fn decode(
     key: &[u8],
     bytes: &[u8],
 ) -> Result<Bytes, StoreError> {
-    let damaged = |what: &str| {
-        StoreError::damaged(
+    let corrupt = |problem: &str| {
+        StoreError::corrupt(
             path,
-            format!("row {} of table {} {what}", hex::encode(key), table.name()),
+            format!(
+                "row {} of table {} {problem}",
+                hex::encode(key),
+                table.name()
+            ),
         )
     };
-    if bytes.len() < HEAD {
-        return Err(damaged("is truncated"));
+    if bytes.len() < HEADER_BYTES {
+        return Err(corrupt("is truncated"));
     }
     if bytes[0] != FORMAT {
         return Err(StoreError::Format {
             path: path.to_path_buf(),
             found: bytes[0].into(),
-            known: FORMAT.into(),
+            supported: FORMAT.into(),
         });
     }
-    let (head, value) = bytes.split_at(HEAD);
+    let (head, value) = bytes.split_at(HEADER_BYTES);
     if head[1..] != checksum(table, key, value).to_le_bytes() {
-        return Err(damaged("has a checksum mismatch"));
+        return Err(corrupt("has a checksum mismatch"));
     }
     Ok(Bytes::copy_from_slice(value))
 }
@@ -50,7 +54,7 @@ pub(super) fn decode(
 pub(super) fn decode_count(path: &Path, value: &[u8]) -> Result<u64, StoreError> {
     let bytes = value
         .try_into()
-        .map_err(|_| StoreError::damaged(path, "its batch number is truncated"))?;
+        .map_err(|_| StoreError::corrupt(path, "its batch number is truncated"))?;
     Ok(u64::from_le_bytes(bytes))
 }
 
@@ -67,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_of_format_1_keeps_its_bytes() {
+    fn row_format_1_matches_golden_bytes() {
         let bytes = encode(Table::Issuance, b"key", b"value");
         assert_eq!(hex::encode(&bytes), include_str!("golden/row-1.hex").trim());
         assert_eq!(
@@ -77,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_another_key_or_table_is_damage() {
+    fn row_under_another_key_or_table_is_corrupt() {
         let bytes = encode(Table::Issuance, b"key", b"value");
         assert!(decode(Path::new("x"), Table::Issuance, b"kez", &bytes).is_err());
         assert!(decode(Path::new("x"), Table::Tokens, b"key", &bytes).is_err());

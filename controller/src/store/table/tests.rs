@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::store::file_system::Disk;
-use crate::store::file_system::tests::{Crowded, Panicking};
+use crate::store::file_system::tests::{FullDiskFs, PanickingFs};
 
 fn open(path: &Path) -> Result<Tables, StoreError> {
     Tables::open(path, Arc::new(Disk), OnFailure(Arc::new(|_| ())))
@@ -21,22 +21,21 @@ fn row(number: u64) -> Row {
 }
 
 fn write(tables: &Tables, rows: Vec<Row>) -> Result<(), StoreError> {
-    let (answer, answered) = mpsc::channel();
-    tables.write(rows, Box::new(move |result| answer.send(result).unwrap()));
-    answered
-        .recv_timeout(Duration::from_secs(20))
+    let (tx, rx) = mpsc::channel();
+    tables.write(rows, Box::new(move |result| tx.send(result).unwrap()));
+    rx.recv_timeout(Duration::from_secs(20))
         .expect("no answer within 20 s")
 }
 
 #[test]
-fn rows_are_there_after_reopening() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("tables");
+fn rows_survive_reopening() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tables");
     let tables = open(&path).unwrap();
     for number in 0..100 {
         write(&tables, vec![row(number)]).unwrap();
     }
-    tables.note(vec![Row {
+    tables.write_deferred(vec![Row {
         value: None,
         ..row(7)
     }]);
@@ -60,39 +59,39 @@ fn rows_are_there_after_reopening() {
 }
 
 #[test]
-fn a_value_that_is_too_large_is_refused_alone() {
-    let home = tempfile::tempdir().unwrap();
-    let tables = open(&home.path().join("tables")).unwrap();
+fn oversized_value_is_rejected_without_affecting_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let tables = open(&dir.path().join("tables")).unwrap();
     let large = Row {
-        value: Some(vec![0; LARGEST_VALUE + 1].into()),
+        value: Some(vec![0; MAX_VALUE_BYTES + 1].into()),
         ..row(1)
     };
     assert!(matches!(
         write(&tables, vec![large]),
-        Err(StoreError::Refused(_))
+        Err(StoreError::Rejected(_))
     ));
     write(&tables, vec![row(2)]).unwrap();
 }
 
 #[test]
-fn rows_wait_for_room() {
-    let home = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Crowded::default());
+fn rows_wait_for_disk_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Arc::new(FullDiskFs::default());
     let open = || {
-        let path = home.path().join("tables");
+        let path = dir.path().join("tables");
         Tables::open(&path, disk.clone(), OnFailure(Arc::new(|_| ()))).unwrap()
     };
     let tables = open();
-    let (answer, answered) = mpsc::channel();
-    let done = move |result: Result<(), StoreError>| answer.send(result).unwrap();
+    let (tx, rx) = mpsc::channel();
+    let done = move |result: Result<(), StoreError>| tx.send(result).unwrap();
     tables.write(vec![row(1)], Box::new(done));
     drop(tables);
-    let closed = answered.recv().unwrap().unwrap_err();
+    let closed = rx.recv().unwrap().unwrap_err();
     assert!(matches!(closed, StoreError::Closed(_)), "{closed}");
 
     let tables = open();
-    tables.note(vec![row(2)]);
-    disk.make_room();
+    tables.write_deferred(vec![row(2)]);
+    disk.free_up_space();
     write(&tables, vec![row(3)]).unwrap();
     let rows = tables.scan(Table::Issuance, &[], 3).unwrap();
     let keys: Vec<_> = rows.into_iter().map(|(key, _)| key).collect();
@@ -100,22 +99,22 @@ fn rows_wait_for_room() {
 }
 
 #[test]
-fn a_writer_that_panics_has_failed() {
-    let home = tempfile::tempdir().unwrap();
-    let (tell, told) = mpsc::channel();
-    let on_failure = OnFailure(Arc::new(move |error| tell.send(error.full_text()).unwrap()));
-    let path = home.path().join("tables");
-    let tables = Tables::open(&path, Arc::new(Panicking), on_failure).unwrap();
-    tables.note(vec![row(1)]);
-    let failure = told.recv_timeout(Duration::from_secs(20)).unwrap();
+fn writer_panic_is_reported_as_a_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let (tx, rx) = mpsc::channel();
+    let on_failure = OnFailure(Arc::new(move |error| tx.send(error.full_text()).unwrap()));
+    let path = dir.path().join("tables");
+    let tables = Tables::open(&path, Arc::new(PanickingFs), on_failure).unwrap();
+    tables.write_deferred(vec![row(1)]);
+    let failure = rx.recv_timeout(Duration::from_secs(20)).unwrap();
     assert!(failure.contains("panicked"), "{failure}");
 }
 
 /// Says when something was made durable.
 #[derive(Debug)]
-struct Telling(mpsc::Sender<()>);
+struct NotifyingFs(mpsc::Sender<()>);
 
-impl Media for Telling {
+impl FileSystem for NotifyingFs {
     fn sync_data(&self, file: &File) -> std::io::Result<()> {
         Disk.sync_data(file)?;
         // The test may have heard enough.
@@ -129,70 +128,70 @@ impl Media for Telling {
 }
 
 #[test]
-fn rows_become_durable_however_steadily_others_come() {
-    let home = tempfile::tempdir().unwrap();
-    let (tell, told) = mpsc::channel();
-    let path = home.path().join("tables");
-    let disk = Arc::new(Telling(tell));
+fn deferred_rows_become_durable_under_steady_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (tx, rx) = mpsc::channel();
+    let path = dir.path().join("tables");
+    let disk = Arc::new(NotifyingFs(tx));
     let tables = Tables::open(&path, disk, OnFailure(Arc::new(|_| ()))).unwrap();
     // What the opening itself has made durable.
-    while told.try_recv().is_ok() {}
+    while rx.try_recv().is_ok() {}
     let started = Instant::now();
-    tables.note(vec![row(1)]);
-    while told.recv_timeout(Duration::from_millis(10)).is_err() {
+    tables.write_deferred(vec![row(1)]);
+    while rx.recv_timeout(Duration::from_millis(10)).is_err() {
         assert!(started.elapsed() < Duration::from_secs(20), "none is");
-        tables.note(vec![row(1)]);
+        tables.write_deferred(vec![row(1)]);
     }
 }
 
 #[test]
-fn a_leftover_of_a_cut_start_is_removed() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("tables");
+fn unfinished_sled_snapshot_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tables");
     drop(open(&path).unwrap());
     std::fs::write(path.join("snap.0000000000000A00.generating"), "half").unwrap();
     drop(open(&path).unwrap());
 }
 
 #[test]
-fn a_first_start_that_was_cut_off_is_made_up_for() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("tables");
+fn interrupted_first_start_is_completed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tables");
     std::fs::create_dir(&path).unwrap();
     drop(open(&path).unwrap());
 }
 
 #[test]
-fn a_database_that_somebody_has_open_is_waited_for_and_then_refused() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("tables");
+fn locked_database_is_retried_and_then_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tables");
     drop(open(&path).unwrap());
-    let holder = File::open(path.join(DATABASE)).unwrap();
+    let holder = File::open(path.join(DATABASE_FILE)).unwrap();
     rustix::fs::flock(&holder, FlockOperation::LockExclusive).unwrap();
-    let refused = open(&path).unwrap_err();
-    assert!(matches!(refused, StoreError::InUse { .. }), "{refused}");
+    let error = open(&path).unwrap_err();
+    assert!(matches!(error, StoreError::InUse { .. }), "{error}");
     drop(holder);
     drop(open(&path).unwrap());
 }
 
 /// Damages tables of 2,000 rows by `harm` and expects to be refused.
 #[track_caller]
-fn check_damage(harm: impl FnOnce(&Path)) {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("tables");
+fn check_corruption(corrupt: impl FnOnce(&Path)) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tables");
     let tables = open(&path).unwrap();
     for batch in 0..20 {
         write(&tables, (batch * 100..batch * 100 + 100).map(row).collect()).unwrap();
     }
     drop(tables);
-    harm(&path);
+    corrupt(&path);
     let error = open(&path).unwrap_err();
-    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+    assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
 }
 
 #[test]
-fn damage_is_refused() {
-    check_damage(|path| {
+fn corruption_is_rejected() {
+    check_corruption(|path| {
         let file = std::fs::OpenOptions::new()
             .read(true)
             .write(true)
@@ -200,14 +199,17 @@ fn damage_is_refused() {
             .unwrap();
         let bytes = std::fs::read(path.join("db")).unwrap();
         let needle = b"record 1000 ";
-        let mut at = 0;
-        while let Some(found) = bytes[at..].windows(needle.len()).position(|w| w == needle) {
-            at += found + 1;
-            file.write_all_at(b"R", at as u64 - 1).unwrap();
+        let mut offset = 0;
+        while let Some(found) = bytes[offset..]
+            .windows(needle.len())
+            .position(|w| w == needle)
+        {
+            offset += found + 1;
+            file.write_all_at(b"R", offset as u64 - 1).unwrap();
         }
     });
     // A tail that is gone: sled opens what is left and says nothing.
-    check_damage(|path| {
+    check_corruption(|path| {
         let db = std::fs::OpenOptions::new()
             .write(true)
             .open(path.join("db"))

@@ -9,30 +9,30 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{COMMITS, LARGEST_VALUE, Row, Table, failure, row};
+use super::{COMMITS_KEY, MAX_VALUE_BYTES, Row, Table, row, sled_error};
 use crate::store::StoreError;
-use crate::store::file_system::Media;
-use crate::store::high_water_mark::{Mark, Water};
-use crate::store::log::{Done, OnFailure};
+use crate::store::file_system::FileSystem;
+use crate::store::high_water_mark::{HighWaterMark, MarkFile};
+use crate::store::log::{Completion, OnFailure};
 
 /// Idle time after which rows that were only noted become durable and the mark moves.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_SYNC_AFTER: Duration = Duration::from_secs(1);
 /// How long that may take where no second is idle: a busy mesh notes something all the time.
-const BUSY: Duration = Duration::from_secs(5);
+const MAX_SYNC_DELAY: Duration = Duration::from_secs(5);
 /// What stays free on the disk. After a write that found no room sled takes no other, so it is given nothing then.
-const SPARE: u64 = 4 << 20;
+const MIN_FREE_BYTES: u64 = 4 << 20;
 /// Batches applied before a sync, at most.
-const GROUP: usize = 256;
+const MAX_GROUP_BATCHES: usize = 256;
 /// Durable groups after which the high-water mark is moved under load.
 const GROUPS_PER_MARK: u64 = 64;
 
 /// Rows to write, and whom to tell once they are durable.
-pub(super) struct Job {
+pub(super) struct TableJob {
     pub(super) rows: Vec<Row>,
-    pub(super) done: Option<Done>,
+    pub(super) done: Option<Completion>,
 }
 
-impl Job {
+impl TableJob {
     pub(super) fn finish(self, result: Result<(), StoreError>) {
         if let Some(done) = self.done {
             done(result);
@@ -40,79 +40,79 @@ impl Job {
     }
 }
 
-pub(super) struct Writer {
+pub(super) struct TableWriter {
     pub(super) path: PathBuf,
     pub(super) db: sled::Db,
     pub(super) file: File,
     pub(super) trees: Vec<sled::Tree>,
-    pub(super) media: Arc<dyn Media>,
+    pub(super) fs: Arc<dyn FileSystem>,
     pub(super) on_failure: OnFailure,
-    pub(super) queue: Receiver<Job>,
-    pub(super) mark: Mark,
+    pub(super) queue: Receiver<TableJob>,
+    pub(super) mark: MarkFile,
     pub(super) commits: u64,
     /// Rows that sled is still to be given, of each the newest.
     pub(super) pending: BTreeMap<(Table, Bytes), Option<Bytes>>,
     /// Who waits until what was written is durable.
-    pub(super) waiting: Vec<Done>,
+    pub(super) completions: Vec<Completion>,
     pub(super) is_full: bool,
     pub(super) failed: Option<StoreError>,
 }
 
-impl Writer {
+impl TableWriter {
     pub(super) fn run(mut self) {
-        let (mut noted, mut settled) = (false, Instant::now());
+        let (mut is_dirty, mut last_sync) = (false, Instant::now());
         loop {
-            match self.queue.recv_timeout(IDLE) {
+            match self.queue.recv_timeout(IDLE_SYNC_AFTER) {
                 Ok(job) => {
-                    noted = self.group(job);
-                    if settled.elapsed() < BUSY {
+                    is_dirty = self.group_commit(job);
+                    if last_sync.elapsed() < MAX_SYNC_DELAY {
                         continue;
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            noted = self.settle(noted);
-            settled = Instant::now();
+            is_dirty = self.checkpoint(is_dirty);
+            last_sync = Instant::now();
         }
-        self.settle(noted);
+        self.checkpoint(is_dirty);
         let closed = "it was closed while the disk was full";
-        self.answer(&Err(StoreError::Closed(closed.into())));
+        self.complete_all(&Err(StoreError::Closed(closed.into())));
     }
 
     /// Writes this batch and those that wait behind it; answers whether something is left that is not durable.
-    fn group(&mut self, first: Job) -> bool {
+    fn group_commit(&mut self, first: TableJob) -> bool {
         let mut next = Some(first);
-        for _ in 0..GROUP {
+        for _ in 0..MAX_GROUP_BATCHES {
             let Some(job) = next.take().or_else(|| self.queue.try_recv().ok()) else {
                 break;
             };
-            self.take(job);
+            self.accept(job);
         }
         if self.failed.is_some() {
             return false;
         }
-        let written = match self.waiting.is_empty() {
+        let written = match self.completions.is_empty() {
             true => self.apply().map(|_| false),
             false => self.commit(),
         };
-        self.is_left(written)
+        self.remains_dirty(written)
     }
 
-    fn settle(&mut self, noted: bool) -> bool {
+    fn checkpoint(&mut self, is_dirty: bool) -> bool {
         if self.failed.is_some() {
             return false;
         }
-        let settled = match noted {
+        let result = match is_dirty {
             true => self.commit(),
             false => Ok(true),
         };
-        let settled = settled.and_then(|is_durable| self.write_mark().map(|()| is_durable));
-        self.is_left(settled)
+        let result = result.and_then(|is_durable| self.write_mark().map(|()| is_durable));
+        self.remains_dirty(result)
     }
 
     /// Whether something is left that is not durable. After a failure there is nothing: it ends the writing.
-    fn is_left(&mut self, is_durable: Result<bool, StoreError>) -> bool {
+    fn remains_dirty(&mut self, is_durable: Result<bool, StoreError>) -> bool {
         match is_durable {
             Ok(is_durable) => !is_durable,
             Err(error) => {
@@ -122,21 +122,21 @@ impl Writer {
         }
     }
 
-    fn take(&mut self, job: Job) {
-        let refused = self.failed.clone().or_else(|| too_large(&job.rows));
-        if let Some(error) = refused {
+    fn accept(&mut self, job: TableJob) {
+        let rejection = self.failed.clone().or_else(|| check_value_sizes(&job.rows));
+        if let Some(error) = rejection {
             job.finish(Err(error));
             return;
         }
         let rows = job.rows.into_iter();
         self.pending
             .extend(rows.map(|row| ((row.table, row.key), row.value)));
-        self.waiting.extend(job.done);
+        self.completions.extend(job.done);
     }
 
     /// Hands the pending rows to sled. Answers whether it has all of them, and may write them: without room they wait.
     fn apply(&mut self) -> Result<bool, StoreError> {
-        while self.has_room() {
+        while self.has_space() {
             let Some(((table, key), value)) = self.pending.pop_first() else {
                 return Ok(true);
             };
@@ -145,13 +145,13 @@ impl Writer {
                 Some(value) => tree.insert(&key, row::encode(table, &key, &value)),
                 None => tree.remove(&key),
             };
-            written.map_err(|e| failure(&self.path, "write a row of", e))?;
+            written.map_err(|e| sled_error(&self.path, "write a row of", e))?;
         }
         Ok(false)
     }
 
-    fn has_room(&mut self) -> bool {
-        let is_full = matches!(self.media.free(&self.path), Ok(free) if free < SPARE);
+    fn has_space(&mut self) -> bool {
+        let is_full = matches!(self.fs.free_bytes(&self.path), Ok(free) if free < MIN_FREE_BYTES);
         let was_full = std::mem::replace(&mut self.is_full, is_full);
         if is_full && !was_full {
             tracing::warn!(path = %self.path.display(), "the disk is full; database writes are blocked until space is freed");
@@ -166,32 +166,32 @@ impl Writer {
             return Ok(false);
         }
         let commits = self.commits + 1;
-        let value = row::encode(Table::Meta, COMMITS, &commits.to_le_bytes());
+        let value = row::encode(Table::Meta, COMMITS_KEY, &commits.to_le_bytes());
         self.trees[Table::Meta as usize]
-            .insert(COMMITS, value)
-            .map_err(|e| failure(&self.path, "write a row of", e))?;
+            .insert(COMMITS_KEY, value)
+            .map_err(|e| sled_error(&self.path, "write a row of", e))?;
         self.db
             .flush()
-            .map_err(|e| failure(&self.path, "flush", e))?;
-        self.media
+            .map_err(|e| sled_error(&self.path, "flush", e))?;
+        self.fs
             .sync_data(&self.file)
             .map_err(|e| StoreError::io("sync", &self.path, e))?;
         self.commits = commits;
         if commits.is_multiple_of(GROUPS_PER_MARK) {
             self.write_mark()?;
         }
-        self.answer(&Ok(()));
+        self.complete_all(&Ok(()));
         Ok(true)
     }
 
-    fn answer(&mut self, result: &Result<(), StoreError>) {
-        for done in self.waiting.drain(..) {
+    fn complete_all(&mut self, result: &Result<(), StoreError>) {
+        for done in self.completions.drain(..) {
             done(result.clone());
         }
     }
 
     fn write_mark(&mut self) -> Result<(), StoreError> {
-        self.mark.write(Water {
+        self.mark.write(HighWaterMark {
             sequence: self.commits,
             last: None,
         })
@@ -204,16 +204,20 @@ impl Writer {
         );
         self.failed = Some(StoreError::Closed(error.full_text()));
         self.pending.clear();
-        self.answer(&Err(error.clone()));
+        self.complete_all(&Err(error.clone()));
         (self.on_failure.0)(error);
     }
 }
 
-fn too_large(rows: &[Row]) -> Option<StoreError> {
-    let is_large = |row: &&Row| row.value.as_ref().is_some_and(|v| v.len() > LARGEST_VALUE);
+fn check_value_sizes(rows: &[Row]) -> Option<StoreError> {
+    let is_large = |row: &&Row| {
+        row.value
+            .as_ref()
+            .is_some_and(|v| v.len() > MAX_VALUE_BYTES)
+    };
     let large = rows.iter().find(is_large)?;
     let table = large.table.name();
-    Some(StoreError::Refused(format!(
-        "a row of table {table} is larger than {LARGEST_VALUE} bytes"
+    Some(StoreError::Rejected(format!(
+        "a row of table {table} is larger than {MAX_VALUE_BYTES} bytes"
     )))
 }

@@ -7,23 +7,23 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::model::command::{
-    DeleteObject, EndInstances, HealthChange, InstanceEnd, MoveRollout, PutObject, ReportHealth,
-    SetTrust, StageObjects,
+    DeleteObject, HealthChange, InstanceRemoval, MoveRollout, PutObject, RemoveInstances,
+    ReportHealth, SetTrust, StageObjects,
 };
 use crate::model::tests::observe::source;
-use crate::model::tests::{Log, instance, puts};
+use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{
     Command, EnvoyListeners, Instance, Kind, Name, ObjectKey, Observe, ObservedObject, Root,
 };
 use crate::xds::hashes::{all_names, grpc_names};
 use crate::xds::names::{ListenerName, PodPort};
-use crate::xds::scope::{Client, Dialect, Scope};
+use crate::xds::scope::{ClientContext, Dialect, Scope};
 use crate::xds::translate::native::tests::{sample, sample_text};
 
 /// Every resource that is or could be in these dialects, through the cache.
-fn all(
-    cache: &Cache,
-    published: &Published,
+fn all_versions(
+    cache: &ResourceCache,
+    published: &MeshSnapshot,
     dialects: &[Dialect],
 ) -> Vec<(TypeUrl, Arc<str>, Option<String>)> {
     let mut found = Vec::new();
@@ -42,18 +42,18 @@ fn all(
             for (ahead, older) in [(false, None), (true, None), (true, Some(1))] {
                 let scope = Scope {
                     dialect,
-                    ahead,
-                    older,
+                    in_rollout: ahead,
+                    older_level: older,
                 };
                 let resource = cache.get(scope, published, kind, &name);
-                let version = resource.map(|one| one.resource.version().to_string());
+                let version = resource.map(|item| item.resource.version().to_string());
                 found.push((kind, name.clone(), version));
-                let client = Client {
+                let client = ClientContext {
                     namespace: "desk",
-                    place: "eu/a@one",
+                    locality: "eu/a@one",
                 };
-                let own = cache.get_for(client, scope, published, kind, &name);
-                let version = own.map(|one| one.resource.version().to_string());
+                let variant = cache.get_for(client, scope, published, kind, &name);
+                let version = variant.map(|item| item.resource.version().to_string());
                 found.push((kind, format!("{name} for desk in eu/a").into(), version));
             }
         }
@@ -69,11 +69,11 @@ fn pod_names(mesh: &Mesh, kind: TypeUrl) -> Vec<Arc<str>> {
         let at = |ip| SocketAddr::new(ip, 8080);
         pod.ip_addresses().map(move |ip| PodPort {
             namespace: pod.name.namespace.clone(),
-            at: at(ip),
+            address: at(ip),
         })
     });
     let name = |port: PodPort| match kind {
-        TypeUrl::Listener => ListenerName::Address(port.at).resource(),
+        TypeUrl::Listener => ListenerName::Address(port.address).resource(),
         _ => port.to_string().into(),
     };
     ports.map(name).collect()
@@ -130,11 +130,11 @@ enum Step {
         address: u8,
         serves: bool,
     },
-    GonePod(u8),
+    DeletePod(u8),
     /// Somebody writes an address down as their service's endpoint.
-    Written(u8),
+    ManualEndpoint(u8),
     /// Their service has an address of its own, or none.
-    Stall {
+    K8sService {
         headless: bool,
         port: u16,
     },
@@ -156,16 +156,16 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..3i32).prop_map(Step::Roll),
         3 => (0..3u8, 0..2u8, any::<bool>())
             .prop_map(|(pod, address, serves)| Step::Pod { pod, address, serves }),
-        1 => (0..3u8).prop_map(Step::GonePod),
-        1 => (0..2u8).prop_map(Step::Written),
-        2 => (any::<bool>(), 80..82u16).prop_map(|(headless, port)| Step::Stall { headless, port }),
+        1 => (0..3u8).prop_map(Step::DeletePod),
+        1 => (0..2u8).prop_map(Step::ManualEndpoint),
+        2 => (any::<bool>(), 80..82u16).prop_map(|(headless, port)| Step::K8sService { headless, port }),
     ]
 }
 
 const APPS: [&str; 3] = ["web", "api", "db"];
 
 /// Routes of another namespace, for its own clients; and what is said of Kubernetes' service.
-const CONSUMED: [&str; 7] = [
+const EXTRA_MANIFESTS: [&str; 7] = [
     "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: shop}, {kind: Service, name: api, namespace: shop, port: 80}], rules: [{backendRefs: [{name: web-v2, namespace: shop, port: 80}]}]}\n",
     "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: shop, port: 81}], rules: [{filters: [{type: CORS, cors: {allowOrigins: ['*']}}], backendRefs: [{name: web, namespace: shop, port: 80}]}]}\n",
     "apiVersion: gateway.networking.k8s.io/v1\nkind: TCPRoute\nmetadata: {name: db, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: db}], rules: [{backendRefs: [{name: web, port: 81, weight: 3}, {name: db, port: 5432}]}]}\n",
@@ -177,8 +177,8 @@ const CONSUMED: [&str; 7] = [
 
 fn documents() -> Vec<String> {
     let sample = sample_text();
-    let all = sample.split("---\n").chain(CONSUMED);
-    all.map(str::to_owned).collect()
+    let parts = sample.split("---\n").chain(EXTRA_MANIFESTS);
+    parts.map(str::to_owned).collect()
 }
 
 fn key(document: &str) -> Option<(Kind, Name)> {
@@ -195,18 +195,18 @@ fn pod_name(pod: u8) -> Name {
     Name::new(namespace, format!("web-{pod}"))
 }
 
-fn observe(log: &mut Log, what: impl FnOnce(&mut Observe)) {
-    let mut seen = Observe {
+fn observe(log: &mut TestLog, edit: impl FnOnce(&mut Observe)) {
+    let mut observation = Observe {
         term: 1,
         namespaces: vec!["stall".to_owned(), "fair".to_owned()],
         ..Observe::default()
     };
-    what(&mut seen);
-    log.run(Command::Observe(seen));
+    edit(&mut observation);
+    log.run(Command::Observe(observation));
 }
 
 /// Refusals are part of the game: a route whose service is gone is not written.
-fn play(log: &mut Log, step: &Step) {
+fn apply_step(log: &mut TestLog, step: &Step) {
     let name = |workload: &u8| Name::new("shop", format!("web-{workload}"));
     match step {
         Step::Register {
@@ -214,16 +214,18 @@ fn play(log: &mut Log, step: &Step) {
             app,
             generation,
         } => {
-            let mut one = instance("x", *generation);
-            one.name = name(workload);
-            one.labels
+            let mut registered = instance("x", *generation);
+            registered.name = name(workload);
+            registered
+                .labels
                 .insert("app".into(), APPS[usize::from(*app)].into());
-            one.identity = format!("spiffe://test.mesh/ns/shop/sa/{}", APPS[usize::from(*app)]);
+            registered.identity =
+                format!("spiffe://test.mesh/ns/shop/sa/{}", APPS[usize::from(*app)]);
             // One is a gRPC program, one an Envoy; and they are not all in one place.
-            one.mesh = [1, 1, 2, 3][usize::from(*workload)];
-            one.envoy = (*workload == 2).then(EnvoyListeners::default);
-            one.locality = ["eu/a", "eu/b", ""][usize::from(*app)].into();
-            log.run(Command::Register(one));
+            registered.mesh = [1, 1, 2, 3][usize::from(*workload)];
+            registered.envoy = (*workload == 2).then(EnvoyListeners::default);
+            registered.locality = ["eu/a", "eu/b", ""][usize::from(*app)].into();
+            log.run(Command::Register(registered));
         }
         Step::Health {
             workload,
@@ -244,11 +246,13 @@ fn play(log: &mut Log, step: &Step) {
             workload,
             generation,
         } => {
-            let end = InstanceEnd {
+            let end = InstanceRemoval {
                 name: name(workload),
                 generation: *generation,
             };
-            log.run(Command::EndInstances(EndInstances { ends: vec![end] }));
+            log.run(Command::RemoveInstances(RemoveInstances {
+                removals: vec![end],
+            }));
         }
         Step::Put(number) => {
             let documents = documents();
@@ -282,17 +286,21 @@ fn play(log: &mut Log, step: &Step) {
             log.run(Command::StageObjects(StageObjects {
                 write,
                 salt: 1,
-                through: 1 << 31,
-                share: 50,
+                max_bucket: 1 << 31,
+                percent: 50,
             }));
         }
         Step::Roll(step) => {
-            let id = log.state.mesh().rollout().map_or(0, |one| one.id());
+            let id = log
+                .state
+                .mesh()
+                .rollout()
+                .map_or(0, |registered| registered.id());
             log.run(Command::MoveRollout(MoveRollout {
                 id,
                 step: *step,
-                through: u32::MAX,
-                share: 90,
+                max_bucket: u32::MAX,
+                percent: 90,
             }));
         }
         Step::Pod {
@@ -309,13 +317,13 @@ fn play(log: &mut Log, step: &Step) {
                 source: Some(source(&format!("p{pod}"), log.index)),
                 ..instance("x", 0)
             };
-            observe(log, |seen| seen.pods = vec![pod]);
+            observe(log, |observation| observation.pods = vec![pod]);
         }
-        Step::GonePod(pod) => {
+        Step::DeletePod(pod) => {
             let name = pod_name(*pod);
-            observe(log, |seen| seen.gone_pods = vec![name]);
+            observe(log, |observation| observation.deleted_pods = vec![name]);
         }
-        Step::Written(address) => {
+        Step::ManualEndpoint(address) => {
             let endpoint = Instance {
                 name: Name::new("stall", "written"),
                 addresses: vec![format!("10.1.0.{address}")],
@@ -325,23 +333,23 @@ fn play(log: &mut Log, step: &Step) {
                 source: Some(source("e1", log.index)),
                 ..instance("x", 0)
             };
-            observe(log, |seen| seen.pods = vec![endpoint]);
+            observe(log, |observation| observation.pods = vec![endpoint]);
         }
-        Step::Stall { headless, port } => {
-            let given = if *headless {
+        Step::K8sService { headless, port } => {
+            let cluster_ips = if *headless {
                 ""
             } else {
                 r#","clusterIPs":["10.96.0.7"]"#
             };
             let json = format!(
-                r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"web","namespace":"stall"}},"spec":{{"selector":{{"app":"web"}},"ports":[{{"port":{port},"targetPort":8080}}]{given}}}}}"#
+                r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"web","namespace":"stall"}},"spec":{{"selector":{{"app":"web"}},"ports":[{{"port":{port},"targetPort":8080}}]{cluster_ips}}}}}"#
             );
             let service = ObservedObject {
                 key: ObjectKey::new(Kind::Service, Name::new("stall", "web")),
                 json,
                 source: source("s1", log.index),
             };
-            observe(log, |seen| seen.objects = vec![service]);
+            observe(log, |observation| observation.objects = vec![service]);
         }
         Step::Trust(byte) => {
             let root = Root {
@@ -360,25 +368,30 @@ fn play(log: &mut Log, step: &Step) {
 
 fn check(steps: &[Step], dialects: &[Dialect]) -> Result<(), TestCaseError> {
     let mut log = sample();
-    let cache = Cache::new(&log.state);
+    let cache = ResourceCache::new(&log.state);
     // It is full before each step, so that everything stale would be seen.
-    all(&cache, &cache.published(), dialects);
+    all_versions(&cache, &cache.published(), dialects);
     for step in steps {
-        play(&mut log, step);
+        apply_step(&mut log, step);
         cache.publish(&log.state);
         let published = cache.published();
-        let fresh = Cache::new(&log.state);
-        let anew = fresh.published();
-        let kept = all(&cache, &published, dialects);
-        prop_assert_eq!(kept, all(&fresh, &anew, dialects), "after {:?}", step);
+        let fresh = ResourceCache::new(&log.state);
+        let fresh_snapshot = fresh.published();
+        let cached = all_versions(&cache, &published, dialects);
+        prop_assert_eq!(
+            cached,
+            all_versions(&fresh, &fresh_snapshot, dialects),
+            "after {:?}",
+            step
+        );
         for ahead in [false, true] {
             let scope = Scope {
-                ahead,
-                ..Scope::settled(Dialect::Envoy)
+                in_rollout: ahead,
+                ..Scope::stable(Dialect::Envoy)
             };
             prop_assert_eq!(
-                published.roots(scope),
-                anew.roots(scope),
+                published.wildcards(scope),
+                fresh_snapshot.wildcards(scope),
                 "after {:?}",
                 step
             );
@@ -392,21 +405,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_kept_for_envoys_is_what_would_be_made_anew(steps in prop::collection::vec(step(), 1..40)) {
+    fn cached_envoy_resources_equal_fresh_ones(steps in prop::collection::vec(step(), 1..40)) {
         check(&steps, &[Dialect::Envoy])?;
     }
 
     #[test]
-    fn what_is_kept_for_others_is_what_would_be_made_anew(steps in prop::collection::vec(step(), 1..40)) {
+    fn cached_native_and_grpc_resources_equal_fresh_ones(steps in prop::collection::vec(step(), 1..40)) {
         check(&steps, &[Dialect::Native, Dialect::Grpc])?;
     }
 }
 
 #[test]
-fn a_health_change_touches_endpoints_only() {
+fn health_change_invalidates_only_endpoints() {
     let mut log = sample();
     let before = log.state.mesh().clone();
-    play(
+    apply_step(
         &mut log,
         &Step::Health {
             workload: 1,
@@ -416,67 +429,73 @@ fn a_health_change_touches_endpoints_only() {
     );
     let web = Name::new("shop", "web");
     let expected = [
-        Unit::Endpoints(web),
-        Unit::Workload(Name::new("shop", "web-1")),
+        InvalidationKey::Endpoints(web),
+        InvalidationKey::Workload(Name::new("shop", "web-1")),
     ];
     assert_eq!(
-        touched(&before, log.state.mesh()),
-        Touched::Units(expected.into())
+        invalidate(&before, log.state.mesh()),
+        Invalidation::Keys(expected.into())
     );
 }
 
 #[test]
-fn services_that_change_at_once_touch_what_each_of_them_would() {
-    let units = |names: &[&str]| {
+fn simultaneous_service_changes_invalidate_the_union() {
+    let keys = |names: &[&str]| {
         let mut log = sample();
         let before = log.state.mesh().clone();
         let text = names.iter().fold(sample_text(), |text, name| {
             let selector = format!("selector: {{app: {name}}}");
             text.replace(&selector, &selector.replace('}', ", tier: new}"))
         });
-        log.run(puts(&text)).accepted().unwrap();
-        match touched(&before, log.state.mesh()) {
-            Touched::Units(units) => units,
-            Touched::All => panic!("only services have changed"),
+        log.run(puts(&text)).into_result().unwrap();
+        match invalidate(&before, log.state.mesh()) {
+            Invalidation::Keys(keys) => keys,
+            Invalidation::All => panic!("only services have changed"),
         }
     };
-    let (web, api) = (units(&["web"]), units(&["api"]));
-    assert_eq!(units(&["web", "api"]), &web | &api);
+    let (web, api) = (keys(&["web"]), keys(&["api"]));
+    assert_eq!(keys(&["web", "api"]), &web | &api);
     let name = |name| Name::new("shop", name);
     // One calls the service at a listener of its own, the other is behind it.
     for workload in ["legacy", "web-1"] {
-        assert!(web.contains(&Unit::Workload(name(workload))), "{workload}");
-        assert!(!api.contains(&Unit::Workload(name(workload))), "{workload}");
+        assert!(
+            web.contains(&InvalidationKey::Workload(name(workload))),
+            "{workload}"
+        );
+        assert!(
+            !api.contains(&InvalidationKey::Workload(name(workload))),
+            "{workload}"
+        );
     }
     // No policy is about this one.
-    assert!(units(&["db"]).contains(&Unit::Workload(name("legacy"))));
+    assert!(keys(&["db"]).contains(&InvalidationKey::Workload(name("legacy"))));
     // A route of that service sends there.
-    assert!(api.contains(&Unit::Routes(name("web"))));
+    assert!(api.contains(&InvalidationKey::Routes(name("web"))));
 }
 
 #[test]
-fn a_service_that_says_nothing_else_of_ports_leaves_the_workloads_behind_it_alone() {
+fn service_change_with_the_same_ports_does_not_invalidate_workloads() {
     let mut log = sample();
     let before = log.state.mesh().clone();
     let selector = "selector: {app: web}";
     let changed = format!("{selector}\n  sessionAffinity: ClientIP");
     let text = sample_text().replace(selector, &changed);
-    log.run(puts(&text)).accepted().unwrap();
-    let Touched::Units(units) = touched(&before, log.state.mesh()) else {
+    log.run(puts(&text)).into_result().unwrap();
+    let Invalidation::Keys(keys) = invalidate(&before, log.state.mesh()) else {
         panic!("only a service has changed");
     };
-    assert!(units.contains(&Unit::Service(Name::new("shop", "web"))));
-    assert!(!units.contains(&Unit::Workload(Name::new("shop", "web-1"))));
+    assert!(keys.contains(&InvalidationKey::Service(Name::new("shop", "web"))));
+    assert!(!keys.contains(&InvalidationKey::Workload(Name::new("shop", "web-1"))));
 }
 
 #[test]
-fn where_envoys_begin_is_the_same_value_until_something_comes_or_goes_there() {
+fn wildcard_set_is_shared_until_its_members_change() {
     let mut log = sample();
-    let cache = Cache::new(&log.state);
-    let scope = Scope::settled(Dialect::Envoy);
+    let cache = ResourceCache::new(&log.state);
+    let scope = Scope::stable(Dialect::Envoy);
     let mut roots = |step: Step| {
-        play(&mut log, &step);
-        cache.publish(&log.state).unwrap().roots(scope)
+        apply_step(&mut log, &step);
+        cache.publish(&log.state).unwrap().wildcards(scope)
     };
     let health = |health| Step::Health {
         workload: 1,
@@ -485,36 +504,36 @@ fn where_envoys_begin_is_the_same_value_until_something_comes_or_goes_there() {
     };
     let first = roots(health(2));
     assert!(Arc::ptr_eq(&first, &roots(health(1))));
-    let stall = Step::Stall {
+    let add_service = Step::K8sService {
         headless: false,
         port: 80,
     };
-    assert_ne!(first, roots(stall));
+    assert_ne!(first, roots(add_service));
 }
 
 #[test]
-fn where_envoys_begin_is_not_looked_for_again_when_an_endpoint_changes() {
+fn wildcard_set_is_not_recomputed_on_endpoint_changes() {
     let mut log = sample();
-    let cache = Cache::new(&log.state);
-    let first = cache.published().roots(Scope::settled(Dialect::Envoy));
+    let cache = ResourceCache::new(&log.state);
+    let first = cache.published().wildcards(Scope::stable(Dialect::Envoy));
     let step = Step::Health {
         workload: 1,
         generation: 1,
         health: 2,
     };
-    play(&mut log, &step);
+    apply_step(&mut log, &step);
     let next = cache.publish(&log.state).unwrap();
     // Whoever looked there would find nothing.
-    let found = next.roots[0].of(&Mesh::default());
+    let found = next.wildcards[0].get_or_compute(&Mesh::default());
     assert!(Arc::ptr_eq(&first, &found));
 }
 
 #[test]
-fn a_reader_of_an_old_state_does_not_spoil_the_cache() {
+fn reader_of_an_old_snapshot_does_not_poison_the_cache() {
     let mut log = sample();
-    let cache = Cache::new(&log.state);
+    let cache = ResourceCache::new(&log.state);
     let old = cache.published();
-    play(
+    apply_step(
         &mut log,
         &Step::Health {
             workload: 1,
@@ -526,7 +545,7 @@ fn a_reader_of_an_old_state_does_not_spoil_the_cache() {
     let name: Arc<str> = "shop/web:80".into();
     let before = cache
         .get(
-            Scope::settled(Dialect::Native),
+            Scope::stable(Dialect::Native),
             &old,
             TypeUrl::Endpoints,
             &name,
@@ -536,7 +555,7 @@ fn a_reader_of_an_old_state_does_not_spoil_the_cache() {
         .version();
     let after = cache
         .get(
-            Scope::settled(Dialect::Native),
+            Scope::stable(Dialect::Native),
             &cache.published(),
             TypeUrl::Endpoints,
             &name,
@@ -548,14 +567,14 @@ fn a_reader_of_an_old_state_does_not_spoil_the_cache() {
 }
 
 #[test]
-fn names_that_do_not_exist_are_not_kept() {
+fn missing_resources_are_not_cached() {
     let log = sample();
-    let cache = Cache::new(&log.state);
+    let cache = ResourceCache::new(&log.state);
     for number in 0..100 {
         assert!(
             cache
                 .get(
-                    Scope::settled(Dialect::Native),
+                    Scope::stable(Dialect::Native),
                     &cache.published(),
                     TypeUrl::Cluster,
                     &format!("a/b:{number}").into()
@@ -564,21 +583,21 @@ fn names_that_do_not_exist_are_not_kept() {
         );
     }
     let inner = cache.read();
-    let empty = |tables: &Tables| {
-        let mut variants = tables.consumers.iter().chain([&tables.near]);
+    let empty = |tables: &ScopeCache| {
+        let mut variants = tables.consumers.iter().chain([&tables.by_locality]);
         tables.shared.iter().all(BTreeMap::is_empty) && variants.all(BTreeMap::is_empty)
     };
     assert!(inner.scopes.values().all(empty));
 }
 
 #[test]
-fn a_stream_too_far_behind_is_told_so() {
+fn changes_since_returns_none_for_a_stream_too_far_behind() {
     let mut log = sample();
-    let cache = Cache::new(&log.state);
+    let cache = ResourceCache::new(&log.state);
     let mut health = 1;
-    for _ in 0..RECENT + 10 {
+    for _ in 0..MAX_RECENT_CHANGES + 10 {
         health = 3 - health;
-        play(
+        apply_step(
             &mut log,
             &Step::Health {
                 workload: 2,
@@ -590,32 +609,39 @@ fn a_stream_too_far_behind_is_told_so() {
     }
     let published = cache.published();
     let sequence = published.sequence;
-    assert_eq!(published.since(sequence).unwrap().count(), 0);
-    assert_eq!(published.since(sequence - 3).unwrap().count(), 3);
+    assert_eq!(published.changes_since(sequence).unwrap().count(), 0);
+    assert_eq!(published.changes_since(sequence - 3).unwrap().count(), 3);
     assert_eq!(
-        published.since(sequence - RECENT as u64).unwrap().count(),
-        RECENT
+        published
+            .changes_since(sequence - MAX_RECENT_CHANGES as u64)
+            .unwrap()
+            .count(),
+        MAX_RECENT_CHANGES
     );
-    assert!(published.since(sequence - RECENT as u64 - 1).is_none());
+    assert!(
+        published
+            .changes_since(sequence - MAX_RECENT_CHANGES as u64 - 1)
+            .is_none()
+    );
 }
 
 #[test]
-fn changes_that_touch_much_are_remembered_for_less_long() {
-    let mut log = Log::new();
-    for number in 0..UNITS / 64 {
+fn large_changes_shorten_the_retained_history() {
+    let mut log = TestLog::new();
+    for number in 0..MAX_RECENT_KEYS / 64 {
         let workload = instance(&format!("web-{number}"), 1);
-        log.run(Command::Register(workload)).accepted().unwrap();
+        log.run(Command::Register(workload)).into_result().unwrap();
     }
-    let cache = Cache::new(&log.state);
+    let cache = ResourceCache::new(&log.state);
     for port in 1..=70 {
         let policy = format!(
             "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {{name: web}}\nspec: {{action: Deny, rules: [{{to: [{{ports: [{port}]}}]}}]}}\n"
         );
-        log.put(&policy).accepted().unwrap();
+        log.put(&policy).into_result().unwrap();
         cache.publish(&log.state).unwrap();
     }
     let published = cache.published();
     let sequence = published.sequence;
-    assert_eq!(published.since(sequence - 65).unwrap().count(), 65);
-    assert!(published.since(sequence - 66).is_none());
+    assert_eq!(published.changes_since(sequence - 65).unwrap().count(), 65);
+    assert!(published.changes_since(sequence - 66).is_none());
 }

@@ -6,23 +6,23 @@ use xds_api::envoy::config::endpoint::v3::{ClusterStats, UpstreamLocalityStats};
 use xds_api::load_metrics::ANSWER_SECONDS;
 
 use crate::model::{Mesh, Name};
-use crate::xds::names::{PodPort, ServicePort};
+use crate::xds::names::{PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
-use crate::xds::translate::Called;
-use crate::xds::translate::envoy::OPAQUE;
+use crate::xds::translate::PodTarget;
+use crate::xds::translate::envoy::OPAQUE_SUFFIX;
 
 /// Clusters in one report: an Envoy names every cluster that it has, two a port, whether it called it or not.
-pub(super) const CLUSTERS: usize = 32_768;
+pub(super) const MAX_CLUSTERS: usize = 32_768;
 /// Localities of one cluster, with their priorities.
-pub(super) const LOCALITIES: usize = 256;
+pub(super) const MAX_LOCALITIES: usize = 256;
 /// Metrics of one locality; programs behind a gRPC client name their own.
-pub(super) const METRICS: usize = 256;
+pub(super) const MAX_METRICS: usize = 256;
 /// No report covers more: what a client says beyond is a broken clock.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// What was counted since the last report.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(super) struct Counts {
+pub(super) struct LoadCounts {
     pub(super) issued: u64,
     pub(super) succeeded: u64,
     pub(super) failed: u64,
@@ -34,10 +34,10 @@ pub(super) struct Counts {
     pub(super) connections_failed: u64,
 }
 
-impl Counts {
+impl LoadCounts {
     /// Takes another in. A client that counts without end spoils its own line, and no more.
     pub(super) fn add(&mut self, other: &Self) {
-        let sum = |one: &mut u64, other: u64| *one = one.saturating_add(other);
+        let sum = |total: &mut u64, other: u64| *total = total.saturating_add(other);
         sum(&mut self.issued, other.issued);
         sum(&mut self.succeeded, other.succeeded);
         sum(&mut self.failed, other.failed);
@@ -51,12 +51,12 @@ impl Counts {
 
 /// What is so at the moment of a report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct UnderWay {
+pub(super) struct InFlight {
     pub(super) requests: u64,
     pub(super) connections: u64,
 }
 
-impl UnderWay {
+impl InFlight {
     /// Takes another in.
     pub(super) fn add(&mut self, other: Self) {
         self.requests = self.requests.saturating_add(other.requests);
@@ -66,98 +66,102 @@ impl UnderWay {
 
 /// What was called.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Target {
+pub(super) struct LoadTarget {
     /// Of a pod that no headless service leads to, its own.
-    pub(super) port: ServicePort,
+    pub(super) port: ServicePortRef,
     /// The pod, where it was called by its own address.
     pub(super) pod: Option<Name>,
 }
 
 /// What a report says of one target.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Line {
-    pub(super) target: Target,
-    pub(super) counts: Counts,
-    pub(super) under_way: UnderWay,
+pub(super) struct TargetLoad {
+    pub(super) target: LoadTarget,
+    pub(super) counts: LoadCounts,
+    pub(super) in_flight: InFlight,
 }
 
 /// A report.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Report {
-    pub(super) lines: Vec<Line>,
+pub(super) struct LoadReport {
+    pub(super) loads: Vec<TargetLoad>,
     /// The time that it covers, as far as the client says so.
-    pub(super) covers: Duration,
+    pub(super) interval: Duration,
 }
 
 /// What a report says of services and pods that there are. Of what else a client calls (its own application, addresses outside of the mesh) nothing is kept.
 ///
 /// # Errors
 /// It says what no client can mean; the text names the cluster.
-pub(super) fn read(
+pub(super) fn parse(
     mesh: &Mesh,
     dialect: Dialect,
     stats: &[ClusterStats],
-) -> Result<Report, String> {
-    if stats.len() > CLUSTERS {
+) -> Result<LoadReport, String> {
+    if stats.len() > MAX_CLUSTERS {
         return Err(format!(
-            "the report has {} clusters; the limit is {CLUSTERS}",
+            "the report has {} clusters; the limit is {MAX_CLUSTERS}",
             stats.len()
         ));
     }
-    let mut report = Report::default();
+    let mut report = LoadReport::default();
     for cluster in stats {
-        let wrong = |why: String| format!("cluster {}: {why}", shown(&cluster.cluster_name));
-        report.covers = report.covers.max(covered(cluster).map_err(wrong)?);
-        if cluster.upstream_locality_stats.len() > LOCALITIES {
-            return Err(wrong(format!(
-                "the report has {} localities; the limit is {LOCALITIES}",
+        let invalid =
+            |reason: String| format!("cluster {}: {reason}", truncate(&cluster.cluster_name));
+        report.interval = report
+            .interval
+            .max(report_interval(cluster).map_err(invalid)?);
+        if cluster.upstream_locality_stats.len() > MAX_LOCALITIES {
+            return Err(invalid(format!(
+                "the report has {} localities; the limit is {MAX_LOCALITIES}",
                 cluster.upstream_locality_stats.len()
             )));
         }
-        let Some((target, opaque)) = called(mesh, dialect, &cluster.cluster_name) else {
+        let Some((target, opaque)) = resolve_target(mesh, dialect, &cluster.cluster_name) else {
             continue;
         };
-        let mut line = Line {
+        let mut load = TargetLoad {
             target,
-            counts: Counts {
+            counts: LoadCounts {
                 dropped: cluster.total_dropped_requests,
-                ..Counts::default()
+                ..LoadCounts::default()
             },
-            under_way: UnderWay::default(),
+            in_flight: InFlight::default(),
         };
         for locality in &cluster.upstream_locality_stats {
-            let (counts, under_way) = counted(dialect, opaque, locality).map_err(wrong)?;
-            line.counts.add(&counts);
-            line.under_way.add(under_way);
+            let (counts, in_flight) =
+                locality_counts(dialect, opaque, locality).map_err(invalid)?;
+            load.counts.add(&counts);
+            load.in_flight.add(in_flight);
         }
-        if line.counts != Counts::default() || line.under_way != UnderWay::default() {
-            report.lines.push(line);
+        if load.counts != LoadCounts::default() || load.in_flight != InFlight::default() {
+            report.loads.push(load);
         }
     }
     Ok(report)
 }
 
 /// What a cluster stands for, and whether it carries opaque connections only.
-fn called(mesh: &Mesh, dialect: Dialect, cluster: &str) -> Option<(Target, bool)> {
-    let (name, opaque) = match (dialect, cluster.strip_suffix(OPAQUE)) {
+fn resolve_target(mesh: &Mesh, dialect: Dialect, cluster: &str) -> Option<(LoadTarget, bool)> {
+    let (name, opaque) = match (dialect, cluster.strip_suffix(OPAQUE_SUFFIX)) {
         (Dialect::Envoy, Some(name)) => (name, true),
         _ => (cluster, false),
     };
     if let Some(port) = PodPort::parse(name) {
-        let called = Called::new(mesh, &port)?;
-        let target = Target {
-            port: called.target(&port),
-            pod: Some(called.pod().clone()),
+        let destination = PodTarget::new(mesh, &port)?;
+        let target = LoadTarget {
+            port: destination.target(&port),
+            pod: Some(destination.pod().clone()),
         };
         return Some((target, opaque));
     }
-    let port = ServicePort::parse(name)?;
+    let port = ServicePortRef::parse(name)?;
     let service = mesh.services().get(&port.service)?;
     service.object.spec.port(port.port)?;
-    Some((Target { port, pod: None }, opaque))
+    Some((LoadTarget { port, pod: None }, opaque))
 }
 
-fn covered(cluster: &ClusterStats) -> Result<Duration, String> {
+fn report_interval(cluster: &ClusterStats) -> Result<Duration, String> {
     let Some(interval) = cluster.load_report_interval else {
         return Ok(Duration::ZERO);
     };
@@ -167,69 +171,72 @@ fn covered(cluster: &ClusterStats) -> Result<Duration, String> {
     ) else {
         return Err("load_report_interval is negative".to_owned());
     };
-    if nanos >= 1_000_000_000 || seconds > LONGEST.as_secs() {
+    if nanos >= 1_000_000_000 || seconds > MAX_INTERVAL.as_secs() {
         return Err(format!(
-            "load_report_interval is invalid or longer than {LONGEST:?}"
+            "load_report_interval is invalid or longer than {MAX_INTERVAL:?}"
         ));
     }
     Ok(Duration::new(seconds, nanos))
 }
 
 /// An Envoy counts an opaque connection as a request that is issued and neither succeeds nor fails.
-fn counted(
+fn locality_counts(
     dialect: Dialect,
     opaque: bool,
     locality: &UpstreamLocalityStats,
-) -> Result<(Counts, UnderWay), String> {
+) -> Result<(LoadCounts, InFlight), String> {
     if opaque {
-        let counts = Counts {
+        let counts = LoadCounts {
             connections: locality.total_issued_requests,
-            ..Counts::default()
+            ..LoadCounts::default()
         };
-        let under_way = UnderWay {
+        let in_flight = InFlight {
             connections: locality.total_requests_in_progress,
-            ..UnderWay::default()
+            ..InFlight::default()
         };
-        return Ok((counts, under_way));
+        return Ok((counts, in_flight));
     }
-    let (timed, seconds) = timed(dialect, locality)?;
-    let mut counts = Counts {
+    let (timed, seconds) = response_times(dialect, locality)?;
+    let mut counts = LoadCounts {
         issued: locality.total_issued_requests,
         succeeded: locality.total_successful_requests,
         failed: locality.total_error_requests,
         timed,
         seconds,
-        ..Counts::default()
+        ..LoadCounts::default()
     };
-    let mut under_way = UnderWay {
+    let mut in_flight = InFlight {
         requests: locality.total_requests_in_progress,
-        ..UnderWay::default()
+        ..InFlight::default()
     };
     // Others count the connections under their requests.
     if dialect == Dialect::Native {
         counts.connections = locality.total_new_connections;
         counts.connections_failed = locality.total_fail_connections;
-        under_way.connections = locality.total_active_connections;
+        in_flight.connections = locality.total_active_connections;
     }
-    Ok((counts, under_way))
+    Ok((counts, in_flight))
 }
 
 /// Only the native proxy times anything. What gRPC clients pass on was named by the program that they called.
-fn timed(dialect: Dialect, locality: &UpstreamLocalityStats) -> Result<(u64, f64), String> {
-    if locality.load_metric_stats.len() > METRICS {
+fn response_times(
+    dialect: Dialect,
+    locality: &UpstreamLocalityStats,
+) -> Result<(u64, f64), String> {
+    if locality.load_metric_stats.len() > MAX_METRICS {
         return Err(format!(
-            "a locality has {} metrics; the limit is {METRICS}",
+            "a locality has {} metrics; the limit is {MAX_METRICS}",
             locality.load_metric_stats.len()
         ));
     }
     let mut metrics = locality.load_metric_stats.iter();
-    let metric = metrics.find(|one| one.metric_name == ANSWER_SECONDS);
+    let metric = metrics.find(|metric| metric.metric_name == ANSWER_SECONDS);
     let Some(metric) = metric.filter(|_| dialect == Dialect::Native) else {
         return Ok((0, 0.0));
     };
     let seconds = metric.total_metric_value;
-    let longest = LONGEST.as_secs_f64() * metric.num_requests_finished_with_metric as f64;
-    if !(0.0..=longest).contains(&seconds) {
+    let max_seconds = MAX_INTERVAL.as_secs_f64() * metric.num_requests_finished_with_metric as f64;
+    if !(0.0..=max_seconds).contains(&seconds) {
         return Err(format!(
             "{ANSWER_SECONDS} is {seconds}, which is not a valid duration"
         ));
@@ -238,9 +245,9 @@ fn timed(dialect: Dialect, locality: &UpstreamLocalityStats) -> Result<(u64, f64
 }
 
 /// A name that somebody else chose, at a length that a log can take.
-fn shown(name: &str) -> String {
-    const SHOWN: usize = 100;
-    match name.char_indices().nth(SHOWN) {
+fn truncate(name: &str) -> String {
+    const MAX_CHARS: usize = 100;
+    match name.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}…", &name[..end]),
         None => format!("{name:?}"),
     }

@@ -16,65 +16,65 @@ use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsRespons
 use xds_api::load_metrics::SENDS_ALL;
 use xds_api::maille::v1 as api;
 
-use super::stream::{Reporting, asked, leaving};
-use super::table::{Query, Table};
-use super::{KEEP, NARROWEST, WINDOW};
+use super::stream::{LrsStream, draining_status, initial_response};
+use super::table::{LoadQuery, LoadTable};
+use super::{DEFAULT_WINDOW, MIN_WINDOW, RETENTION};
 use crate::model::State;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
-use crate::tls::Link;
-use crate::xds::server::auth::{admit, proved};
-use crate::xds::server::open::{first, until};
+use crate::tls::DrainHandle;
+use crate::xds::server::auth::{authorize, client_certificate};
+use crate::xds::server::open::{first_request, time_until};
 
 /// The largest report: an Envoy that names tens of thousands of clusters.
-pub(super) const MAX_REQUEST: usize = 4 << 20;
+pub(super) const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// What is on its way to the client: the one answer, and why the stream ends.
-const ANSWERS: usize = 2;
+const RESPONSE_BUFFER: usize = 2;
 
 /// Answers `envoy.service.load_stats.v3.LoadReportingService`, and knows what was said there. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct LoadReports {
-    shared: Arc<Shared>,
+pub struct LoadReportService {
+    shared: Arc<LrsShared>,
 }
 
 /// What every stream shares.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct LrsShared {
     pub(super) stage: Stage,
     states: watch::Receiver<Arc<State>>,
     controller: String,
     pub(super) interval: Duration,
-    table: Mutex<Table>,
-    pub(super) metrics: Counters,
+    table: Mutex<LoadTable>,
+    pub(super) metrics: LrsMetrics,
 }
 
 /// The counters.
 #[derive(Debug, Default)]
-pub(super) struct Counters {
+pub(super) struct LrsMetrics {
     pub(super) streams: Gauge,
     pub(super) reports: Counter,
-    pub(super) refused: Counter,
-    pub(super) left_out: Counter,
+    pub(super) rejected: Counter,
+    pub(super) dropped: Counter,
 }
 
-impl Counters {
+impl LrsMetrics {
     fn new(metrics: &Metrics) -> Self {
-        let own = Self::default();
+        let this = Self::default();
         metrics.register(|registry| {
             let text = "Number of open load reporting (LRS) streams";
-            registry.register("load_streams", text, own.streams.clone());
+            registry.register("load_streams", text, this.streams.clone());
             let text = "Load reports accepted";
-            registry.register("load_reports", text, own.reports.clone());
+            registry.register("load_reports", text, this.reports.clone());
             let text = "Load reports rejected";
-            registry.register("load_reports_refused", text, own.refused.clone());
+            registry.register("load_reports_refused", text, this.rejected.clone());
             let text = "Service ports dropped from load reports because the load table was full";
-            registry.register("load_lines_left_out", text, own.left_out.clone());
+            registry.register("load_lines_left_out", text, this.dropped.clone());
         });
-        own
+        this
     }
 }
 
-impl LoadReports {
+impl LoadReportService {
     /// Nothing has been reported yet. Clients are asked for a report every `interval`.
     pub fn new(
         stage: &Stage,
@@ -83,13 +83,13 @@ impl LoadReports {
         interval: Duration,
         metrics: &Metrics,
     ) -> Self {
-        let shared = Shared {
+        let shared = LrsShared {
             stage: stage.clone(),
             states,
             controller: controller.to_owned(),
             interval,
-            table: Mutex::new(Table::new(interval, Instant::now())),
-            metrics: Counters::new(metrics),
+            table: Mutex::new(LoadTable::new(interval, Instant::now())),
+            metrics: LrsMetrics::new(metrics),
         };
         Self {
             shared: Arc::new(shared),
@@ -98,17 +98,17 @@ impl LoadReports {
 
     /// The tonic service. Its requests must carry a `tls::Caller` and a [`Link`] in their extensions.
     pub fn server(&self) -> LoadReportingServiceServer<Self> {
-        LoadReportingServiceServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST)
+        LoadReportingServiceServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     /// What was reported to this controller.
     ///
     /// # Errors
     /// There is no such window.
-    pub fn look(&self, request: &api::LoadsRequest) -> Result<api::LoadsResponse, Status> {
-        let window = window(request)?;
-        let query = Query { window, request };
-        let (loads, reporters, full) = self.shared.table().look(&query, Instant::now());
+    pub fn query(&self, request: &api::LoadsRequest) -> Result<api::LoadsResponse, Status> {
+        let window = query_window(request)?;
+        let query = LoadQuery { window, request };
+        let (loads, reporters, full) = self.shared.table().query(&query, Instant::now());
         Ok(api::LoadsResponse {
             window_seconds: u32::try_from(window.as_secs()).unwrap_or(u32::MAX),
             loads,
@@ -123,21 +123,21 @@ impl LoadReports {
 }
 
 /// The window that a request is answered for.
-fn window(request: &api::LoadsRequest) -> Result<Duration, Status> {
+fn query_window(request: &api::LoadsRequest) -> Result<Duration, Status> {
     if request.window_seconds == 0 {
-        return Ok(WINDOW);
+        return Ok(DEFAULT_WINDOW);
     }
     let window = Duration::from_secs(u64::from(request.window_seconds));
-    if (NARROWEST..=KEEP).contains(&window) {
+    if (MIN_WINDOW..=RETENTION).contains(&window) {
         return Ok(window);
     }
     Err(Status::invalid_argument(format!(
-        "a window of {window:?} is out of range; use a window from {NARROWEST:?} to {KEEP:?}"
+        "a window of {window:?} is out of range; use a window from {MIN_WINDOW:?} to {RETENTION:?}"
     )))
 }
 
-impl Shared {
-    pub(super) fn table(&self) -> MutexGuard<'_, Table> {
+impl LrsShared {
+    pub(super) fn table(&self) -> MutexGuard<'_, LoadTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -147,7 +147,7 @@ impl Shared {
 }
 
 #[tonic::async_trait]
-impl LoadReportingService for LoadReports {
+impl LoadReportingService for LoadReportService {
     type StreamLoadStatsStream = ReceiverStream<Result<LoadStatsResponse, Status>>;
 
     /// The answer's head goes out once the first request was read and admitted.
@@ -156,29 +156,29 @@ impl LoadReportingService for LoadReports {
         request: Request<Streaming<LoadStatsRequest>>,
     ) -> Result<Response<Self::StreamLoadStatsStream>, Status> {
         let (_, extensions, mut reports) = request.into_parts();
-        let link = extensions.get::<Link>().cloned();
-        let link =
-            link.ok_or_else(|| Status::internal("the request has no connection information"))?;
-        if link.is_leaving() {
-            return Err(leaving());
+        let drain = extensions.get::<DrainHandle>().cloned();
+        let drain =
+            drain.ok_or_else(|| Status::internal("the request has no connection information"))?;
+        if drain.is_draining() {
+            return Err(draining_status());
         }
-        let leaf = proved(&extensions)?;
-        let first = first(&mut reports).await?;
+        let leaf = client_certificate(&extensions)?;
+        let first = first_request(&mut reports).await?;
         let node = first.node.as_ref();
-        let (claim, own) = admit(self.shared.state().mesh(), leaf, node)?;
-        let sends_all = first.node.iter().flat_map(|node| &node.client_features);
-        if !sends_all.into_iter().any(|feature| feature == SENDS_ALL) {
+        let (claim, client) = authorize(self.shared.state().mesh(), leaf, node)?;
+        let features = first.node.iter().flat_map(|node| &node.client_features);
+        if !features.into_iter().any(|feature| feature == SENDS_ALL) {
             return Err(Status::failed_precondition(format!(
                 "the client does not support reporting all clusters (client feature {SENDS_ALL}); upgrade the client"
             )));
         }
-        let stream = Reporting::begin(self.shared.clone(), own, &claim, link)?;
-        let (answers, outgoing) = mpsc::channel(ANSWERS);
+        let stream = LrsStream::open(self.shared.clone(), client, &claim, drain)?;
+        let (responses, outgoing) = mpsc::channel(RESPONSE_BUFFER);
         // The channel is new: there is room.
-        drop(answers.try_send(Ok(asked(self.shared.interval))));
-        let expires = Instant::now() + until(leaf.term.not_after);
-        self.shared.stage.task("load reports", async move {
-            stream.run(first, reports, expires, answers).await;
+        drop(responses.try_send(Ok(initial_response(self.shared.interval))));
+        let expires = Instant::now() + time_until(leaf.validity.not_after);
+        self.shared.stage.spawn("load reports", async move {
+            stream.run(first, reports, expires, responses).await;
         });
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }

@@ -12,40 +12,40 @@ use xds_api::google::protobuf;
 use xds_api::node::Claim;
 
 use super::report;
-use super::service::Shared;
-use crate::tls::Link;
-use crate::xds::scope::Own;
-use crate::xds::server::auth::not_revoked;
+use super::service::LrsShared;
+use crate::tls::DrainHandle;
+use crate::xds::scope::ClientIdentity;
+use crate::xds::server::auth::check_not_revoked;
 
 /// Reports that may come early: the first at once, and some that have waited for the connection.
-const EARLY: u32 = 8;
+const REPORT_BURST: u32 = 8;
 /// Beyond those, so many for each that was asked for.
-const OFTEN: u32 = 2;
+const MAX_RATE_FACTOR: u32 = 2;
 
 /// A client that reports. The table knows of it until this is dropped.
 #[derive(Debug)]
-pub(super) struct Reporting {
-    shared: Arc<Shared>,
-    own: Own,
+pub(super) struct LrsStream {
+    shared: Arc<LrsShared>,
+    client: ClientIdentity,
     /// Its number in the table.
     stream: u64,
     /// The node's id.
     node: String,
-    link: Link,
-    began: Instant,
-    taken: u32,
+    drain: DrainHandle,
+    started: Instant,
+    received: u32,
 }
 
 /// Why a stream is over.
-enum Ended {
+enum LrsClose {
     /// The client has gone; there is nobody to tell.
     ByClient,
     /// With a status that the client is told.
-    With(Status),
+    WithStatus(Status),
 }
 
 /// What a client is asked for. By endpoint would be more than anybody looks at.
-pub(super) fn asked(interval: Duration) -> LoadStatsResponse {
+pub(super) fn initial_response(interval: Duration) -> LoadStatsResponse {
     LoadStatsResponse {
         clusters: Vec::new(),
         send_all_clusters: true,
@@ -57,29 +57,31 @@ pub(super) fn asked(interval: Duration) -> LoadStatsResponse {
     }
 }
 
-pub(super) fn leaving() -> Status {
+pub(super) fn draining_status() -> Status {
     Status::unavailable("this connection is closing; send load reports to another controller")
 }
 
-impl Reporting {
-    pub(super) fn begin(
-        shared: Arc<Shared>,
-        own: Own,
+impl LrsStream {
+    pub(super) fn open(
+        shared: Arc<LrsShared>,
+        client: ClientIdentity,
         claim: &Claim,
-        link: Link,
+        drain: DrainHandle,
     ) -> Result<Self, Status> {
-        let began = Instant::now();
-        let entered = shared.table().enter(&own.workload, &claim.agent, began);
-        let stream = entered.map_err(|full| Status::resource_exhausted(full.to_string()))?;
+        let started = Instant::now();
+        let registered = shared
+            .table()
+            .open_stream(&client.workload, &claim.agent, started);
+        let stream = registered.map_err(|error| Status::resource_exhausted(error.to_string()))?;
         shared.metrics.streams.inc();
         Ok(Self {
             stream,
             node: claim.id(),
             shared,
-            own,
-            link,
-            began,
-            taken: 0,
+            client,
+            drain,
+            started,
+            received: 0,
         })
     }
 
@@ -89,56 +91,56 @@ impl Reporting {
         first: LoadStatsRequest,
         reports: Streaming<LoadStatsRequest>,
         expires: Instant,
-        answers: mpsc::Sender<Result<LoadStatsResponse, Status>>,
+        responses: mpsc::Sender<Result<LoadStatsResponse, Status>>,
     ) {
         let node = self.node.clone();
-        match self.hear(first, reports, expires).await {
-            Ended::ByClient => debug!(node, "load reporting stream closed by the client"),
-            Ended::With(status) => {
+        match self.receive(first, reports, expires).await {
+            LrsClose::ByClient => debug!(node, "load reporting stream closed by the client"),
+            LrsClose::WithStatus(status) => {
                 info!(node, code = ?status.code(), reason = status.message(), "closing load reporting stream");
                 // A client that reads nothing learns it from the connection alone.
-                drop(answers.try_send(Err(status)));
+                drop(responses.try_send(Err(status)));
             }
         }
     }
 
-    async fn hear(
+    async fn receive(
         &mut self,
         first: LoadStatsRequest,
         mut reports: Streaming<LoadStatsRequest>,
         expires: Instant,
-    ) -> Ended {
+    ) -> LrsClose {
         let mut next = first;
         loop {
-            if let Err(status) = self.take(&next) {
-                self.shared.metrics.refused.inc();
-                return Ended::With(status);
+            if let Err(status) = self.handle_report(&next) {
+                self.shared.metrics.rejected.inc();
+                return LrsClose::WithStatus(status);
             }
             next = tokio::select! {
                 report = reports.message() => match report {
                     Ok(Some(report)) => report,
-                    Ok(None) => return Ended::ByClient,
+                    Ok(None) => return LrsClose::ByClient,
                     Err(status) if status.code() == tonic::Code::OutOfRange => {
-                        self.shared.metrics.refused.inc();
-                        return Ended::With(status);
+                        self.shared.metrics.rejected.inc();
+                        return LrsClose::WithStatus(status);
                     }
-                    Err(_) => return Ended::ByClient,
+                    Err(_) => return LrsClose::ByClient,
                 },
                 () = tokio::time::sleep_until(expires) => {
                     let text = "the client certificate of this stream has expired; renew it and reconnect";
-                    return Ended::With(Status::unauthenticated(text));
+                    return LrsClose::WithStatus(Status::unauthenticated(text));
                 }
-                () = self.link.leaving() => return Ended::With(leaving()),
+                () = self.drain.draining() => return LrsClose::WithStatus(draining_status()),
             };
         }
     }
 
     /// Takes one report, or says why it is refused.
-    fn take(&mut self, request: &LoadStatsRequest) -> Result<(), Status> {
-        self.taken = self.taken.saturating_add(1);
-        if self.taken > most(self.began.elapsed(), self.shared.interval) {
+    fn handle_report(&mut self, request: &LoadStatsRequest) -> Result<(), Status> {
+        self.received = self.received.saturating_add(1);
+        if self.received > max_reports(self.started.elapsed(), self.shared.interval) {
             return Err(Status::resource_exhausted(format!(
-                "load reports arrive more than {OFTEN} times as often as the requested interval of {:?}",
+                "load reports arrive more than {MAX_RATE_FACTOR} times as often as the requested interval of {:?}",
                 self.shared.interval
             )));
         }
@@ -151,32 +153,38 @@ impl Reporting {
             )));
         }
         let state = self.shared.state();
-        not_revoked(state.mesh(), &self.own)?;
-        let read = report::read(state.mesh(), self.own.dialect, &request.cluster_stats);
-        let report = read.map_err(|why| {
-            Status::invalid_argument(format!("invalid load report from {}: {why}", self.node))
+        check_not_revoked(state.mesh(), &self.client)?;
+        let parsed = report::parse(state.mesh(), self.client.dialect, &request.cluster_stats);
+        let report = parsed.map_err(|reason| {
+            Status::invalid_argument(format!("invalid load report from {}: {reason}", self.node))
         })?;
-        let left_out =
+        let dropped =
             self.shared
                 .table()
-                .take(&self.own.workload, self.stream, report, Instant::now());
+                .record(&self.client.workload, self.stream, report, Instant::now());
         self.shared.metrics.reports.inc();
-        self.shared.metrics.left_out.inc_by(left_out as u64);
+        self.shared.metrics.dropped.inc_by(dropped as u64);
         Ok(())
     }
 }
 
-impl Drop for Reporting {
+impl Drop for LrsStream {
     fn drop(&mut self) {
-        self.shared.table().leave(&self.own.workload, self.stream);
+        self.shared
+            .table()
+            .close_stream(&self.client.workload, self.stream);
         self.shared.metrics.streams.dec();
     }
 }
 
 /// How many reports may have come after so long.
-fn most(elapsed: Duration, interval: Duration) -> u32 {
+fn max_reports(elapsed: Duration, interval: Duration) -> u32 {
     let due = elapsed.as_secs() / interval.as_secs().max(1);
-    EARLY.saturating_add(u32::try_from(due).unwrap_or(u32::MAX).saturating_mul(OFTEN))
+    REPORT_BURST.saturating_add(
+        u32::try_from(due)
+            .unwrap_or(u32::MAX)
+            .saturating_mul(MAX_RATE_FACTOR),
+    )
 }
 
 #[cfg(test)]
@@ -184,8 +192,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_may_come_a_little_early_and_not_much_more_often_than_asked_for() {
-        let most = |seconds| most(Duration::from_secs(seconds), Duration::from_secs(10));
-        assert_eq!((most(0), most(9), most(10), most(100)), (8, 8, 10, 28));
+    fn report_rate_limit_allows_a_burst_then_twice_the_interval_rate() {
+        let max_reports =
+            |seconds| max_reports(Duration::from_secs(seconds), Duration::from_secs(10));
+        assert_eq!(
+            (
+                max_reports(0),
+                max_reports(9),
+                max_reports(10),
+                max_reports(100)
+            ),
+            (8, 8, 10, 28)
+        );
     }
 }

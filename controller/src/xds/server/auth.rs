@@ -6,17 +6,19 @@ use xds_api::node::{Claim, ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 use xds_api::spiffe::SpiffeId;
 
 use crate::model::{FIRST_LEVEL, LEVELS, Mesh, Name};
-use crate::pki::Facts;
+use crate::pki::CertificateInfo;
 use crate::tls::Caller;
-use crate::xds::scope::{Dialect, Own};
+use crate::xds::scope::{ClientIdentity, Dialect};
 use crate::xds::translate::identity;
 
 /// The first Envoy whose access log has functions on texts, which ours uses.
-const LOGS_SINCE: &[u32] = &[1, 40];
+const ACCESS_LOG_MIN_VERSION: &[u32] = &[1, 40];
 
 /// The certificate with which a request came, which has a SPIFFE id. To be asked before anything is read: a first request may have megabytes.
-pub(in crate::xds) fn proved(extensions: &Extensions) -> Result<&Facts, Status> {
-    let leaf = Caller::leaf_in(extensions).filter(|leaf| leaf.spiffe_id().is_some());
+pub(in crate::xds) fn client_certificate(
+    extensions: &Extensions,
+) -> Result<&CertificateInfo, Status> {
+    let leaf = Caller::leaf_from(extensions).filter(|leaf| leaf.spiffe_id().is_some());
     leaf.ok_or_else(|| {
         Status::unauthenticated(
             "xDS requires a workload certificate; get one from the Identity service with a join token, then connect with it",
@@ -25,11 +27,11 @@ pub(in crate::xds) fn proved(extensions: &Extensions) -> Result<&Facts, Status> 
 }
 
 /// Checks a stream's first node against the client's certificate and the mesh.
-pub(in crate::xds) fn admit(
+pub(in crate::xds) fn authorize(
     mesh: &Mesh,
-    leaf: &Facts,
+    leaf: &CertificateInfo,
     node: Option<&Node>,
-) -> Result<(Claim, Own), Status> {
+) -> Result<(Claim, ClientIdentity), Status> {
     let spiffe_id = leaf.spiffe_id().unwrap_or_default();
     let denied = |text: String| Err(Status::permission_denied(text));
     let id: SpiffeId = match spiffe_id.parse() {
@@ -51,8 +53,8 @@ pub(in crate::xds) fn admit(
     }
     let node = node
         .ok_or_else(|| Status::invalid_argument("the first request of the stream has no node"))?;
-    let claim = Claim::read(node).map_err(|wrong| Status::invalid_argument(wrong.to_string()))?;
-    let dialect = Dialect::of(&claim.agent).ok_or_else(|| {
+    let claim = Claim::read(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let dialect = Dialect::from_agent(&claim.agent).ok_or_else(|| {
         Status::unimplemented(format!(
             "unsupported user agent {:?}; supported are {NATIVE_AGENT:?}, {ENVOY_AGENT:?} and names that start with {GRPC_AGENTS:?}",
             claim.agent
@@ -71,36 +73,40 @@ pub(in crate::xds) fn admit(
             "the workload {workload} belongs to {expected}, not to {id}"
         )),
         _ => {
-            let own = Own {
+            let client = ClientIdentity {
                 dialect,
-                reads: (dialect == Dialect::Native).then(|| reads(&claim)),
-                logs: dialect != Dialect::Envoy || logs(&claim.agent_version),
+                max_level: (dialect == Dialect::Native).then(|| client_level(&claim)),
+                supports_access_log: dialect != Dialect::Envoy
+                    || supports_access_log(&claim.agent_version),
                 workload,
                 identity: spiffe_id.to_owned(),
                 certificate: leaf.sha256,
             };
-            not_revoked(mesh, &own)?;
-            Ok((claim, own))
+            check_not_revoked(mesh, &client)?;
+            Ok((claim, client))
         }
     }
 }
 
 /// The feature level in whose words a native client is told what it is told. Before the lowest that is implemented it refuses what it does not know.
-fn reads(claim: &Claim) -> u32 {
+fn client_level(claim: &Claim) -> u32 {
     claim.level.unwrap_or(FIRST_LEVEL).max(*LEVELS.start())
 }
 
 /// Whether an Envoy of this version takes a listener with our access log.
-fn logs(version: &str) -> bool {
+fn supports_access_log(version: &str) -> bool {
     let numbers = version.split('.').map_while(|part| part.parse().ok());
     let version: Vec<u32> = numbers.collect();
-    version.as_slice() >= LOGS_SINCE
+    version.as_slice() >= ACCESS_LOG_MIN_VERSION
 }
 
 /// A stream ends with the right to it.
-pub(in crate::xds) fn not_revoked(mesh: &Mesh, own: &Own) -> Result<(), Status> {
-    match mesh.revocation(&own.certificate, &own.identity) {
-        Some(revocation) => Err(Status::permission_denied(revocation.refusal())),
+pub(in crate::xds) fn check_not_revoked(
+    mesh: &Mesh,
+    client: &ClientIdentity,
+) -> Result<(), Status> {
+    match mesh.revocation(&client.certificate, &client.identity) {
+        Some(revocation) => Err(Status::permission_denied(revocation.rejection_message())),
         None => Ok(()),
     }
 }

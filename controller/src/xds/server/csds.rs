@@ -13,93 +13,93 @@ use xds_api::envoy::service::status::v3::client_config::GenericXdsConfig;
 use xds_api::envoy::service::status::v3::{ClientConfig, ConfigStatus};
 use xds_api::google::protobuf::Any;
 
-use super::Shared;
-use super::query::{Question, Respondent};
+use super::XdsShared;
+use super::query::{StreamContext, StreamQuery};
 
 /// All that one answer may be. A whole mesh at a few clients, or the names of what thousands hold.
-const BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// Which clients are asked for, by their nodes: `<namespace>/<workload>`.
-pub(super) type Choice = Box<dyn Fn(&str) -> bool + Send + Sync>;
+pub(super) type NodeFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-struct ClientStatus {
-    choice: Choice,
+struct ClientStatusQuery {
+    filter: NodeFilter,
     contents: bool,
     /// Bytes that the answer has taken so far.
-    taken: AtomicUsize,
-    answers: mpsc::Sender<Answer>,
+    used_bytes: AtomicUsize,
+    replies: mpsc::Sender<StatusReply>,
 }
 
 #[derive(Debug)]
-enum Answer {
+enum StatusReply {
     /// It is not asked for.
-    NotMeant,
-    Told(Box<ClientConfig>),
-    TooMuch,
+    NotSelected,
+    Config(Box<ClientConfig>),
+    TooLarge,
 }
 
-impl fmt::Debug for ClientStatus {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("ClientStatus")
+impl fmt::Debug for ClientStatusQuery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientStatus")
     }
 }
 
-impl Question for ClientStatus {
-    fn put_to(&self, stream: Respondent<'_>) {
+impl StreamQuery for ClientStatusQuery {
+    fn respond(&self, stream: StreamContext<'_>) {
         // There is room for every stream that was asked; one that came since is not missed.
-        drop(self.answers.try_send(self.answer(stream)));
+        drop(self.replies.try_send(self.reply(stream)));
     }
 }
 
-impl ClientStatus {
-    fn answer(&self, stream: Respondent<'_>) -> Answer {
-        if !(self.choice)(stream.entry.node()) {
-            return Answer::NotMeant;
+impl ClientStatusQuery {
+    fn reply(&self, stream: StreamContext<'_>) -> StatusReply {
+        if !(self.filter)(stream.handle.node()) {
+            return StatusReply::NotSelected;
         }
-        if self.taken.load(Ordering::Relaxed) > BYTES {
-            return Answer::TooMuch;
+        if self.used_bytes.load(Ordering::Relaxed) > MAX_RESPONSE_BYTES {
+            return StatusReply::TooLarge;
         }
-        let told = told(stream, self.contents);
-        let bytes = told.encoded_len();
-        match self.taken.fetch_add(bytes, Ordering::Relaxed) + bytes {
-            taken if taken > BYTES => Answer::TooMuch,
-            _ => Answer::Told(Box::new(told)),
+        let config = client_config(stream, self.contents);
+        let bytes = config.encoded_len();
+        match self.used_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes {
+            used_bytes if used_bytes > MAX_RESPONSE_BYTES => StatusReply::TooLarge,
+            _ => StatusReply::Config(Box::new(config)),
         }
     }
 }
 
 /// The status of the clients that are chosen, by node, one for each of their streams; and how many streams did not answer.
 pub(super) async fn client_status(
-    shared: &Shared,
-    choice: Choice,
+    shared: &XdsShared,
+    filter: NodeFilter,
     contents: bool,
 ) -> Result<(Vec<ClientConfig>, u32), Status> {
-    let (mut clients, mut too_much) = (Vec::new(), false);
-    let question = |answers| ClientStatus {
-        choice,
+    let (mut clients, mut too_large) = (Vec::new(), false);
+    let query = |replies| ClientStatusQuery {
+        filter,
         contents,
-        taken: AtomicUsize::new(0),
-        answers,
+        used_bytes: AtomicUsize::new(0),
+        replies,
     };
-    let turn = shared.asker.turn().await;
-    let silent = turn.ask(question, |answer| match answer {
-        Answer::NotMeant => {}
-        Answer::Told(client) => clients.push(*client),
-        Answer::TooMuch => too_much = true,
+    let permit = shared.broadcaster.acquire().await;
+    let unresponsive = permit.broadcast(query, |reply| match reply {
+        StatusReply::NotSelected => {}
+        StatusReply::Config(client) => clients.push(*client),
+        StatusReply::TooLarge => too_large = true,
     });
-    let silent = silent.await;
-    if too_much {
+    let unresponsive = unresponsive.await;
+    if too_large {
         return Err(Status::resource_exhausted(format!(
-            "the response exceeds {BYTES} bytes; match fewer nodes, or set exclude_resource_contents"
+            "the response exceeds {MAX_RESPONSE_BYTES} bytes; match fewer nodes, or set exclude_resource_contents"
         )));
     }
     let id = |client: &ClientConfig| client.node.as_ref().map(|node| node.id.clone());
     clients.sort_by_cached_key(id);
-    Ok((clients, silent))
+    Ok((clients, unresponsive))
 }
 
 /// One stream. A client's metadata and features are left out: they are its own, and have no bound but a request's.
-fn told(stream: Respondent<'_>, contents: bool) -> ClientConfig {
+fn client_config(stream: StreamContext<'_>, contents: bool) -> ClientConfig {
     let session = stream.session;
     let node = session.node().map(|node| Node {
         id: node.id.clone(),
@@ -109,14 +109,14 @@ fn told(stream: Respondent<'_>, contents: bool) -> ClientConfig {
         user_agent_version_type: node.user_agent_version_type.clone(),
         ..Node::default()
     });
-    let stands = session.stands();
-    let resources = stands.into_iter().map(|stand| {
-        let sent = contents.then(|| session.sent(stream.cache, &stand));
-        let body = sent.flatten().map(|one| Any {
-            type_url: stand.kind.to_string(),
-            value: one.body().clone(),
+    let states = session.resource_states();
+    let resources = states.into_iter().map(|state| {
+        let sent = contents.then(|| session.sent_resource(stream.cache, &state));
+        let body = sent.flatten().map(|resource| Any {
+            type_url: state.kind.to_string(),
+            value: resource.body().clone(),
         });
-        resource(stand, body)
+        generic_config(state, body)
     });
     ClientConfig {
         node,
@@ -125,28 +125,28 @@ fn told(stream: Respondent<'_>, contents: bool) -> ClientConfig {
 }
 
 /// Of what was refused the client has an older version still, if any; what is known is the one that it refused.
-fn resource(stand: Stand, body: Option<Any>) -> GenericXdsConfig {
+fn generic_config(state: Stand, body: Option<Any>) -> GenericXdsConfig {
     use {ClientResourceStatus as Client, ConfigStatus as Server};
-    let (client, server) = match &stand.standing {
+    let (client, server) = match &state.standing {
         Standing::Requested => (Client::Requested, Server::NotSent),
         Standing::Absent => (Client::DoesNotExist, Server::NotSent),
         Standing::Sent => (Client::Requested, Server::Stale),
         Standing::Accepted => (Client::Acked, Server::Synced),
         Standing::Refused(_) => (Client::Nacked, Server::Error),
     };
-    let version = stand.version.map(|version| version.to_string());
+    let version = state.version.map(|version| version.to_string());
     let mut resource = GenericXdsConfig {
-        type_url: stand.kind.to_string(),
-        name: stand.name.to_string(),
+        type_url: state.kind.to_string(),
+        name: state.name.to_string(),
         config_status: server.into(),
         client_status: client.into(),
         ..GenericXdsConfig::default()
     };
-    match stand.standing {
-        Standing::Refused(words) => {
+    match state.standing {
+        Standing::Refused(details) => {
             resource.error_state = Some(UpdateFailureState {
                 failed_configuration: body,
-                details: words.to_string(),
+                details: details.to_string(),
                 version_info: version.unwrap_or_default(),
             });
         }

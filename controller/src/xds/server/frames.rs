@@ -13,10 +13,10 @@ use xds_api::google::rpc::Status;
 use xds_api::mesh_version::MeshVersion;
 
 /// Below this a resource is copied next to its neighbours: a frame of its own would cost more than the copy.
-const SHARED_BYTES: usize = 8 * 1024;
+const ZERO_COPY_THRESHOLD: usize = 8 * 1024;
 
 /// gRPC's prefix of a message: one byte for "not compressed", four for the length.
-const PREFIX: usize = 5;
+const GRPC_PREFIX_BYTES: usize = 5;
 
 /// gRPC's code of what does not exist.
 const NOT_FOUND: i32 = 5;
@@ -41,10 +41,12 @@ pub(super) fn frames(
                     .collect(),
                 nonce: response.nonce.to_string(),
                 control_plane,
-                resource_errors: errors(response),
+                resource_errors: resource_errors(response),
                 ..Default::default()
             };
-            join(&head, || response.resources.iter().map(|one| one.segment()))
+            assemble(&head, || {
+                response.resources.iter().map(|resource| resource.segment())
+            })
         }
         Some(version) => {
             let head = DiscoveryResponse {
@@ -52,16 +54,18 @@ pub(super) fn frames(
                 type_url: response.kind.to_string(),
                 nonce: response.nonce.to_string(),
                 control_plane,
-                resource_errors: errors(response),
+                resource_errors: resource_errors(response),
                 ..Default::default()
             };
-            join(&head, || response.resources.iter().map(|one| one.any()))
+            assemble(&head, || {
+                response.resources.iter().map(|resource| resource.any())
+            })
         }
     }
 }
 
 /// What a client is told of the names that it asked for in vain.
-fn errors(response: &Response) -> Vec<ResourceError> {
+fn resource_errors(response: &Response) -> Vec<ResourceError> {
     let error = |name: &Arc<str>| ResourceError {
         resource_name: Some(ResourceName {
             name: name.to_string(),
@@ -79,22 +83,22 @@ fn errors(response: &Response) -> Vec<ResourceError> {
 }
 
 /// A message's head and the rest of it, which stands ready.
-fn join<'a, Segments: Iterator<Item = &'a Bytes>>(
+fn assemble<'a, Segments: Iterator<Item = &'a Bytes>>(
     head: &impl Message,
     segments: impl Fn() -> Segments,
 ) -> Vec<Bytes> {
-    let small = |segment: &&Bytes| segment.len() < SHARED_BYTES;
+    let is_small = |segment: &&Bytes| segment.len() < ZERO_COPY_THRESHOLD;
     let head_length = head.encoded_len();
     let total = head_length + segments().map(Bytes::len).sum::<usize>();
-    let copied = segments().filter(small).map(Bytes::len).sum::<usize>();
-    let mut buffer = BytesMut::with_capacity(PREFIX + head_length + copied);
+    let copied = segments().filter(is_small).map(Bytes::len).sum::<usize>();
+    let mut buffer = BytesMut::with_capacity(GRPC_PREFIX_BYTES + head_length + copied);
     buffer.put_u8(0);
     buffer.put_u32(u32::try_from(total).expect("a response is bounded far below 4 GiB"));
     head.encode(&mut buffer)
         .expect("the buffer has room for what was measured");
     let mut frames = Vec::new();
     for segment in segments() {
-        if small(&segment) {
+        if is_small(&segment) {
             buffer.extend_from_slice(segment);
         } else {
             frames.extend((!buffer.is_empty()).then(|| buffer.split().freeze()));
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
 
     /// The pieces of a response with resources of these sizes, and its bytes without the prefix.
-    fn pieces(sizes: &[usize], version: Option<Version>) -> (usize, Vec<u8>, Response) {
+    fn encode(sizes: &[usize], version: Option<Version>) -> (usize, Vec<u8>, Response) {
         let resource = |(number, size): (usize, &usize)| {
             let listener = Listener {
                 name: "x".repeat(*size),
@@ -138,13 +142,17 @@ mod tests {
             index: 9,
         };
         let frames = frames(&response, mesh, None);
-        let whole = frames.concat();
-        let length = u32::try_from(whole.len() - PREFIX).unwrap();
+        let message = frames.concat();
+        let length = u32::try_from(message.len() - GRPC_PREFIX_BYTES).unwrap();
         assert_eq!(
-            whole[..PREFIX],
+            message[..GRPC_PREFIX_BYTES],
             [&[0][..], &length.to_be_bytes()[..]].concat()
         );
-        (frames.len(), whole[PREFIX..].to_vec(), response)
+        (
+            frames.len(),
+            message[GRPC_PREFIX_BYTES..].to_vec(),
+            response,
+        )
     }
 
     fn check_error(errors: &[ResourceError]) {
@@ -155,55 +163,72 @@ mod tests {
         assert_eq!(error.error_detail.as_ref().unwrap().code, 5);
     }
 
-    fn check(sizes: &[usize], expected: usize) {
-        let (frames, bytes, response) = pieces(sizes, None);
+    fn check_delta(sizes: &[usize], expected: usize) {
+        let (frames, bytes, response) = encode(sizes, None);
         assert_eq!(frames, expected, "{sizes:?}");
-        let read = DeltaDiscoveryResponse::decode(&bytes[..]).unwrap();
-        let names: Vec<_> = read.resources.iter().map(|one| one.name.as_str()).collect();
-        let expected: Vec<_> = response.resources.iter().map(|one| &**one.name()).collect();
+        let decoded = DeltaDiscoveryResponse::decode(&bytes[..]).unwrap();
+        let names: Vec<_> = decoded
+            .resources
+            .iter()
+            .map(|resource| resource.name.as_str())
+            .collect();
+        let expected: Vec<_> = response
+            .resources
+            .iter()
+            .map(|resource| &**resource.name())
+            .collect();
         assert_eq!(names, expected);
         assert_eq!(
-            (read.system_version_info.as_str(), read.nonce.as_str()),
+            (decoded.system_version_info.as_str(), decoded.nonce.as_str()),
             ("1.9", "7")
         );
-        assert_eq!(read.removed_resources, ["gone"]);
-        check_error(&read.resource_errors);
+        assert_eq!(decoded.removed_resources, ["gone"]);
+        check_error(&decoded.resource_errors);
     }
 
-    fn check_state(sizes: &[usize], expected: usize) {
+    fn check_sotw(sizes: &[usize], expected: usize) {
         let version = Version::of(b"v");
-        let (frames, bytes, response) = pieces(sizes, Some(version));
+        let (frames, bytes, response) = encode(sizes, Some(version));
         assert_eq!(frames, expected, "{sizes:?}");
-        let read = DiscoveryResponse::decode(&bytes[..]).unwrap();
-        let bodies: Vec<_> = read.resources.iter().map(|one| &one.value).collect();
-        let expected: Vec<_> = response.resources.iter().map(|one| one.body()).collect();
+        let decoded = DiscoveryResponse::decode(&bytes[..]).unwrap();
+        let bodies: Vec<_> = decoded
+            .resources
+            .iter()
+            .map(|resource| &resource.value)
+            .collect();
+        let expected: Vec<_> = response
+            .resources
+            .iter()
+            .map(|resource| resource.body())
+            .collect();
         assert_eq!(bodies, expected);
         assert!(
-            read.resources
+            decoded
+                .resources
                 .iter()
-                .all(|one| one.type_url == read.type_url)
+                .all(|resource| resource.type_url == decoded.type_url)
         );
         assert_eq!(
-            (read.version_info, read.nonce.as_str()),
+            (decoded.version_info, decoded.nonce.as_str()),
             (version.to_string(), "7")
         );
-        check_error(&read.resource_errors);
+        check_error(&decoded.resource_errors);
     }
 
     #[test]
-    fn the_pieces_together_are_the_response() {
-        check(&[], 1);
-        check(&[10, 20, 30], 1);
-        check(&[10, 9_000, 30, 9_000], 4);
-        check(&[9_000, 9_000], 3);
+    fn delta_frames_concatenate_to_the_response() {
+        check_delta(&[], 1);
+        check_delta(&[10, 20, 30], 1);
+        check_delta(&[10, 9_000, 30, 9_000], 4);
+        check_delta(&[9_000, 9_000], 3);
     }
 
     #[test]
-    fn d10_the_state_of_the_world_is_made_of_the_same_bytes() {
-        check_state(&[], 1);
-        check_state(&[10, 20, 30], 1);
-        check_state(&[10, 9_000, 30, 9_000], 4);
-        let (_, _, response) = pieces(&[9_000], None);
+    fn sotw_response_shares_the_same_resource_bytes() {
+        check_sotw(&[], 1);
+        check_sotw(&[10, 20, 30], 1);
+        check_sotw(&[10, 9_000, 30, 9_000], 4);
+        let (_, _, response) = encode(&[9_000], None);
         let resource = &response.resources[0];
         let segment = resource.segment().as_ptr_range();
         assert!(segment.contains(&resource.any().as_ptr()));

@@ -10,24 +10,24 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::quota::{Part, Quota, TooMuch};
+use crate::quota::{Quota, QuotaExceeded, QuotaPermit};
 
 /// Bytes for all streams of one workload. An Envoy that asks for 100,000 names, and comes back while its last stream is not known to be gone, takes a third of
 /// it; ten thousand streams of a load generator take half.
-pub(super) const MOST: usize = 256 << 20;
+pub(super) const MAX_WORKLOAD_BYTES: usize = 256 << 20;
 /// What a stream takes that has asked for nothing yet.
-const STREAM: usize = 8 << 10;
+const STREAM_OVERHEAD: usize = 8 << 10;
 /// Names are counted again once as many bytes have come as they took the last time, and at least these: so that costs no more than to read them.
-const STEP: usize = 4 << 10;
+const MIN_RECOUNT_BYTES: usize = 4 << 10;
 
 /// One stream's part of its workload's quota, given back when this is dropped.
 #[derive(Debug)]
-pub(super) struct Burden(Mutex<Sizes>);
+pub(super) struct StreamMemory(Mutex<MemoryUsage>);
 
 /// In bytes.
 #[derive(Debug)]
-struct Sizes {
-    part: Part,
+struct MemoryUsage {
+    permit: QuotaPermit,
     /// What has come of the request that is being read.
     request: usize,
     /// The largest request so far: what it was read into stays as large.
@@ -35,42 +35,44 @@ struct Sizes {
     /// All names that are kept, when they were counted last.
     names: usize,
     /// What has come since then.
-    come: usize,
+    since_recount: usize,
 }
 
-impl Burden {
+impl StreamMemory {
     /// A stream of this workload begins.
     ///
     /// # Errors
     /// Its others take all that it may have.
     pub(super) fn new(quota: &Arc<Quota>, workload: String) -> Result<Arc<Self>, Status> {
-        let part = quota.take(workload, STREAM).map_err(refused)?;
-        Ok(Arc::new(Self(Mutex::new(Sizes {
-            part,
+        let permit = quota
+            .acquire(workload, STREAM_OVERHEAD)
+            .map_err(to_status)?;
+        Ok(Arc::new(Self(Mutex::new(MemoryUsage {
+            permit,
             request: 0,
             buffer: 0,
             names: 0,
             // An Envoy's first request may say nothing, and mean everything.
-            come: STEP,
+            since_recount: MIN_RECOUNT_BYTES,
         }))))
     }
 
     /// A call's body, whose bytes are counted as they come.
-    pub(super) fn reading(self: &Arc<Self>, body: Body) -> Reading {
-        Reading {
+    pub(super) fn meter(self: &Arc<Self>, body: Body) -> MeteredBody {
+        MeteredBody {
             body,
-            burden: self.clone(),
+            memory: self.clone(),
         }
     }
 
-    fn read(&self, bytes: usize) -> Result<(), Status> {
-        let sizes = &mut *self.sizes();
-        sizes.come += bytes;
-        sizes.request += bytes;
-        if sizes.request > sizes.buffer {
-            let changed = sizes.part.change(sizes.buffer, sizes.request);
-            changed.map_err(refused)?;
-            sizes.buffer = sizes.request;
+    fn on_data(&self, bytes: usize) -> Result<(), Status> {
+        let usage = &mut *self.usage();
+        usage.since_recount += bytes;
+        usage.request += bytes;
+        if usage.request > usage.buffer {
+            let resized = usage.permit.resize(usage.buffer, usage.request);
+            resized.map_err(to_status)?;
+            usage.buffer = usage.request;
         }
         Ok(())
     }
@@ -79,37 +81,37 @@ impl Burden {
     ///
     /// # Errors
     /// That is too much.
-    pub(super) fn taken(&self, names: impl FnOnce() -> usize) -> Result<(), Status> {
-        let sizes = &mut *self.sizes();
-        sizes.request = 0;
-        if sizes.come < sizes.names.max(STEP) {
+    pub(super) fn on_request(&self, names: impl FnOnce() -> usize) -> Result<(), Status> {
+        let usage = &mut *self.usage();
+        usage.request = 0;
+        if usage.since_recount < usage.names.max(MIN_RECOUNT_BYTES) {
             return Ok(());
         }
         let names = names();
-        sizes.part.change(sizes.names, names).map_err(refused)?;
-        (sizes.names, sizes.come) = (names, 0);
+        usage.permit.resize(usage.names, names).map_err(to_status)?;
+        (usage.names, usage.since_recount) = (names, 0);
         Ok(())
     }
 
-    fn sizes(&self) -> MutexGuard<'_, Sizes> {
+    fn usage(&self) -> MutexGuard<'_, MemoryUsage> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn refused(refusal: TooMuch) -> Status {
+fn to_status(error: QuotaExceeded) -> Status {
     Status::resource_exhausted(format!(
-        "{refusal}; subscribe to fewer resources or open fewer streams"
+        "{error}; subscribe to fewer resources or open fewer streams"
     ))
 }
 
 /// The body of a stream's requests. It breaks off where they are too much.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct MeteredBody {
     body: Body,
-    burden: Arc<Burden>,
+    memory: Arc<StreamMemory>,
 }
 
-impl http_body::Body for Reading {
+impl http_body::Body for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -121,7 +123,7 @@ impl http_body::Body for Reading {
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
-            self.burden.read(data.len())?;
+            self.memory.on_data(data.len())?;
         }
         Poll::Ready(frame)
     }
@@ -136,35 +138,43 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn begin(quota: &Arc<Quota>) -> Arc<Burden> {
-        Burden::new(quota, "one".to_owned()).unwrap()
+    fn open_stream(quota: &Arc<Quota>) -> Arc<StreamMemory> {
+        StreamMemory::new(quota, "one".to_owned()).unwrap()
     }
 
     #[test]
-    fn ten_thousand_streams_of_a_load_generator_take_half() {
-        let quota = Quota::new("bytes", MOST);
+    fn ten_thousand_load_generator_streams_use_half_the_quota() {
+        let quota = Quota::new("bytes", MAX_WORKLOAD_BYTES);
         let streams = (0..10_000).map(|_| {
-            let burden = begin(&quota);
-            burden.read(STEP / 2).unwrap();
-            burden.taken(|| STEP / 2).unwrap();
-            burden
+            let memory = open_stream(&quota);
+            memory.on_data(MIN_RECOUNT_BYTES / 2).unwrap();
+            memory.on_request(|| MIN_RECOUNT_BYTES / 2).unwrap();
+            memory
         });
         let _streams: Vec<_> = streams.collect();
-        begin(&quota).taken(|| MOST / 2).unwrap();
-        begin(&quota).taken(|| MOST).unwrap_err();
+        open_stream(&quota)
+            .on_request(|| MAX_WORKLOAD_BYTES / 2)
+            .unwrap();
+        open_stream(&quota)
+            .on_request(|| MAX_WORKLOAD_BYTES)
+            .unwrap_err();
     }
 
     #[test]
-    fn a_request_counts_while_it_comes_and_its_buffer_after_that() {
-        let quota = Quota::new("bytes", MOST);
-        let one = begin(&quota);
-        one.read(MOST / 2).unwrap();
-        begin(&quota).read(MOST / 2).unwrap_err();
-        one.taken(|| 0).unwrap();
-        begin(&quota).read(MOST / 2).unwrap_err();
+    fn request_is_charged_while_read_and_its_buffer_afterwards() {
+        let quota = Quota::new("bytes", MAX_WORKLOAD_BYTES);
+        let stream = open_stream(&quota);
+        stream.on_data(MAX_WORKLOAD_BYTES / 2).unwrap();
+        open_stream(&quota)
+            .on_data(MAX_WORKLOAD_BYTES / 2)
+            .unwrap_err();
+        stream.on_request(|| 0).unwrap();
+        open_stream(&quota)
+            .on_data(MAX_WORKLOAD_BYTES / 2)
+            .unwrap_err();
         // It goes into the same buffer.
-        one.read(MOST / 2).unwrap();
-        drop(one);
-        begin(&quota).read(MOST / 2).unwrap();
+        stream.on_data(MAX_WORKLOAD_BYTES / 2).unwrap();
+        drop(stream);
+        open_stream(&quota).on_data(MAX_WORKLOAD_BYTES / 2).unwrap();
     }
 }

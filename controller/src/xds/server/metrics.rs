@@ -10,12 +10,12 @@ use crate::telemetry::Metrics;
 
 /// One type of resource.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct Labels {
+pub(super) struct TypeLabels {
     kind: &'static str,
 }
 
-impl Labels {
-    pub(super) fn of(kind: TypeUrl) -> Self {
+impl TypeLabels {
+    pub(super) fn new(kind: TypeUrl) -> Self {
         Self { kind: kind.short() }
     }
 }
@@ -27,43 +27,44 @@ pub(super) struct XdsMetrics {
     /// In the order of [`TypeUrl::ALL`]: looked up once, not with each response.
     responses: [Counter; TypeUrl::ALL.len()],
     pub(super) resource_bytes: Counter,
-    pub(super) nacks: Family<Labels, Counter>,
+    pub(super) nacks: Family<TypeLabels, Counter>,
     pub(super) stuck: Counter,
     pub(super) moved: Counter,
 }
 
 impl XdsMetrics {
     pub(super) fn new(metrics: &Metrics) -> Self {
-        let responses: Family<Labels, Counter> = Family::default();
-        let own = Self {
-            responses: TypeUrl::ALL.map(|kind| responses.get_or_create_owned(&Labels::of(kind))),
+        let responses: Family<TypeLabels, Counter> = Family::default();
+        let this = Self {
+            responses: TypeUrl::ALL
+                .map(|kind| responses.get_or_create_owned(&TypeLabels::new(kind))),
             ..Self::default()
         };
         metrics.register(|registry| {
-            registry.register("xds_streams", "Number of open xDS streams", own.streams.clone());
+            registry.register("xds_streams", "Number of open xDS streams", this.streams.clone());
             registry.register("xds_responses", "xDS responses sent, by type", responses);
             registry.register(
                 "xds_resource_bytes",
                 "Bytes of resources sent over xDS",
-                own.resource_bytes.clone(),
+                this.resource_bytes.clone(),
             );
             registry.register(
                 "xds_nacks",
                 "xDS responses rejected (NACKed) by clients, by type",
-                own.nacks.clone(),
+                this.nacks.clone(),
             );
             registry.register(
                 "xds_stuck_streams",
                 "xDS streams closed because the client stopped reading or acknowledging responses",
-                own.stuck.clone(),
+                this.stuck.clone(),
             );
             registry.register(
                 "xds_moved_streams",
                 "xDS streams closed to move clients to other controllers, because this controller had more than its share or was partitioned",
-                own.moved.clone(),
+                this.moved.clone(),
             );
         });
-        own
+        this
     }
     /// The counter of responses of a type.
     pub(super) fn responses(&self, kind: TypeUrl) -> &Counter {

@@ -13,111 +13,120 @@ use xds_api::mesh_version::MeshVersion;
 use xds_api::node::Claim;
 use xds_api::services::Service;
 
-use super::Shared;
-use super::auth::{admit, not_revoked, proved};
-use super::memory_quota::Burden;
-use super::request::{Asked, RequestDecoder};
-use super::stream::{BEAT, Oddities, Stream};
-use crate::tls::Link;
-use crate::xds::cache::Published;
-use crate::xds::clients::Client;
+use super::XdsShared;
+use super::auth::{authorize, check_not_revoked, client_certificate};
+use super::memory_quota::StreamMemory;
+use super::request::{RequestDecoder, XdsRequest};
+use super::stream::{HEARTBEAT_INTERVAL, LoggedAnomalies, XdsStream};
+use crate::tls::DrainHandle;
+use crate::xds::cache::MeshSnapshot;
+use crate::xds::clients::ClientInfo;
 use crate::xds::scope::Dialect;
 use crate::xds::session::Session;
 
 /// How long the first request may take: a client sends it with the call.
-const FIRST_REQUEST: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long this controller may take to apply what the read index asks for.
-const CATCH_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest request: a client that returns with 100,000 names and their versions.
-const MAX_REQUEST: usize = 16 << 20;
+const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// Says, in the response's head, that this controller could not confirm that its view is the newest.
-const STALE: HeaderName = HeaderName::from_static(xds_api::mesh_version::STALE_HEADER);
+const STALE_HEADER_NAME: HeaderName = HeaderName::from_static(xds_api::mesh_version::STALE_HEADER);
 
 /// Opens a stream. The response's head goes out once the first request was read and admitted.
 pub(super) async fn open(
-    shared: Arc<Shared>,
+    shared: Arc<XdsShared>,
     service: Service,
-    form: Form,
+    variant: Form,
     request: http::Request<Body>,
 ) -> Result<http::Response<Body>, Status> {
     let (head, body) = request.into_parts();
-    let link = head.extensions.get::<Link>().cloned();
-    let link = link.ok_or_else(|| Status::internal("the request has no connection information"))?;
+    let drain = head.extensions.get::<DrainHandle>().cloned();
+    let drain =
+        drain.ok_or_else(|| Status::internal("the request has no connection information"))?;
     // A client may not have read yet that its connection is to go.
-    if link.is_leaving() {
+    if drain.is_draining() {
         return Err(Status::unavailable(
             "this connection is closing; connect to another controller",
         ));
     }
-    let leaf = proved(&head.extensions)?;
-    let burden = Burden::new(&shared.memory, leaf.holder())?;
-    let not_after = leaf.term.not_after;
-    let decoder = RequestDecoder(form);
-    let body = burden.reading(body);
-    let mut requests = Streaming::new_request(decoder, body, None, Some(MAX_REQUEST));
-    let first = first(&mut requests).await?;
+    let leaf = client_certificate(&head.extensions)?;
+    let memory = StreamMemory::new(&shared.memory, leaf.holder())?;
+    let not_after = leaf.validity.not_after;
+    let decoder = RequestDecoder(variant);
+    let body = memory.meter(body);
+    let mut requests = Streaming::new_request(decoder, body, None, Some(MAX_REQUEST_BYTES));
+    let first = first_request(&mut requests).await?;
 
-    let present = shared.cache.published();
-    let (claim, own) = admit(&present.mesh, leaf, first.node())?;
-    if let Some(isolation) = &mut *shared.isolation() {
-        isolation.ask(claim.id(), Instant::now());
+    let current = shared.cache.published();
+    let (claim, client_identity) = authorize(&current.mesh, leaf, first.node())?;
+    if let Some(partition) = &mut *shared.partition() {
+        partition.record_attempt(claim.id(), Instant::now());
     }
-    let stale = confirm(&shared, &claim, &first).await?;
+    let stale = await_read_barrier(&shared, &claim, &first).await?;
     let mut published = shared.published.subscribe();
     let view = published.borrow_and_update().clone();
-    not_revoked(&view.mesh, &own)?;
-    not_ahead(&claim, view.version)?;
+    check_not_revoked(&view.mesh, &client_identity)?;
+    check_not_ahead(&claim, view.version)?;
 
     // No gRPC library means everything by a request without names.
-    let names_only = own.dialect == Dialect::Grpc;
-    let session = Session::new(own.clone(), &shared.cache, view).speaking(form, names_only);
-    let client = Client {
+    let names_only = client_identity.dialect == Dialect::Grpc;
+    let session = Session::new(client_identity.clone(), &shared.cache, view)
+        .with_variant(variant, names_only);
+    let client = ClientInfo {
         node: claim.id(),
         agent: claim.agent,
         version: claim.agent_version,
-        spiffe_id: own.identity,
+        spiffe_id: client_identity.identity,
         certificate_not_after: not_after,
     };
-    let entry = shared.roster.enter(client, link.clone());
+    let handle = shared.clients.register(client, drain.clone());
     shared.metrics.streams.inc();
     let now = Instant::now();
-    let mut stream = Stream {
+    let mut stream = XdsStream {
         session,
         service,
         published,
-        questions: shared.asker.subscribe(),
+        queries: shared.broadcaster.subscribe(),
         requests,
-        burden,
-        entry,
-        link,
-        expires: now + until(not_after),
-        heard: now,
-        oddities: Oddities::default(),
-        beat_at: now + BEAT,
-        pieces: VecDeque::new(),
-        ended: None,
+        memory,
+        handle,
+        drain,
+        expires: now + time_until(not_after),
+        last_request: now,
+        logged: LoggedAnomalies::default(),
+        next_heartbeat: now + HEARTBEAT_INTERVAL,
+        pending_frames: VecDeque::new(),
+        close_reason: None,
         shared,
     };
-    stream.ended = stream.request(first, now).err();
+    stream.close_reason = stream.handle_request(first, now).err();
     Ok(response(stream, stale))
 }
 
 /// The request with which a stream begins.
-pub(in crate::xds) async fn first<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
-    let first = tokio::time::timeout(FIRST_REQUEST, requests.message()).await;
-    let silence =
-        |_| Status::deadline_exceeded(format!("no request received within {FIRST_REQUEST:?}"));
-    let first = first.map_err(silence)??;
+pub(in crate::xds) async fn first_request<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
+    let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
+    let timed_out = |_| {
+        Status::deadline_exceeded(format!(
+            "no request received within {FIRST_REQUEST_TIMEOUT:?}"
+        ))
+    };
+    let first = first.map_err(timed_out)??;
     first.ok_or_else(|| Status::invalid_argument("the stream closed before its first request"))
 }
 
 /// Waits until this controller has applied all that any client can have seen. `true`: it could not be confirmed, and
 /// the client has nothing to lose by an old view.
-async fn confirm(shared: &Shared, claim: &Claim, first: &Asked) -> Result<bool, Status> {
-    let newest = match shared.gate.read().await {
+async fn await_read_barrier(
+    shared: &XdsShared,
+    claim: &Claim,
+    first: &XdsRequest,
+) -> Result<bool, Status> {
+    let newest = match shared.read_barrier.read().await {
         Ok(state) => state,
         Err(failure) => {
-            if claim.view.is_some() || first.brings_state() {
+            if claim.view.is_some() || first.has_prior_state() {
                 let text = format!("no quorum: {failure}; keep the current config and reconnect");
                 return Err(Status::unavailable(text));
             }
@@ -126,42 +135,44 @@ async fn confirm(shared: &Shared, claim: &Claim, first: &Asked) -> Result<bool, 
         }
     };
     let mesh = newest.mesh();
-    let wanted = MeshVersion {
+    let target = MeshVersion {
         incarnation: mesh.incarnation(),
         index: mesh.index(),
     };
     let mut published = shared.published.subscribe();
-    let applied = published.wait_for(|one: &Arc<Published>| one.version >= wanted);
-    let behind = || {
+    let applied = published.wait_for(|snapshot: &Arc<MeshSnapshot>| snapshot.version >= target);
+    let lagging = || {
         Status::unavailable(format!(
-            "this controller has not yet applied version {wanted}; connect to another controller"
+            "this controller has not yet applied version {target}; connect to another controller"
         ))
     };
-    tokio::time::timeout(CATCH_UP, applied)
+    tokio::time::timeout(CATCH_UP_TIMEOUT, applied)
         .await
-        .map_err(|_| behind())?
-        .map_err(|_| behind())?;
+        .map_err(|_| lagging())?
+        .map_err(|_| lagging())?;
     Ok(false)
 }
 
 /// A client that has seen a later state than `here` must not be taken back.
-fn not_ahead(claim: &Claim, here: MeshVersion) -> Result<(), Status> {
-    match claim.view.filter(|held| *held > here) {
-        Some(held) => Err(Status::unavailable(format!(
-            "the client has seen version {held}, but this controller is at {here}; connect to another controller"
+fn check_not_ahead(claim: &Claim, served: MeshVersion) -> Result<(), Status> {
+    match claim.view.filter(|seen| *seen > served) {
+        Some(seen) => Err(Status::unavailable(format!(
+            "the client has seen version {seen}, but this controller is at {served}; connect to another controller"
         ))),
         None => Ok(()),
     }
 }
 
 /// From now to a Unix time in seconds.
-pub(in crate::xds) fn until(unix: i64) -> Duration {
-    let end = UNIX_EPOCH + Duration::from_secs(u64::try_from(unix).unwrap_or(0));
+pub(in crate::xds) fn time_until(unix: i64) -> Duration {
+    let deadline = UNIX_EPOCH + Duration::from_secs(u64::try_from(unix).unwrap_or(0));
     // A certificate that has expired meanwhile: no time is left.
-    end.duration_since(SystemTime::now()).unwrap_or_default()
+    deadline
+        .duration_since(SystemTime::now())
+        .unwrap_or_default()
 }
 
-fn response(stream: Stream, stale: bool) -> http::Response<Body> {
+fn response(stream: XdsStream, stale: bool) -> http::Response<Body> {
     let mut response = http::Response::new(Body::new(stream));
     let headers = response.headers_mut();
     headers.insert(
@@ -169,7 +180,7 @@ fn response(stream: Stream, stale: bool) -> http::Response<Body> {
         HeaderValue::from_static("application/grpc"),
     );
     if stale {
-        headers.insert(STALE, HeaderValue::from_static("true"));
+        headers.insert(STALE_HEADER_NAME, HeaderValue::from_static("true"));
     }
     response
 }

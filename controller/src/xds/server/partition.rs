@@ -5,63 +5,64 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Looks at first, while clients of controllers that are gone may tell that there is no other.
-const LISTENING: u32 = 10;
+const OBSERVE_TICKS: u32 = 10;
 /// Streams that go first.
-const SCOUTS: usize = 3;
+const PROBE_STREAMS: usize = 3;
 /// Looks after that: a client tries the others for some seconds each.
-const WAITING: u32 = 30;
+const PROBE_TICKS: u32 = 30;
 /// So many clients that come back are no accident: one may know no other controller.
-const ENOUGH: usize = 2;
+const RETURN_THRESHOLD: usize = 2;
 /// What a client asks for within this is one try: some have a stream for each type.
-const ONE_TRY: Duration = Duration::from_secs(5);
+const ATTEMPT_WINDOW: Duration = Duration::from_secs(5);
 /// Who has come back counts for so long: nobody is sent away again and again.
-const MEMORY: Duration = Duration::from_secs(300);
+const RETURN_TTL: Duration = Duration::from_secs(300);
 
 /// A controller's time without the others.
 #[derive(Debug, Default)]
-pub(super) struct Isolation {
+pub(super) struct PartitionState {
     /// Looks in a row at which nobody had come back.
-    looks: u32,
+    ticks: u32,
     /// Who has asked for a stream meanwhile, by node.
-    asked: BTreeMap<String, Asked>,
+    attempts: BTreeMap<String, AttemptTimes>,
 }
 
 /// When a client has asked.
 #[derive(Debug)]
-struct Asked {
+struct AttemptTimes {
     first: Instant,
     last: Instant,
 }
 
-impl Isolation {
+impl PartitionState {
     /// Notes that a client asks for a stream.
-    pub(super) fn ask(&mut self, node: String, now: Instant) {
-        let new = Asked {
+    pub(super) fn record_attempt(&mut self, node: String, now: Instant) {
+        let new = AttemptTimes {
             first: now,
             last: now,
         };
-        self.asked.entry(node).or_insert(new).last = now;
+        self.attempts.entry(node).or_insert(new).last = now;
     }
 
     /// How many streams are to go now, where it may be `pace` at once. Asked once a second.
-    pub(super) fn look(&mut self, pace: usize, now: Instant) -> usize {
-        self.asked.retain(|_, asked| now < asked.last + MEMORY);
-        let returns = |asked: &&Asked| asked.last >= asked.first + ONE_TRY;
-        if self.asked.values().filter(returns).count() >= ENOUGH {
-            self.looks = 0;
+    pub(super) fn tick(&mut self, max_count: usize, now: Instant) -> usize {
+        self.attempts
+            .retain(|_, times| now < times.last + RETURN_TTL);
+        let has_returned = |times: &&AttemptTimes| times.last >= times.first + ATTEMPT_WINDOW;
+        if self.attempts.values().filter(has_returned).count() >= RETURN_THRESHOLD {
+            self.ticks = 0;
             return 0;
         }
-        self.looks += 1;
-        match self.looks {
-            LISTENING => SCOUTS,
-            _ if self.others_know_more() => pace,
+        self.ticks += 1;
+        match self.ticks {
+            OBSERVE_TICKS => PROBE_STREAMS,
+            _ if self.peers_are_healthier() => max_count,
             _ => 0,
         }
     }
 
     /// Whether clients that went have stayed away.
-    pub(super) fn others_know_more(&self) -> bool {
-        self.looks > LISTENING + WAITING
+    pub(super) fn peers_are_healthier(&self) -> bool {
+        self.ticks > OBSERVE_TICKS + PROBE_TICKS
     }
 }
 
@@ -70,59 +71,73 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const PACE: usize = 20;
+    const MAX_COUNT: usize = 20;
 
     /// So many seconds, in each of which these clients ask. Answers how many streams went.
-    fn pass(isolation: &mut Isolation, now: &mut Instant, seconds: u32, asking: &[&str]) -> usize {
-        let mut gone = 0;
+    fn run_for(
+        partition: &mut PartitionState,
+        now: &mut Instant,
+        seconds: u32,
+        connecting: &[&str],
+    ) -> usize {
+        let mut shed = 0;
         for _ in 0..seconds {
             *now += SECOND;
-            for node in asking {
-                isolation.ask((*node).to_owned(), *now);
+            for node in connecting {
+                partition.record_attempt((*node).to_owned(), *now);
             }
-            gone += isolation.look(PACE, *now);
+            shed += partition.tick(MAX_COUNT, *now);
         }
-        gone
+        shed
     }
 
     #[test]
-    fn a_few_go_first_and_the_rest_follows_where_they_stay_away() {
-        let (mut isolation, mut now) = (Isolation::default(), Instant::now());
-        assert_eq!(pass(&mut isolation, &mut now, LISTENING, &[]), SCOUTS);
+    fn all_clients_are_shed_if_the_probes_stay_away() {
+        let (mut partition, mut now) = (PartitionState::default(), Instant::now());
+        assert_eq!(
+            run_for(&mut partition, &mut now, OBSERVE_TICKS, &[]),
+            PROBE_STREAMS
+        );
         // One that knows no other controller holds nobody.
         let alone = &["shop/alone"];
-        assert_eq!(pass(&mut isolation, &mut now, WAITING, alone), 0);
-        assert!(!isolation.others_know_more());
-        assert_eq!(pass(&mut isolation, &mut now, 2, alone), 2 * PACE);
-        assert!(isolation.others_know_more());
+        assert_eq!(run_for(&mut partition, &mut now, PROBE_TICKS, alone), 0);
+        assert!(!partition.peers_are_healthier());
+        assert_eq!(run_for(&mut partition, &mut now, 2, alone), 2 * MAX_COUNT);
+        assert!(partition.peers_are_healthier());
     }
 
     #[test]
-    fn nobody_follows_those_who_come_back() {
-        let (mut isolation, mut now) = (Isolation::default(), Instant::now());
-        assert_eq!(pass(&mut isolation, &mut now, LISTENING, &[]), SCOUTS);
-        let back = &["shop/a", "shop/b", "shop/c"];
-        assert_eq!(pass(&mut isolation, &mut now, 3_600, back), 0);
-        assert!(!isolation.others_know_more());
+    fn shedding_stops_if_the_probes_return() {
+        let (mut partition, mut now) = (PartitionState::default(), Instant::now());
+        assert_eq!(
+            run_for(&mut partition, &mut now, OBSERVE_TICKS, &[]),
+            PROBE_STREAMS
+        );
+        let returning = &["shop/a", "shop/b", "shop/c"];
+        assert_eq!(run_for(&mut partition, &mut now, 3_600, returning), 0);
+        assert!(!partition.peers_are_healthier());
         // The others are there again, and this one is still cut off.
-        let later = pass(&mut isolation, &mut now, 600, &[]);
-        assert!(later > SCOUTS, "{later}");
+        let later = run_for(&mut partition, &mut now, 600, &[]);
+        assert!(later > PROBE_STREAMS, "{later}");
     }
 
     #[test]
-    fn nobody_goes_where_clients_of_others_have_found_none() {
-        let (mut isolation, mut now) = (Isolation::default(), Instant::now());
+    fn nothing_is_shed_if_other_clients_found_no_controller() {
+        let (mut partition, mut now) = (PartitionState::default(), Instant::now());
         let lost = &["shop/a", "shop/b"];
-        assert_eq!(pass(&mut isolation, &mut now, 3_600, lost), 0);
+        assert_eq!(run_for(&mut partition, &mut now, 3_600, lost), 0);
     }
 
     #[test]
-    fn streams_that_open_together_are_one_try() {
-        let (mut isolation, mut now) = (Isolation::default(), Instant::now());
+    fn streams_opened_together_count_as_one_attempt() {
+        let (mut partition, mut now) = (PartitionState::default(), Instant::now());
         for _ in 0..4 {
-            isolation.ask("shop/a".to_owned(), now);
-            isolation.ask("shop/b".to_owned(), now);
+            partition.record_attempt("shop/a".to_owned(), now);
+            partition.record_attempt("shop/b".to_owned(), now);
         }
-        assert_eq!(pass(&mut isolation, &mut now, LISTENING, &[]), SCOUTS);
+        assert_eq!(
+            run_for(&mut partition, &mut now, OBSERVE_TICKS, &[]),
+            PROBE_STREAMS
+        );
     }
 }

@@ -9,186 +9,192 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1 as api;
 
-use super::Shared;
-use super::query::{Question, Respondent};
-use crate::consensus::refusal_status;
+use super::XdsShared;
+use super::query::{StreamContext, StreamQuery};
+use crate::consensus::rejection_status;
 use crate::model::{Command, State};
-use crate::xds::cache::{Cache, Published};
+use crate::xds::cache::{MeshSnapshot, ResourceCache};
 use crate::xds::scope::Dialect;
-use crate::xds::session::{Moment, Sent};
+use crate::xds::session::{CachedSnapshot, ResourceUpdate};
 
 /// How long the xDS side may take to follow the state that is asked about: it publishes every 10 ms.
-const FOLLOW_LIMIT: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two looks.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Messages in one answer, before and after together; what is beyond is named only.
-const BYTES: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// What a change would send.
 #[derive(Debug)]
-struct Preview {
-    now: Arc<Published>,
-    next: Arc<Published>,
-    next_cache: Cache,
-    answers: mpsc::Sender<Answer>,
+struct PreviewQuery {
+    current: Arc<MeshSnapshot>,
+    next: Arc<MeshSnapshot>,
+    next_cache: ResourceCache,
+    replies: mpsc::Sender<PreviewReply>,
 }
 
 #[derive(Debug)]
-struct Answer {
+struct PreviewReply {
     node: String,
     agent: String,
     dialect: Dialect,
-    sent: Vec<Sent>,
+    updates: Vec<ResourceUpdate>,
 }
 
-impl Question for Preview {
-    fn put_to(&self, stream: Respondent<'_>) {
-        let (session, entry) = (stream.session, stream.entry);
-        let now = Moment {
+impl StreamQuery for PreviewQuery {
+    fn respond(&self, stream: StreamContext<'_>) {
+        let (session, handle) = (stream.session, stream.handle);
+        let current = CachedSnapshot {
             cache: stream.cache,
-            published: &self.now,
+            published: &self.current,
         };
-        let next = Moment {
+        let next = CachedSnapshot {
             cache: &self.next_cache,
             published: &self.next,
         };
-        let answer = Answer {
-            node: entry.node().to_owned(),
-            agent: entry.agent().to_owned(),
+        let reply = PreviewReply {
+            node: handle.node().to_owned(),
+            agent: handle.agent().to_owned(),
             dialect: session.dialect(),
-            sent: session.preview(now, next, stream.alone),
+            updates: session.preview(current, next, stream.single_type),
         };
         // There is room for every stream that was asked; one that came since is not missed.
-        drop(self.answers.try_send(answer));
+        drop(self.replies.try_send(reply));
     }
 }
 
 /// What a command would send to whom, tried on a state of at least this mesh index.
 pub(super) async fn preview(
-    shared: &Shared,
+    shared: &XdsShared,
     command: Command,
     index: u64,
 ) -> Result<api::Preview, Status> {
-    let turn = shared.asker.turn().await;
-    let (state, now) = settled(shared, index).await?;
-    let (next, applied) = state.tried("", command);
+    let permit = shared.broadcaster.acquire().await;
+    let (state, current) = wait_for_index(shared, index).await?;
+    let (next, applied) = state.dry_run("", command);
     applied
-        .accepted()
-        .map_err(|refusal| refusal_status(&refusal))?;
-    let Some(next) = now.followed_by(next.mesh()) else {
+        .into_result()
+        .map_err(|refusal| rejection_status(&refusal))?;
+    let Some(next) = current.successor(next.mesh()) else {
         return Ok(api::Preview::default());
     };
     let next = Arc::new(next);
-    let question = |answers| Preview {
-        now,
-        next_cache: Cache::at(next.clone()),
+    let query = |replies| PreviewQuery {
+        current,
+        next_cache: ResourceCache::with_snapshot(next.clone()),
         next,
-        answers,
+        replies,
     };
-    let mut collected = Collected::new(&shared.controller);
-    let silent = turn.ask(question, |answer| collected.add(answer)).await;
-    collected.preview.silent_streams = silent;
-    Ok(collected.preview)
+    let mut collector = PreviewCollector::new(&shared.controller);
+    let unresponsive = permit.broadcast(query, |reply| collector.add(reply)).await;
+    collector.preview.silent_streams = unresponsive;
+    Ok(collector.preview)
 }
 
 /// The state that is served now, once it is new enough.
-async fn settled(shared: &Shared, index: u64) -> Result<(Arc<State>, Arc<Published>), Status> {
-    let deadline = Instant::now() + FOLLOW_LIMIT;
+async fn wait_for_index(
+    shared: &XdsShared,
+    index: u64,
+) -> Result<(Arc<State>, Arc<MeshSnapshot>), Status> {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let state = shared.states.borrow().clone();
-        let now = shared.cache.published();
-        if now.version.index >= index && now.is_of(&state) {
-            return Ok((state, now));
+        let current = shared.cache.published();
+        if current.version.index >= index && current.matches_state(&state) {
+            return Ok((state, current));
         }
         if Instant::now() >= deadline {
             let text = format!("this controller has not reached mesh index {index} yet; try again");
             return Err(Status::unavailable(text));
         }
-        tokio::time::sleep(FOLLOW_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A resource's change, however many clients it goes to.
-type Key = (Dialect, &'static str, Arc<str>, String, String);
+type UpdateKey = (Dialect, &'static str, Arc<str>, String, String);
 
 /// Answers become one.
-struct Collected<'a> {
+struct PreviewCollector<'a> {
     controller: &'a str,
     preview: api::Preview,
-    known: BTreeMap<Key, u32>,
+    indexes: BTreeMap<UpdateKey, u32>,
     bytes: usize,
 }
 
-impl<'a> Collected<'a> {
+impl<'a> PreviewCollector<'a> {
     fn new(controller: &'a str) -> Self {
         Self {
             controller,
             preview: api::Preview::default(),
-            known: BTreeMap::new(),
+            indexes: BTreeMap::new(),
             bytes: 0,
         }
     }
 
-    fn add(&mut self, answer: Answer) {
-        let dialect = answer.dialect;
-        let places = answer
-            .sent
+    fn add(&mut self, reply: PreviewReply) {
+        let dialect = reply.dialect;
+        let indexes = reply
+            .updates
             .into_iter()
-            .map(|sent| self.place(dialect, sent));
-        let mut resources: Vec<u32> = places.collect();
+            .map(|update| self.intern(dialect, update));
+        let mut resources: Vec<u32> = indexes.collect();
         resources.sort_unstable();
         resources.dedup();
         if resources.is_empty() {
             return;
         }
         self.preview.clients.push(api::PreviewedClient {
-            node: answer.node,
-            kind: answer.agent,
+            node: reply.node,
+            kind: reply.agent,
             controller: self.controller.to_owned(),
             resources,
         });
     }
 
-    fn place(&mut self, dialect: Dialect, sent: Sent) -> u32 {
-        let version = |one: &Option<Arc<xds_api::resource::Resource>>| {
-            one.as_ref()
-                .map(|one| one.version().to_string())
+    fn intern(&mut self, dialect: Dialect, update: ResourceUpdate) -> u32 {
+        let version = |resource: &Option<Arc<xds_api::resource::Resource>>| {
+            resource
+                .as_ref()
+                .map(|resource| resource.version().to_string())
                 .unwrap_or_default()
         };
-        let (before, after) = (version(&sent.before), version(&sent.after));
-        let kind = sent.kind.as_str();
+        let (before, after) = (version(&update.before), version(&update.after));
+        let kind = update.kind.as_str();
         let key = (
             dialect,
             kind,
-            sent.name.clone(),
+            update.name.clone(),
             before.clone(),
             after.clone(),
         );
-        if let Some(place) = self.known.get(&key) {
-            return *place;
+        if let Some(index) = self.indexes.get(&key) {
+            return *index;
         }
         let mut resource = api::PreviewedResource {
             dialect: dialect.name().to_owned(),
             type_url: kind.to_owned(),
-            name: sent.name.to_string(),
+            name: update.name.to_string(),
             before_version: before,
             after_version: after,
             ..Default::default()
         };
         if resource.before_version != resource.after_version {
-            let body = |one: Option<Arc<xds_api::resource::Resource>>| {
-                one.map(|one| one.body().clone()).unwrap_or_default()
+            let body = |resource: Option<Arc<xds_api::resource::Resource>>| {
+                resource
+                    .map(|resource| resource.body().clone())
+                    .unwrap_or_default()
             };
-            let (before, after) = (body(sent.before), body(sent.after));
+            let (before, after) = (body(update.before), body(update.after));
             self.bytes += before.len() + after.len();
-            resource.left_out = self.bytes > BYTES;
+            resource.left_out = self.bytes > MAX_BODY_BYTES;
             if !resource.left_out {
                 (resource.before, resource.after) = (before, after);
             }
         }
-        let place = u32::try_from(self.preview.resources.len()).unwrap_or(u32::MAX);
+        let index = u32::try_from(self.preview.resources.len()).unwrap_or(u32::MAX);
         self.preview.resources.push(resource);
-        self.known.insert(key, place);
-        place
+        self.indexes.insert(key, index);
+        index
     }
 }

@@ -7,88 +7,88 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, mpsc, watch};
 use tokio::time::Instant;
 
-use crate::xds::cache::Cache;
-use crate::xds::clients::{Entry, Roster};
+use crate::xds::cache::ResourceCache;
+use crate::xds::clients::{ClientRegistry, StreamHandle};
 use crate::xds::session::Session;
 
 /// How long streams may take to answer. One that is in the middle of writing to a slow client does not.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A stream that is asked.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Respondent<'a> {
-    pub(super) cache: &'a Cache,
+pub(super) struct StreamContext<'a> {
+    pub(super) cache: &'a ResourceCache,
     pub(super) session: &'a Session,
-    pub(super) entry: &'a Entry,
+    pub(super) handle: &'a StreamHandle,
     /// The stream is of one type.
-    pub(super) alone: bool,
+    pub(super) single_type: bool,
 }
 
 /// What every stream is asked. A stream holds it no longer than it takes to answer.
-pub(super) trait Question: Debug + Send + Sync {
+pub(super) trait StreamQuery: Debug + Send + Sync {
     /// Lets a stream answer.
-    fn put_to(&self, stream: Respondent<'_>);
+    fn respond(&self, stream: StreamContext<'_>);
 }
 
 /// Where streams hear questions.
-pub(super) type Questions = watch::Receiver<Option<Weak<dyn Question>>>;
+pub(super) type QueryReceiver = watch::Receiver<Option<Weak<dyn StreamQuery>>>;
 
 /// Asks, one question at a time.
 #[derive(Debug)]
-pub(super) struct Asker {
-    roster: Arc<Roster>,
-    questions: watch::Sender<Option<Weak<dyn Question>>>,
-    turn: Mutex<()>,
+pub(super) struct QueryBroadcaster {
+    clients: Arc<ClientRegistry>,
+    queries: watch::Sender<Option<Weak<dyn StreamQuery>>>,
+    lock: Mutex<()>,
 }
 
 /// The right to ask, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Turn<'a> {
-    asker: &'a Asker,
-    _turn: MutexGuard<'a, ()>,
+pub(super) struct QueryPermit<'a> {
+    broadcaster: &'a QueryBroadcaster,
+    _guard: MutexGuard<'a, ()>,
 }
 
-impl Asker {
-    pub(super) fn new(roster: Arc<Roster>) -> Self {
+impl QueryBroadcaster {
+    pub(super) fn new(clients: Arc<ClientRegistry>) -> Self {
         Self {
-            roster,
-            questions: watch::Sender::new(None),
-            turn: Mutex::new(()),
+            clients,
+            queries: watch::Sender::new(None),
+            lock: Mutex::new(()),
         }
     }
 
-    pub(super) fn subscribe(&self) -> Questions {
-        self.questions.subscribe()
+    pub(super) fn subscribe(&self) -> QueryReceiver {
+        self.queries.subscribe()
     }
 
     /// Waits until nobody else asks.
-    pub(super) async fn turn(&self) -> Turn<'_> {
-        Turn {
-            asker: self,
-            _turn: self.turn.lock().await,
+    pub(super) async fn acquire(&self) -> QueryPermit<'_> {
+        QueryPermit {
+            broadcaster: self,
+            _guard: self.lock.lock().await,
         }
     }
 }
 
-impl Turn<'_> {
+impl QueryPermit<'_> {
     /// Asks every stream what `question` makes of the way back, and takes in the answers until all are there or the time is up. Answers how many streams were silent.
-    pub(super) async fn ask<A, Q: Question + 'static>(
+    pub(super) async fn broadcast<A, Q: StreamQuery + 'static>(
         &self,
-        question: impl FnOnce(mpsc::Sender<A>) -> Q,
-        mut take: impl FnMut(A),
+        query: impl FnOnce(mpsc::Sender<A>) -> Q,
+        mut on_reply: impl FnMut(A),
     ) -> u32 {
-        let questions = &self.asker.questions;
-        let asked = questions.receiver_count();
+        let queries = &self.broadcaster.queries;
+        let expected = queries.receiver_count();
         // There is room for every stream that was asked; one that came since is not missed.
-        let (answers, mut inbox) = mpsc::channel(asked.max(1));
-        let question: Arc<dyn Question> = Arc::new(question(answers));
-        questions.send_replace(Some(Arc::downgrade(&question)));
-        self.asker.roster.call_all();
-        let deadline = Instant::now() + ANSWER_LIMIT;
-        for answered in 0..asked {
+        let (replies, mut inbox) = mpsc::channel(expected.max(1));
+        let query: Arc<dyn StreamQuery> = Arc::new(query(replies));
+        queries.send_replace(Some(Arc::downgrade(&query)));
+        self.broadcaster.clients.notify_all();
+        let deadline = Instant::now() + REPLY_TIMEOUT;
+        for received in 0..expected {
             match tokio::time::timeout_at(deadline, inbox.recv()).await {
-                Ok(Some(answer)) => take(answer),
-                Ok(None) | Err(_) => return u32::try_from(asked - answered).unwrap_or(u32::MAX),
+                Ok(Some(reply)) => on_reply(reply),
+                Ok(None) | Err(_) => return u32::try_from(expected - received).unwrap_or(u32::MAX),
             }
         }
         0

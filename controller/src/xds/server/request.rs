@@ -13,42 +13,42 @@ const READ_BUFFER: usize = 512;
 
 /// A request in either form.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum XdsRequest {
     Delta(DeltaDiscoveryRequest),
-    State(DiscoveryRequest),
+    Sotw(DiscoveryRequest),
 }
 
-impl Asked {
+impl XdsRequest {
     pub(super) fn node(&self) -> Option<&Node> {
         match self {
             Self::Delta(request) => request.node.as_ref(),
-            Self::State(request) => request.node.as_ref(),
+            Self::Sotw(request) => request.node.as_ref(),
         }
     }
 
     pub(super) fn type_url(&self) -> &str {
         match self {
             Self::Delta(request) => &request.type_url,
-            Self::State(request) => &request.type_url,
+            Self::Sotw(request) => &request.type_url,
         }
     }
 
     /// Whether the client has resources from an earlier stream.
-    pub(super) fn brings_state(&self) -> bool {
+    pub(super) fn has_prior_state(&self) -> bool {
         match self {
             Self::Delta(request) => !request.initial_resource_versions.is_empty(),
-            Self::State(request) => !request.version_info.is_empty(),
+            Self::Sotw(request) => !request.version_info.is_empty(),
         }
     }
 
     /// Puts in the type that the service implies.
-    pub(super) fn imply(&mut self, service: &Service) -> Result<(), Status> {
+    pub(super) fn fill_type_url(&mut self, service: &Service) -> Result<(), Status> {
         let Some(kind) = service.kind else {
             return Ok(());
         };
         let url = match self {
             Self::Delta(request) => &mut request.type_url,
-            Self::State(request) => &mut request.type_url,
+            Self::Sotw(request) => &mut request.type_url,
         };
         if url.is_empty() {
             kind.as_str().clone_into(url);
@@ -68,18 +68,18 @@ impl Asked {
 pub(super) struct RequestDecoder(pub(super) Form);
 
 impl Decoder for RequestDecoder {
-    type Item = Asked;
+    type Item = XdsRequest;
     type Error = Status;
 
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Asked>, Status> {
-        let asked = match self.0 {
-            Form::Delta => DeltaDiscoveryRequest::decode(bytes).map(Asked::Delta),
-            Form::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(Asked::State),
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<XdsRequest>, Status> {
+        let decoded = match self.0 {
+            Form::Delta => DeltaDiscoveryRequest::decode(bytes).map(XdsRequest::Delta),
+            Form::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(XdsRequest::Sotw),
         };
-        let wrong = |failure: prost::DecodeError| {
-            Status::invalid_argument(format!("invalid discovery request: {failure}"))
+        let invalid = |error: prost::DecodeError| {
+            Status::invalid_argument(format!("invalid discovery request: {error}"))
         };
-        asked.map(Some).map_err(wrong)
+        decoded.map(Some).map_err(invalid)
     }
 
     fn buffer_settings(&self) -> BufferSettings {

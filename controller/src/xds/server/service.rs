@@ -13,41 +13,41 @@ use tonic::service::Routes;
 use tower_service::Service;
 use xds_api::services;
 
-use super::Shared;
+use super::XdsShared;
 use super::open::open;
 
 /// xDS, and what else its port serves. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Discovery {
-    pub(super) shared: Arc<Shared>,
-    pub(super) others: Routes,
+pub struct DiscoveryService {
+    pub(super) shared: Arc<XdsShared>,
+    pub(super) fallback: Routes,
 }
 
-impl Service<http::Request<Body>> for Discovery {
+impl Service<http::Request<Body>> for DiscoveryService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Service::<http::Request<Body>>::poll_ready(&mut self.others, context)
+        Service::<http::Request<Body>>::poll_ready(&mut self.fallback, context)
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let path = request.uri().path();
         let found = services::Service::find(path);
         if found.is_none() && !services::Service::is_of_any(path) {
-            return Box::pin(self.others.call(request));
+            return Box::pin(self.fallback.call(request));
         }
         let shared = self.shared.clone();
         Box::pin(async move {
-            let answer = match found {
-                Some((service, form)) => open(shared, service, form, request).await,
+            let response = match found {
+                Some((service, variant)) => open(shared, service, variant, request).await,
                 None => Err(Status::unimplemented(format!(
                     "{} is not implemented; use the streaming methods",
                     request.uri().path()
                 ))),
             };
-            Ok(answer.unwrap_or_else(Status::into_http))
+            Ok(response.unwrap_or_else(Status::into_http))
         })
     }
 }

@@ -13,32 +13,34 @@ use xds_api::node::{Claim, ENVOY_AGENT, NATIVE_AGENT};
 use xds_api::testing::FakeClient;
 use xds_api::type_url::TypeUrl;
 
-use self::harness::{Stage, WEB, caller, claim};
-use super::auth::admit;
-use super::memory_quota::{Burden, MOST};
+use self::harness::{TestServer, WEB, caller, claim};
+use super::auth::authorize;
+use super::memory_quota::{MAX_WORKLOAD_BYTES, StreamMemory};
 use super::*;
 use crate::xds::translate::native::tests::sample;
 
 #[tokio::test]
-async fn a_proxy_gets_its_closure_and_then_only_changes() {
-    let mut stage = Stage::start(Some(WEB)).await;
-    let mut client = stage.proxy(&["out/web.shop:80", "in/shop/web-1"]).await;
-    let all = client.take_until(|state| {
+async fn proxy_receives_its_dependencies_and_then_only_changes() {
+    let mut server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["out/web.shop:80", "in/shop/web-1"]).await;
+    let responses = client.take_until(|state| {
         state.held(TypeUrl::Listener).len() == 2
             && state.held(TypeUrl::Route).len() == 1
             && state.held(TypeUrl::Endpoints).len() == 3
     });
-    let all = all.await.unwrap();
-    assert_eq!(all[0].version, stage.version().to_string());
-    stage.set_health(2);
+    let responses = responses.await.unwrap();
+    assert_eq!(responses[0].version, server.version().to_string());
+    server.set_health(2);
     let change = client.take().await.unwrap();
     assert_eq!(
         (change.kind, change.resources.len()),
         (TypeUrl::Endpoints, 1)
     );
-    assert_eq!(change.version, stage.version().to_string());
-    let index = stage.version().index;
-    let proxy = stage.roster(|proxy| proxy.clean_through == index).await;
+    assert_eq!(change.version, server.version().to_string());
+    let index = server.version().index;
+    let proxy = server
+        .wait_for_client(|proxy| proxy.clean_through == index)
+        .await;
     assert_eq!(
         (
             proxy.node.as_str(),
@@ -55,17 +57,17 @@ async fn a_proxy_gets_its_closure_and_then_only_changes() {
 }
 
 #[tokio::test]
-async fn a_client_that_returns_is_sent_no_resource_again() {
-    let stage = Stage::start(Some(WEB)).await;
-    let mut client = stage.proxy(&["out/web.shop:80"]).await;
+async fn reconnecting_client_is_not_resent_resources() {
+    let server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["out/web.shop:80"]).await;
     client
         .take_until(|state| state.held(TypeUrl::Route).len() == 1)
         .await
         .unwrap();
     let before = client.resource_bytes();
-    let other = Stage::start(Some(WEB)).await;
+    let other = TestServer::start(Some(WEB)).await;
     let seen = Claim {
-        view: Some(stage.version()),
+        view: Some(server.version()),
         ..claim()
     };
     client.set_node(seen.message());
@@ -77,12 +79,12 @@ async fn a_client_that_returns_is_sent_no_resource_again() {
 }
 
 #[test]
-fn a_sidecar_that_does_not_say_what_it_reads_reads_the_first_level() {
+fn sidecar_without_a_feature_level_gets_the_first_level() {
     let log = sample();
     let check = |claim: Claim, expected: Option<u32>| {
         let leaf = caller(Some(WEB), 4_000_000_000).leaf.unwrap();
-        let (_, own) = admit(log.state.mesh(), &leaf, Some(&claim.message())).unwrap();
-        assert_eq!(own.reads, expected);
+        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.message())).unwrap();
+        assert_eq!(identity.max_level, expected);
     };
     let claim = |agent: &str, level| Claim {
         agent: agent.into(),
@@ -96,7 +98,7 @@ fn a_sidecar_that_does_not_say_what_it_reads_reads_the_first_level() {
 }
 
 #[test]
-fn an_envoy_before_1_40_takes_no_access_log() {
+fn envoy_before_1_40_gets_no_access_log() {
     let log = sample();
     let leaf = caller(Some(WEB), 4_000_000_000).leaf.unwrap();
     for (agent, version, expected) in [
@@ -110,15 +112,15 @@ fn an_envoy_before_1_40_takes_no_access_log() {
             agent_version: version.into(),
             ..claim()
         };
-        let (_, own) = admit(log.state.mesh(), &leaf, Some(&claim.message())).unwrap();
-        assert_eq!(own.logs, expected, "{agent} {version}");
+        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.message())).unwrap();
+        assert_eq!(identity.supports_access_log, expected, "{agent} {version}");
     }
 }
 
 #[tokio::test]
-async fn a_rejection_is_in_the_roster() {
-    let stage = Stage::start(Some(WEB)).await;
-    let mut client = stage.proxy(&["host/web.shop"]).await;
+async fn nack_is_recorded_in_the_client_registry() {
+    let server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["host/web.shop"]).await;
     let received = loop {
         let received = client.receive().await.unwrap();
         if received.kind == TypeUrl::Listener {
@@ -127,34 +129,38 @@ async fn a_rejection_is_in_the_roster() {
         client.accept(received).await.unwrap();
     };
     client.reject(received, "no such thing").await.unwrap();
-    let proxy = stage.roster(|proxy| !proxy.last_nack.is_empty()).await;
+    let proxy = server
+        .wait_for_client(|proxy| !proxy.last_nack.is_empty())
+        .await;
     assert!(
         proxy.last_nack.contains("no such thing"),
         "{}",
         proxy.last_nack
     );
     assert_eq!(proxy.clean_through, 0);
-    let troubled = Troubled {
-        refusing: 1,
-        ..Troubled::default()
+    let unhealthy = UnhealthyStreams {
+        rejecting: 1,
+        ..UnhealthyStreams::default()
     };
-    assert_eq!(stage.xds.troubled(), troubled);
+    assert_eq!(server.xds.unhealthy(), unhealthy);
     drop(client);
-    let limit = tokio::time::Instant::now() + Duration::from_secs(10);
-    while stage.xds.streams() > 0 {
-        assert!(tokio::time::Instant::now() < limit, "the stream stays");
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+    while server.xds.streams() > 0 {
+        assert!(tokio::time::Instant::now() < deadline, "the stream stays");
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
-async fn names_of_all_streams_of_a_workload_are_bounded_together() {
-    let stage = Stage::start(Some(WEB)).await;
-    let mut client = stage.proxy(&["host/web.shop"]).await;
+async fn memory_quota_covers_all_streams_of_a_workload() {
+    let server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["host/web.shop"]).await;
     client.take().await.unwrap();
     let holder = caller(Some(WEB), 0).leaf.unwrap().holder();
-    let others = Burden::new(&stage.xds.shared.memory, holder).unwrap();
-    others.taken(|| MOST - (512 << 10)).unwrap();
+    let others = StreamMemory::new(&server.xds.shared.memory, holder).unwrap();
+    others
+        .on_request(|| MAX_WORKLOAD_BYTES - (512 << 10))
+        .unwrap();
     // A hundred kilobytes each, for which alone there is room.
     for batch in 0..10 {
         let name = |number| format!("host/{batch}-{number}-{}", "n".repeat(1_000));
@@ -173,41 +179,41 @@ async fn names_of_all_streams_of_a_workload_are_bounded_together() {
     next.subscribe(TypeUrl::Listener, &["in/shop/web-1"])
         .await
         .unwrap();
-    stage.connect(&mut next).await.unwrap();
+    server.connect(&mut next).await.unwrap();
 }
 
-async fn check_refused(identity: Option<&str>, claim: Claim, code: Code, text: &str) {
-    let stage = Stage::start(identity).await;
+async fn check_rejected(identity: Option<&str>, claim: Claim, code: Code, text: &str) {
+    let server = TestServer::start(identity).await;
     let mut client = FakeClient::new(claim.message());
     client
         .subscribe(TypeUrl::Listener, &["in/shop/web-1"])
         .await
         .unwrap();
-    let status = stage.connect(&mut client).await.unwrap_err();
+    let status = server.connect(&mut client).await.unwrap_err();
     assert_eq!(status.code(), code, "{status}");
     assert!(status.message().contains(text), "{status}");
-    stage.supervisor.stop().await;
+    server.supervisor.stop().await;
 }
 
 #[tokio::test]
-async fn h3_a_node_is_bound_to_its_certificate() {
-    check_refused(None, claim(), Code::Unauthenticated, "certificate").await;
+async fn node_must_match_its_certificate() {
+    check_rejected(None, claim(), Code::Unauthenticated, "certificate").await;
     let denied = Code::PermissionDenied;
-    check_refused(
+    check_rejected(
         Some("spiffe://test.mesh/admin/ann"),
         claim(),
         denied,
         "not a workload",
     )
     .await;
-    check_refused(
+    check_rejected(
         Some("spiffe://other/ns/shop/sa/web"),
         claim(),
         denied,
         "is not in the trust domain",
     )
     .await;
-    check_refused(
+    check_rejected(
         Some("spiffe://test.mesh/ns/shop/sa/api"),
         claim(),
         denied,
@@ -218,7 +224,7 @@ async fn h3_a_node_is_bound_to_its_certificate() {
         service_account: "api".into(),
         ..claim()
     };
-    check_refused(
+    check_rejected(
         Some("spiffe://test.mesh/ns/shop/sa/api"),
         api,
         denied,
@@ -229,21 +235,21 @@ async fn h3_a_node_is_bound_to_its_certificate() {
         namespace: "other".into(),
         ..claim()
     };
-    check_refused(Some(WEB), elsewhere, denied, "does not match the identity").await;
+    check_rejected(Some(WEB), elsewhere, denied, "does not match the identity").await;
     let other = Claim {
         agent: "other".into(),
         ..claim()
     };
-    check_refused(Some(WEB), other, Code::Unimplemented, "other").await;
-    let nobody = Claim {
+    check_rejected(Some(WEB), other, Code::Unimplemented, "other").await;
+    let unnamed = Claim {
         workload: String::new(),
         ..claim()
     };
-    check_refused(Some(WEB), nobody, Code::InvalidArgument, "node id").await;
+    check_rejected(Some(WEB), unnamed, Code::InvalidArgument, "node id").await;
 }
 
 #[tokio::test]
-async fn a_client_that_has_seen_more_is_sent_elsewhere() {
+async fn client_with_a_newer_version_is_rejected() {
     let future = Claim {
         view: Some(MeshVersion {
             incarnation: 7,
@@ -251,7 +257,7 @@ async fn a_client_that_has_seen_more_is_sent_elsewhere() {
         }),
         ..claim()
     };
-    check_refused(
+    check_rejected(
         Some(WEB),
         future,
         Code::Unavailable,
@@ -261,20 +267,20 @@ async fn a_client_that_has_seen_more_is_sent_elsewhere() {
 }
 
 #[tokio::test]
-async fn without_quorum_only_a_client_with_nothing_is_served() {
-    let stage = Stage::start(Some(WEB)).await;
-    stage.cluster.quorum.store(false, Ordering::SeqCst);
-    let mut fresh = stage.proxy(&["host/web.shop"]).await;
+async fn without_quorum_only_a_client_without_config_is_served() {
+    let server = TestServer::start(Some(WEB)).await;
+    server.consensus.quorum.store(false, Ordering::SeqCst);
+    let mut fresh = server.proxy(&["host/web.shop"]).await;
     fresh
         .take_until(|state| !state.held(TypeUrl::Listener).is_empty())
         .await
         .unwrap();
     let seen = Claim {
-        view: Some(stage.version()),
+        view: Some(server.version()),
         ..claim()
     };
     fresh.set_node(seen.message());
-    let status = stage.connect(&mut fresh).await.unwrap_err();
+    let status = server.connect(&mut fresh).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     assert!(
         status.message().contains("keep the current config"),
@@ -283,16 +289,16 @@ async fn without_quorum_only_a_client_with_nothing_is_served() {
 }
 
 /// Looks of a controller that is cut off, as in a minute. Answers how many streams went.
-fn cut_off(xds: &Xds) -> usize {
-    (0..60).map(|_| xds.send_to_others(1)).sum()
+fn run_partitioned(xds: &XdsServer) -> usize {
+    (0..60).map(|_| xds.shed_partitioned(1)).sum()
 }
 
 #[tokio::test]
-async fn a_controller_that_is_cut_off_sends_its_clients_away() {
-    let stage = Stage::start(Some(WEB)).await;
-    let mut client = stage.proxy(&["host/nope.shop"]).await;
+async fn partitioned_controller_sheds_its_clients() {
+    let server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["host/nope.shop"]).await;
     client.take().await.unwrap();
-    assert!(cut_off(&stage.xds) > 0);
+    assert!(run_partitioned(&server.xds) > 0);
     let status = loop {
         match client.take().await {
             Ok(_) => {}
@@ -304,30 +310,33 @@ async fn a_controller_that_is_cut_off_sends_its_clients_away() {
 }
 
 #[tokio::test]
-async fn clients_that_come_back_to_a_controller_that_is_cut_off_hold_the_others() {
-    let stage = Stage::start(Some(WEB)).await;
-    assert_eq!(stage.xds.send_to_others(1), 0);
-    let _client = stage.proxy(&["host/nope.shop"]).await;
+async fn returning_clients_stop_a_partitioned_controller_from_shedding() {
+    let server = TestServer::start(Some(WEB)).await;
+    assert_eq!(server.xds.shed_partitioned(1), 0);
+    let _client = server.proxy(&["host/nope.shop"]).await;
     // The one that has just asked, and another one, ask again later.
     let later = Instant::now() + Duration::from_secs(20);
-    let ask = |node: &str, at| {
-        let mut isolation = stage.xds.shared.isolation();
-        isolation.as_mut().unwrap().ask(node.to_owned(), at);
+    let connect = |node: &str, at| {
+        let mut isolation = server.xds.shared.partition();
+        isolation
+            .as_mut()
+            .unwrap()
+            .record_attempt(node.to_owned(), at);
     };
-    ask("shop/other", Instant::now());
-    ask("shop/other", later);
-    ask("shop/web-1", later);
-    assert_eq!(cut_off(&stage.xds), 0);
-    stage.xds.end_isolation();
-    assert!(cut_off(&stage.xds) > 0);
+    connect("shop/other", Instant::now());
+    connect("shop/other", later);
+    connect("shop/web-1", later);
+    assert_eq!(run_partitioned(&server.xds), 0);
+    server.xds.end_partition();
+    assert!(run_partitioned(&server.xds) > 0);
 }
 
 #[tokio::test]
-async fn a_stopping_controller_ends_its_streams_with_a_status() {
-    let stage = Stage::start(Some(WEB)).await;
-    let mut client = stage.proxy(&["host/nope.shop"]).await;
+async fn shutdown_closes_streams_with_a_status() {
+    let server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["host/nope.shop"]).await;
     client.take().await.unwrap();
-    stage.supervisor.stop().await;
+    server.supervisor.stop().await;
     let status = loop {
         match client.take().await {
             Ok(_) => {}
@@ -338,38 +347,38 @@ async fn a_stopping_controller_ends_its_streams_with_a_status() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_certificate_however_much_there_is_to_say() {
+async fn busy_stream_closes_when_its_certificate_expires() {
     // The stream is to be there before.
-    let soon = crate::identity::now() + 4;
-    let mut stage = Stage::until(Some(WEB), soon).await;
-    let mut client = stage.proxy(&["out/web.shop:80"]).await;
+    let not_after = crate::identity::now() + 4;
+    let mut server = TestServer::start_with_expiry(Some(WEB), not_after).await;
+    let mut client = server.proxy(&["out/web.shop:80"]).await;
     let mut health = 1;
     let status = loop {
         match client.take().await {
             Ok(received) if received.kind == TypeUrl::Endpoints => {
                 health = 3 - health;
-                stage.set_health(health);
+                server.set_health(health);
             }
             Ok(_) => {}
             Err(status) => break status,
         }
-        assert!(crate::identity::now() < soon + 6, "the stream goes on");
+        assert!(crate::identity::now() < not_after + 6, "the stream goes on");
     };
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");
 }
 
 #[tokio::test]
 async fn equal_meshes_have_equal_hashes() {
-    let mut one = Stage::start(Some(WEB)).await;
-    let two = Stage::start(Some(WEB)).await;
-    let index = one.version().index;
-    let made = |xds: &Xds, index| match xds.resource_hashes(index) {
-        Hashes::Made(hashes) => hashes,
+    let mut first = TestServer::start(Some(WEB)).await;
+    let second = TestServer::start(Some(WEB)).await;
+    let index = first.version().index;
+    let hashes_at = |xds: &XdsServer, index| match xds.resource_hashes(index) {
+        ResourceHashes::Ready(hashes) => hashes,
         other => panic!("{other:?}"),
     };
-    let before = made(&one.xds, index);
-    assert_eq!(before, made(&two.xds, index));
-    assert_eq!(one.xds.resource_hashes(index + 1), Hashes::NotYet);
+    let before = hashes_at(&first.xds, index);
+    assert_eq!(before, hashes_at(&second.xds, index));
+    assert_eq!(first.xds.resource_hashes(index + 1), ResourceHashes::Behind);
     assert_eq!(
         before.keys().collect::<Vec<_>>(),
         [
@@ -393,15 +402,15 @@ async fn equal_meshes_have_equal_hashes() {
             "grpc SDS"
         ]
     );
-    one.set_health(2);
-    let mut published = one.xds.shared.published.subscribe();
-    let wanted = one.version();
+    first.set_health(2);
+    let mut published = first.xds.shared.published.subscribe();
+    let target = first.version();
     published
-        .wait_for(|published| published.version == wanted)
+        .wait_for(|published| published.version == target)
         .await
         .unwrap();
-    assert_eq!(one.xds.resource_hashes(index), Hashes::Past);
-    let after = made(&one.xds, wanted.index);
+    assert_eq!(first.xds.resource_hashes(index), ResourceHashes::Ahead);
+    let after = hashes_at(&first.xds, target.index);
     let changed: Vec<_> = before
         .keys()
         .filter(|kind| before[*kind] != after[*kind])

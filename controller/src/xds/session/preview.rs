@@ -5,11 +5,11 @@ use std::sync::Arc;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::{Cache, Published, Response, Session, Sight};
+use super::{ClientView, MeshSnapshot, ResourceCache, Response, Session};
 
 /// One resource of a response that would go out.
 #[derive(Debug, Clone)]
-pub(crate) struct Sent {
+pub(crate) struct ResourceUpdate {
     pub(crate) kind: TypeUrl,
     pub(crate) name: Arc<str>,
     /// As the client was to have it before; `None`: not at all.
@@ -20,46 +20,56 @@ pub(crate) struct Sent {
 
 /// A state of the mesh, and resources made from it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment<'a> {
-    pub(crate) cache: &'a Cache,
-    pub(crate) published: &'a Arc<Published>,
+pub(crate) struct CachedSnapshot<'a> {
+    pub(crate) cache: &'a ResourceCache,
+    pub(crate) published: &'a Arc<MeshSnapshot>,
 }
 
 impl Session {
     /// What would be sent as the mesh goes from one state to another, were everything until then accepted. `alone`: the stream is of one type.
-    pub(crate) fn preview(&self, now: Moment<'_>, next: Moment<'_>, alone: bool) -> Vec<Sent> {
+    pub(crate) fn preview(
+        &self,
+        current: CachedSnapshot<'_>,
+        next: CachedSnapshot<'_>,
+        single_type: bool,
+    ) -> Vec<ResourceUpdate> {
         let mut copy = self.clone();
-        copy.advance(now.cache, now.published.clone());
-        copy.drain(now.cache, alone);
+        copy.advance(current.cache, current.published.clone());
+        copy.drain(current.cache, single_type);
         copy.advance(next.cache, next.published.clone());
-        let responses = copy.drain(next.cache, alone);
-        let sight = Sight::new(now.cache, now.published, &self.own);
-        let before = |kind, name: &Arc<str>| sight.get(kind, name).map(|found| found.resource);
-        let mut sent = Vec::new();
+        let responses = copy.drain(next.cache, single_type);
+        let view = ClientView::new(current.cache, current.published, &self.client);
+        let before = |kind, name: &Arc<str>| view.get(kind, name).map(|found| found.resource);
+        let mut updates = Vec::new();
         for response in responses {
             let kind = response.kind;
-            sent.extend(response.removed.into_iter().map(|name| Sent {
+            updates.extend(response.removed.into_iter().map(|name| ResourceUpdate {
                 before: before(kind, &name),
                 kind,
                 name,
                 after: None,
             }));
-            sent.extend(response.resources.into_iter().map(|resource| Sent {
-                before: before(kind, resource.name()),
-                kind,
-                name: resource.name().clone(),
-                after: Some(resource),
-            }));
+            updates.extend(
+                response
+                    .resources
+                    .into_iter()
+                    .map(|resource| ResourceUpdate {
+                        before: before(kind, resource.name()),
+                        kind,
+                        name: resource.name().clone(),
+                        after: Some(resource),
+                    }),
+            );
         }
-        sent
+        updates
     }
 
-    fn drain(&mut self, cache: &Cache, alone: bool) -> Vec<Response> {
+    fn drain(&mut self, cache: &ResourceCache, single_type: bool) -> Vec<Response> {
         let mut responses = Vec::new();
         loop {
             self.server.assume_accepted();
-            let response = match alone {
-                true => self.next_alone(cache),
+            let response = match single_type {
+                true => self.next_single_type(cache),
                 false => self.next(cache),
             };
             match response {

@@ -3,13 +3,15 @@
 use xds_api::conversation::Form;
 use xds_api::envoy::service::discovery::v3::DiscoveryRequest;
 
-use super::{Cache, Reached, Refusal, Response, Server, Session, Sight, Verdict};
+use super::{
+    ClientView, Refusal, ResourceCache, Response, Server, Session, SubscribedView, Verdict,
+};
 
 impl Session {
     /// Settles how the stream speaks, before its first request. `names_only`: its client never means everything by
     /// naming nothing.
-    pub(crate) fn speaking(mut self, form: Form, names_only: bool) -> Self {
-        let server = match form {
+    pub(crate) fn with_variant(mut self, variant: Form, names_only: bool) -> Self {
+        let server = match variant {
             Form::Delta => Server::new(),
             Form::StateOfTheWorld => Server::of_the_world(),
         };
@@ -22,9 +24,9 @@ impl Session {
     }
 
     /// Takes a request that names all that is wanted.
-    pub(crate) fn request_state(
+    pub(crate) fn request_sotw(
         &mut self,
-        cache: &Cache,
+        cache: &ResourceCache,
         request: DiscoveryRequest,
     ) -> Result<Option<Verdict>, Refusal> {
         let request = self.server.differences(request);
@@ -33,16 +35,16 @@ impl Session {
 
     /// The next response that may go out now on a stream of one type: what its names would be reached from is asked for
     /// elsewhere, so nothing waits for it.
-    pub(crate) fn next_alone(&mut self, cache: &Cache) -> Option<Response> {
-        let sight = Sight::new(cache, &self.published, &self.own);
-        let view = Reached {
-            sight,
-            reach: &self.reach,
+    pub(crate) fn next_single_type(&mut self, cache: &ResourceCache) -> Option<Response> {
+        let client_view = ClientView::new(cache, &self.published, &self.client);
+        let view = SubscribedView {
+            view: client_view,
+            graph: &self.graph,
             listeners_open: true,
             old_routes: false,
         };
         let response = self.server.next(&view);
-        self.follow(response.as_ref());
+        self.track_progress(response.as_ref());
         response
     }
 }

@@ -14,38 +14,38 @@ use xds_api::google::rpc::Status;
 
 use super::*;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects};
-use crate::model::rollout::place;
-use crate::model::tests::observe::{own_settings, shop};
-use crate::model::tests::{Log, puts};
+use crate::model::rollout::bucket;
+use crate::model::tests::observe::{shop, user_settings};
+use crate::model::tests::{TestLog, puts};
 use crate::model::{Command, Health, Kind, Name};
 use crate::xds::translate::native::tests::sample;
 
-struct Stage {
-    log: Log,
-    cache: Cache,
+struct Fixture {
+    log: TestLog,
+    cache: ResourceCache,
     session: Session,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
-        Self::of("web-1", "spiffe://test.mesh/ns/shop/sa/web")
+        Self::for_workload("web-1", "spiffe://test.mesh/ns/shop/sa/web")
     }
 
-    fn of(workload: &str, identity: &str) -> Self {
-        Self::speaking(Dialect::Native, sample(), workload, identity)
+    fn for_workload(workload: &str, identity: &str) -> Self {
+        Self::with_dialect(Dialect::Native, sample(), workload, identity)
     }
 
-    fn speaking(dialect: Dialect, log: Log, workload: &str, identity: &str) -> Self {
-        let cache = Cache::new(&log.state);
-        let own = Own {
+    fn with_dialect(dialect: Dialect, log: TestLog, workload: &str, identity: &str) -> Self {
+        let cache = ResourceCache::new(&log.state);
+        let client = ClientIdentity {
             workload: Name::new("shop", workload),
-            reads: None,
-            logs: true,
+            max_level: None,
+            supports_access_log: true,
             identity: identity.into(),
             certificate: [0; 32],
             dialect,
         };
-        let session = Session::new(own, &cache, cache.published());
+        let session = Session::new(client, &cache, cache.published());
         Self {
             log,
             cache,
@@ -65,54 +65,54 @@ impl Stage {
     }
 
     /// All that goes out until nothing does, each acknowledged: `CDS +name -name`, sorted within a response.
-    fn answers(&mut self) -> Vec<String> {
+    fn drain(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         while let Some(response) = self.session.next(&self.cache) {
             let mut line = response.kind.short().to_owned();
             response
                 .resources
                 .iter()
-                .for_each(|one| line += &format!(" +{}", one.name()));
+                .for_each(|item| line += &format!(" +{}", item.name()));
             response
                 .removed
                 .iter()
                 .for_each(|name| line += &format!(" -{name}"));
             lines.push(line);
-            self.answer(&response, None);
+            self.reply(&response, None);
         }
         lines
     }
 
     /// Accepts a response, or refuses it with these words.
-    fn answer(&mut self, response: &Response, refusal: Option<&str>) {
+    fn reply(&mut self, response: &Response, nack_message: Option<&str>) {
         let status = |message: &str| Status {
             message: message.to_owned(),
             ..Default::default()
         };
         self.send(DeltaDiscoveryRequest {
             response_nonce: response.nonce.to_string(),
-            error_detail: refusal.map(status),
+            error_detail: nack_message.map(status),
             ..request(response.kind)
         });
     }
 
     /// Takes all that goes out until nothing does, but for responses with this resource in them.
-    fn refuse(&mut self, name: &str) {
+    fn drain_rejecting(&mut self, name: &str) {
         while let Some(response) = self.session.next(&self.cache) {
             let mut resources = response.resources.iter();
-            let is_bad = resources.any(|one| &**one.name() == name);
-            self.answer(&response, is_bad.then_some("no"));
+            let should_reject = resources.any(|item| &**item.name() == name);
+            self.reply(&response, should_reject.then_some("no"));
         }
     }
 
-    fn set(&mut self, settings: &str) {
-        let settings = own_settings(settings);
-        self.log.run(settings).accepted().unwrap();
+    fn set_settings(&mut self, settings: &str) {
+        let settings = user_settings(settings);
+        self.log.run(settings).into_result().unwrap();
         self.publish();
     }
 
     fn set_ttl(&mut self, seconds: u32) {
-        self.set(&format!("{{dns: {{ttl: {seconds}s}}}}"));
+        self.set_settings(&format!("{{dns: {{ttl: {seconds}s}}}}"));
     }
 
     fn publish(&mut self) {
@@ -120,7 +120,7 @@ impl Stage {
         self.session.advance(&self.cache, published);
     }
 
-    fn subscribe_like_a_proxy(&mut self, listeners: &[&str]) {
+    fn subscribe_as_proxy(&mut self, listeners: &[&str]) {
         self.request(TypeUrl::Listener, listeners);
         for kind in [TypeUrl::Cluster, TypeUrl::Endpoints, TypeUrl::Route] {
             self.request(kind, &[]);
@@ -154,18 +154,19 @@ fn request(kind: TypeUrl) -> DeltaDiscoveryRequest {
 
 /// It would refuse the listener, and with it all that changes there later.
 #[test]
-fn an_envoy_that_can_write_no_log_is_asked_for_none() {
+fn envoy_without_access_log_support_gets_no_access_log() {
     let identity = "spiffe://test.mesh/ns/shop/sa/envoy";
-    let mut stage = Stage::speaking(Dialect::Envoy, envoy::tests::mesh(), "web-4", identity);
+    let mut fixture =
+        Fixture::with_dialect(Dialect::Envoy, envoy::tests::mesh(), "web-4", identity);
     let mut inbound = |format: &str, logs| {
-        stage.set(&format!("{{accessLog: {{format: {format}}}}}"));
-        let own = Own {
-            logs,
-            ..stage.session.own().clone()
+        fixture.set_settings(&format!("{{accessLog: {{format: {format}}}}}"));
+        let client = ClientIdentity {
+            supports_access_log: logs,
+            ..fixture.session.client().clone()
         };
-        let published = stage.cache.published();
-        let sight = Sight::new(&stage.cache, &published, &own);
-        let found = sight.get(TypeUrl::Listener, &"in/shop/web-4".into());
+        let published = fixture.cache.published();
+        let view = ClientView::new(&fixture.cache, &published, &client);
+        let found = view.get(TypeUrl::Listener, &"in/shop/web-4".into());
         found.unwrap().resource.version()
     };
     assert_ne!(inbound("json", true), inbound("none", true));
@@ -173,27 +174,27 @@ fn an_envoy_that_can_write_no_log_is_asked_for_none() {
 }
 
 #[test]
-fn a_raised_level_is_told_to_those_who_read_it() {
+fn raised_feature_level_applies_only_to_clients_that_support_it() {
     let check = |reads: Option<u32>, older: Option<u32>, expected: &[&str]| {
         // Level 2 omits a pod that is not ready from the endpoints.
-        let mut seen = shop(1);
-        seen.pods[0].other_ports = Some(Health::Unhealthy as i32);
-        let mut log = Log::new();
-        log.run(Command::Observe(seen)).accepted().unwrap();
+        let mut observed = shop(1);
+        observed.pods[0].other_ports = Some(Health::Unhealthy as i32);
+        let mut log = TestLog::new();
+        log.run(Command::Observe(observed)).into_result().unwrap();
         let identity = "spiffe://test.mesh/ns/shop/sa/desk";
-        let mut stage = Stage::speaking(Dialect::Native, log, "desk-1", identity);
-        let own = Own {
-            reads,
-            ..stage.session.own().clone()
+        let mut fixture = Fixture::with_dialect(Dialect::Native, log, "desk-1", identity);
+        let client = ClientIdentity {
+            max_level: reads,
+            ..fixture.session.client().clone()
         };
-        stage.session = Session::new(own, &stage.cache, stage.cache.published());
-        stage.subscribe_like_a_proxy(&["out/web.shop:80"]);
-        stage.answers();
-        assert_eq!(stage.session.older(), None);
-        stage.log.set_level(2);
-        stage.publish();
-        assert_eq!(stage.answers(), expected, "it reads {reads:?}");
-        assert_eq!(stage.session.older(), older);
+        fixture.session = Session::new(client, &fixture.cache, fixture.cache.published());
+        fixture.subscribe_as_proxy(&["out/web.shop:80"]);
+        fixture.drain();
+        assert_eq!(fixture.session.older_level(), None);
+        fixture.log.set_level(2);
+        fixture.publish();
+        assert_eq!(fixture.drain(), expected, "it reads {reads:?}");
+        assert_eq!(fixture.session.older_level(), older);
     };
     check(None, None, &["EDS +shop/web:80"]);
     check(Some(2), None, &["EDS +shop/web:80"]);
@@ -201,11 +202,11 @@ fn a_raised_level_is_told_to_those_who_read_it() {
 }
 
 #[test]
-fn a_listener_brings_its_whole_closure() {
-    let mut stage = Stage::new();
-    stage.subscribe_like_a_proxy(&["out/web.shop:80"]);
+fn listener_subscription_sends_all_dependencies() {
+    let mut fixture = Fixture::new();
+    fixture.subscribe_as_proxy(&["out/web.shop:80"]);
     assert_eq!(
-        stage.answers(),
+        fixture.drain(),
         [
             "CDS +shop/api:80 +shop/web-v2:80 +shop/web:80",
             "EDS +shop/api:80 +shop/web-v2:80 +shop/web:80",
@@ -214,16 +215,16 @@ fn a_listener_brings_its_whole_closure() {
         ]
     );
     assert_eq!(
-        stage.session.answers().clean_through(),
-        stage.log.state.mesh().index()
+        fixture.session.acks().acked_through(),
+        fixture.log.state.mesh().index()
     );
 }
 
 #[test]
-fn a_host_brings_the_listeners_of_all_its_addresses() {
-    let mut stage = Stage::new();
-    stage.subscribe_like_a_proxy(&["host/db.shop"]);
-    let vip = stage
+fn host_subscription_sends_listeners_for_all_addresses() {
+    let mut fixture = Fixture::new();
+    fixture.subscribe_as_proxy(&["host/db.shop"]);
+    let vip = fixture
         .log
         .state
         .mesh()
@@ -232,7 +233,7 @@ fn a_host_brings_the_listeners_of_all_its_addresses() {
         .copied()
         .unwrap();
     assert_eq!(
-        stage.answers(),
+        fixture.drain(),
         [
             "CDS +shop/db:5432".to_owned(),
             "EDS +shop/db:5432".to_owned(),
@@ -246,57 +247,57 @@ fn a_host_brings_the_listeners_of_all_its_addresses() {
 }
 
 #[test]
-fn nothing_is_answered_by_wildcard_before_the_listeners_are_known() {
-    let mut stage = Stage::new();
+fn wildcard_responses_wait_for_the_listener_subscription() {
+    let mut fixture = Fixture::new();
     let mut cds = request(TypeUrl::Cluster);
-    let known = stage.cache.get(
-        Scope::settled(Dialect::Native),
-        &stage.cache.published(),
+    let existing = fixture.cache.get(
+        Scope::stable(Dialect::Native),
+        &fixture.cache.published(),
         TypeUrl::Cluster,
         &"shop/db:5432".into(),
     );
-    let version = known.unwrap().resource.version().to_string();
+    let version = existing.unwrap().resource.version().to_string();
     cds.initial_resource_versions
         .insert("shop/db:5432".into(), version);
-    stage.send(cds);
-    assert!(stage.answers().is_empty());
-    stage.request(TypeUrl::Listener, &["out/db.shop:5432"]);
-    assert_eq!(stage.answers(), ["CDS", "LDS +out/db.shop:5432"]);
+    fixture.send(cds);
+    assert!(fixture.drain().is_empty());
+    fixture.request(TypeUrl::Listener, &["out/db.shop:5432"]);
+    assert_eq!(fixture.drain(), ["CDS", "LDS +out/db.shop:5432"]);
 }
 
 #[test]
-fn only_what_changed_is_sent() {
-    let mut stage = Stage::new();
-    stage.subscribe_like_a_proxy(&["out/web.shop:80", "in/shop/web-1"]);
-    stage.answers();
-    stage.set_health("web-1", 2);
-    assert_eq!(stage.answers(), ["EDS +shop/web:80"]);
-    stage.set_health("web-1", 1);
-    stage.set_health("web-1", 2);
-    assert!(stage.answers().is_empty());
+fn only_changed_resources_are_sent() {
+    let mut fixture = Fixture::new();
+    fixture.subscribe_as_proxy(&["out/web.shop:80", "in/shop/web-1"]);
+    fixture.drain();
+    fixture.set_health("web-1", 2);
+    assert_eq!(fixture.drain(), ["EDS +shop/web:80"]);
+    fixture.set_health("web-1", 1);
+    fixture.set_health("web-1", 2);
+    assert!(fixture.drain().is_empty());
     assert_eq!(
-        stage.session.answers().clean_through(),
-        stage.log.state.mesh().index()
+        fixture.session.acks().acked_through(),
+        fixture.log.state.mesh().index()
     );
 }
 
 #[test]
-fn a_route_that_moves_brings_the_new_cluster_first_and_drops_the_old_one_last() {
-    let mut stage = Stage::new();
-    stage.log.put(
+fn route_change_adds_new_cluster_first_and_removes_old_one_last() {
+    let mut fixture = Fixture::new();
+    fixture.log.put(
         &crate::model::tests::route("api", "api", "web-v2", 80)
             .replace("metadata: {", "metadata: {namespace: shop, "),
     );
-    stage.publish();
-    stage.subscribe_like_a_proxy(&["out/api.shop:80"]);
-    stage.answers();
-    stage.log.put(
+    fixture.publish();
+    fixture.subscribe_as_proxy(&["out/api.shop:80"]);
+    fixture.drain();
+    fixture.log.put(
         &crate::model::tests::route("api", "api", "web", 80)
             .replace("metadata: {", "metadata: {namespace: shop, "),
     );
-    stage.publish();
+    fixture.publish();
     assert_eq!(
-        stage.answers(),
+        fixture.drain(),
         [
             "CDS +shop/web:80",
             "EDS +shop/web:80",
@@ -308,54 +309,54 @@ fn a_route_that_moves_brings_the_new_cluster_first_and_drops_the_old_one_last() 
 }
 
 /// Of a client of another namespace.
-fn desk() -> Stage {
-    let mut stage = Stage::new();
-    let own = Own {
+fn desk_client() -> Fixture {
+    let mut fixture = Fixture::new();
+    let client = ClientIdentity {
         workload: Name::new("desk", "desk-1"),
-        reads: None,
-        logs: true,
+        max_level: None,
+        supports_access_log: true,
         identity: "spiffe://test.mesh/ns/desk/sa/desk".into(),
         certificate: [0; 32],
         dialect: Dialect::Native,
     };
-    stage.session = Session::new(own, &stage.cache, stage.cache.published());
-    stage
+    fixture.session = Session::new(client, &fixture.cache, fixture.cache.published());
+    fixture
 }
 
 #[test]
-fn a_route_of_the_clients_namespace_is_sent_to_its_clients_alone() {
-    let (mut shop, mut desk) = (Stage::new(), desk());
+fn consumer_route_is_sent_only_to_its_namespace() {
+    let (mut shop, mut desk) = (Fixture::new(), desk_client());
     let consumer = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: shop}], rules: [{backendRefs: [{name: db, namespace: shop, port: 5432}]}]}\n";
-    for stage in [&mut shop, &mut desk] {
-        stage.subscribe_like_a_proxy(&["out/web.shop:80"]);
-        stage.answers();
-        stage.log.put(consumer).accepted().unwrap();
-        stage.publish();
+    for fixture in [&mut shop, &mut desk] {
+        fixture.subscribe_as_proxy(&["out/web.shop:80"]);
+        fixture.drain();
+        fixture.log.put(consumer).into_result().unwrap();
+        fixture.publish();
     }
-    assert_eq!(shop.answers(), [""; 0]);
-    let sent = desk.answers();
+    assert_eq!(shop.drain(), [""; 0]);
+    let sent = desk.drain();
     assert!(sent.contains(&"RDS +shop/web:80".to_owned()), "{sent:?}");
     // It goes, and what holds for everybody holds again.
     desk.log
         .delete(Kind::HttpRoute, "desk", "web")
-        .accepted()
+        .into_result()
         .unwrap();
     desk.publish();
-    let sent = desk.answers();
+    let sent = desk.drain();
     assert!(sent.contains(&"RDS +shop/web:80".to_owned()), "{sent:?}");
 }
 
 #[test]
-fn connections_go_by_the_routes_of_the_clients_namespace() {
-    let (mut shop, mut desk) = (Stage::new(), desk());
+fn consumer_tcp_route_applies_only_to_its_namespace() {
+    let (mut shop, mut desk) = (Fixture::new(), desk_client());
     let consumer = "apiVersion: gateway.networking.k8s.io/v1\nkind: TCPRoute\nmetadata: {name: db, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: db, namespace: shop}], rules: [{backendRefs: [{name: web, namespace: shop, port: 81}]}]}\n";
-    for stage in [&mut shop, &mut desk] {
-        stage.subscribe_like_a_proxy(&["out/db.shop:5432"]);
-        stage.answers();
-        stage.log.put(consumer).accepted().unwrap();
-        stage.publish();
+    for fixture in [&mut shop, &mut desk] {
+        fixture.subscribe_as_proxy(&["out/db.shop:5432"]);
+        fixture.drain();
+        fixture.log.put(consumer).into_result().unwrap();
+        fixture.publish();
     }
-    assert_eq!(shop.answers(), [""; 0]);
+    assert_eq!(shop.drain(), [""; 0]);
     let expected = [
         "CDS +shop/web:81",
         "EDS +shop/web:81",
@@ -363,16 +364,16 @@ fn connections_go_by_the_routes_of_the_clients_namespace() {
         "CDS -shop/db:5432",
         "EDS -shop/db:5432",
     ];
-    assert_eq!(desk.answers(), expected);
+    assert_eq!(desk.drain(), expected);
 }
 
 #[test]
-fn a_service_that_goes_and_comes_back_is_followed() {
-    let mut stage = Stage::new();
-    let address = format!("out/{}:5432", stage.vip("db"));
-    stage.subscribe_like_a_proxy(&[&address, "out/db.shop:5432", "host/late.shop"]);
+fn subscriptions_follow_service_deletion_and_creation() {
+    let mut fixture = Fixture::new();
+    let address = format!("out/{}:5432", fixture.vip("db"));
+    fixture.subscribe_as_proxy(&[&address, "out/db.shop:5432", "host/late.shop"]);
     assert_eq!(
-        stage.answers(),
+        fixture.drain(),
         [
             "CDS +shop/db:5432".to_owned(),
             "EDS +shop/db:5432".to_owned(),
@@ -380,14 +381,14 @@ fn a_service_that_goes_and_comes_back_is_followed() {
             "RDS".to_owned(),
         ]
     );
-    stage
+    fixture
         .log
         .delete(Kind::Service, "shop", "db")
-        .accepted()
+        .into_result()
         .unwrap();
-    stage.publish();
+    fixture.publish();
     assert_eq!(
-        stage.answers(),
+        fixture.drain(),
         [
             format!("LDS -{address} -out/db.shop:5432"),
             "CDS -shop/db:5432".to_owned(),
@@ -396,9 +397,9 @@ fn a_service_that_goes_and_comes_back_is_followed() {
     );
     let late =
         crate::model::tests::service("late").replace("name: late}", "name: late, namespace: shop}");
-    stage.log.put(&late).accepted().unwrap();
-    stage.publish();
-    let lines = stage.answers();
+    fixture.log.put(&late).into_result().unwrap();
+    fixture.publish();
+    let lines = fixture.drain();
     assert_eq!(lines[..2], ["CDS +shop/late:80", "EDS +shop/late:80"]);
     assert!(
         lines[2].starts_with("LDS +host/late.shop +out/"),
@@ -407,11 +408,11 @@ fn a_service_that_goes_and_comes_back_is_followed() {
 }
 
 #[test]
-fn an_inbound_policy_is_for_its_own_workload_alone() {
+fn inbound_policy_is_sent_only_to_its_workload() {
     let check = |workload, identity, name, expected: &str| {
-        let mut stage = Stage::of(workload, identity);
-        stage.request(TypeUrl::Listener, &[name]);
-        assert_eq!(stage.answers(), [expected], "{workload} as {identity}");
+        let mut fixture = Fixture::for_workload(workload, identity);
+        fixture.request(TypeUrl::Listener, &[name]);
+        assert_eq!(fixture.drain(), [expected], "{workload} as {identity}");
     };
     let web = "spiffe://test.mesh/ns/shop/sa/web";
     check("web-1", web, "in/shop/web-1", "LDS +in/shop/web-1");
@@ -432,20 +433,20 @@ fn an_inbound_policy_is_for_its_own_workload_alone() {
 }
 
 #[test]
-fn what_is_a_workloads_own_concerns_no_other_client() {
-    let mut stage = Stage::new();
-    stage.set_health("web-1", 2);
-    let published = stage.cache.published();
+fn workload_resources_do_not_invalidate_other_clients() {
+    let mut fixture = Fixture::new();
+    fixture.set_health("web-1", 2);
+    let published = fixture.cache.published();
     let check = |workload: &str, is_own: bool| {
-        let mut traces = published.since(published.sequence - 1).unwrap();
+        let mut traces = published.changes_since(published.sequence - 1).unwrap();
         let trace = traces.next().unwrap();
-        let concern = trace.concern(Dialect::Native, &Name::new("shop", workload));
+        let concern = trace.affected_names(Dialect::Native, &Name::new("shop", workload));
         let concern = concern.unwrap();
-        let names: Vec<_> = concern.names().map(|one| format!("{one:?}")).collect();
-        let names_it = |text: &str| names.iter().any(|one| one.contains(text));
-        assert_eq!(concern.is_own(), is_own, "{workload}");
-        assert_eq!(names_it("in/shop/web-1"), is_own, "{workload}: {names:?}");
-        assert!(names_it("shop/web:"), "{workload}: {names:?}");
+        let names: Vec<_> = concern.names().map(|item| format!("{item:?}")).collect();
+        let mentions = |text: &str| names.iter().any(|item| item.contains(text));
+        assert_eq!(concern.includes_workload(), is_own, "{workload}");
+        assert_eq!(mentions("in/shop/web-1"), is_own, "{workload}: {names:?}");
+        assert!(mentions("shop/web:"), "{workload}: {names:?}");
     };
     check("web-1", true);
     check("web-2", false);
@@ -453,15 +454,15 @@ fn what_is_a_workloads_own_concerns_no_other_client() {
 
 /// Rule H5 of what an xDS server must keep: a key stays with the agent that made it, and who may call a workload is told to that workload alone.
 #[test]
-fn h5_secrets_hold_no_keys_and_are_for_their_own_workload_alone() {
+fn secrets_contain_no_keys_and_are_sent_only_to_their_workload() {
     let (callers, peers) = ("callers/shop/web-4:8080", "peers/shop/web");
     let check = |workload: &str, account: &str, expected: &[&str]| {
         let identity = format!("spiffe://test.mesh/ns/shop/sa/{account}");
         let mesh = envoy::tests::mesh();
-        let mut stage = Stage::speaking(Dialect::Envoy, mesh, workload, &identity);
+        let mut fixture = Fixture::with_dialect(Dialect::Envoy, mesh, workload, &identity);
         // An Envoy's own certificate is `own`, at its agent.
-        stage.request(TypeUrl::Secret, &[callers, peers, "own"]);
-        let response = stage.session.next(&stage.cache).unwrap();
+        fixture.request(TypeUrl::Secret, &[callers, peers, "own"]);
+        let response = fixture.session.next(&fixture.cache).unwrap();
         let mut served = BTreeSet::new();
         for resource in &response.resources {
             let found = Secret::decode(resource.body().clone()).unwrap();
@@ -478,107 +479,107 @@ fn h5_secrets_hold_no_keys_and_are_for_their_own_workload_alone() {
 }
 
 #[test]
-fn a_rejection_keeps_the_stream_unclean_until_something_newer_is_taken() {
-    let mut stage = Stage::new();
-    stage.request(TypeUrl::Listener, &["host/web.shop"]);
-    stage.refuse("host/web.shop");
-    assert_eq!(stage.session.answers().clean_through(), 0);
-    let beat = stage.session.beat().unwrap();
-    assert!(beat.resources.is_empty() && stage.session.beat().is_none());
-    stage.answer(&beat, None);
+fn nack_persists_until_a_newer_version_is_acked() {
+    let mut fixture = Fixture::new();
+    fixture.request(TypeUrl::Listener, &["host/web.shop"]);
+    fixture.drain_rejecting("host/web.shop");
+    assert_eq!(fixture.session.acks().acked_through(), 0);
+    let heartbeat = fixture.session.heartbeat().unwrap();
+    assert!(heartbeat.resources.is_empty() && fixture.session.heartbeat().is_none());
+    fixture.reply(&heartbeat, None);
     assert!(
-        stage.session.nack().unwrap().contains("no"),
+        fixture.session.nack().unwrap().contains("no"),
         "an empty response settles nothing"
     );
-    stage.set_ttl(9);
-    assert_eq!(stage.answers().len(), 1);
-    assert_eq!(stage.session.nack(), None);
+    fixture.set_ttl(9);
+    assert_eq!(fixture.drain().len(), 1);
+    assert_eq!(fixture.session.nack(), None);
     assert_eq!(
-        stage.session.answers().clean_through(),
-        stage.log.state.mesh().index()
+        fixture.session.acks().acked_through(),
+        fixture.log.state.mesh().index()
     );
 }
 
 #[test]
-fn a_refusal_stands_whatever_else_is_taken_and_says_nothing_of_what_comes_later() {
-    let mut stage = Stage::new();
-    stage.request(TypeUrl::Listener, &["host/web.shop"]);
-    stage.refuse("host/web.shop");
-    let refused_at = stage.log.state.mesh().index();
+fn nack_survives_unrelated_acks_and_does_not_cover_later_changes() {
+    let mut fixture = Fixture::new();
+    fixture.request(TypeUrl::Listener, &["host/web.shop"]);
+    fixture.drain_rejecting("host/web.shop");
+    let rejected_at = fixture.log.state.mesh().index();
 
-    stage.request(TypeUrl::Listener, &["host/db.shop"]);
-    assert!(stage.answers()[0].contains("+host/db.shop"));
-    assert_eq!(stage.session.nack().unwrap(), "LDS host/web.shop: no");
-    stage.set_health("web-1", 2);
-    assert_eq!(stage.answers(), [""; 0]);
-    let answers = stage.session.answers();
-    let indexes = (answers.clean_through(), answers.refused_through());
-    assert_eq!(indexes, (0, refused_at));
-    assert_eq!(answers.through(), stage.log.state.mesh().index());
+    fixture.request(TypeUrl::Listener, &["host/db.shop"]);
+    assert!(fixture.drain()[0].contains("+host/db.shop"));
+    assert_eq!(fixture.session.nack().unwrap(), "LDS host/web.shop: no");
+    fixture.set_health("web-1", 2);
+    assert_eq!(fixture.drain(), [""; 0]);
+    let answers = fixture.session.acks();
+    let indexes = (answers.acked_through(), answers.nacked_through());
+    assert_eq!(indexes, (0, rejected_at));
+    assert_eq!(answers.answered_through(), fixture.log.state.mesh().index());
 }
 
 #[test]
-fn a_change_that_is_taken_before_a_refusal_is_understood_is_not_refused() {
-    let mut stage = Stage::new();
-    stage.request(TypeUrl::Listener, &["host/db.shop", "host/web.shop"]);
-    let response = stage.session.next(&stage.cache).unwrap();
-    stage.answer(&response, Some("no"));
-    let refused_at = stage.log.state.mesh().index();
+fn change_acked_while_isolating_a_nack_is_not_counted_as_rejected() {
+    let mut fixture = Fixture::new();
+    fixture.request(TypeUrl::Listener, &["host/db.shop", "host/web.shop"]);
+    let response = fixture.session.next(&fixture.cache).unwrap();
+    fixture.reply(&response, Some("no"));
+    let rejected_at = fixture.log.state.mesh().index();
 
     // This goes out before the parts of what was refused.
-    stage.set_health("web-1", 2);
-    stage.request(TypeUrl::Listener, &["out/web.shop:80"]);
-    stage.refuse("host/web.shop");
-    assert_eq!(stage.session.nack().unwrap(), "LDS host/web.shop: no");
-    let answers = stage.session.answers();
-    assert_eq!(answers.refused_through(), refused_at);
-    assert_eq!(answers.through(), stage.log.state.mesh().index());
+    fixture.set_health("web-1", 2);
+    fixture.request(TypeUrl::Listener, &["out/web.shop:80"]);
+    fixture.drain_rejecting("host/web.shop");
+    assert_eq!(fixture.session.nack().unwrap(), "LDS host/web.shop: no");
+    let answers = fixture.session.acks();
+    assert_eq!(answers.nacked_through(), rejected_at);
+    assert_eq!(answers.answered_through(), fixture.log.state.mesh().index());
 }
 
 #[test]
-fn a_client_that_is_never_left_alone_gets_on_all_the_same() {
-    let mut stage = Stage::new();
-    stage.request(TypeUrl::Listener, &["host/web.shop"]);
-    stage.answers();
-    let mut last = stage.session.answers().clean_through();
-    let mut under_way = None;
+fn acked_index_advances_under_continuous_changes() {
+    let mut fixture = Fixture::new();
+    fixture.request(TypeUrl::Listener, &["host/web.shop"]);
+    fixture.drain();
+    let mut last = fixture.session.acks().acked_through();
+    let mut in_flight = None;
     for ttl in 1..5 {
-        stage.set_ttl(ttl);
+        fixture.set_ttl(ttl);
         // What was sent before is answered only now that the next change is there.
-        if let Some(response) = under_way.take() {
-            stage.answer(&response, None);
+        if let Some(response) = in_flight.take() {
+            fixture.reply(&response, None);
         }
-        under_way = stage.session.next(&stage.cache);
-        assert!(under_way.is_some());
-        assert!(stage.session.next(&stage.cache).is_none());
-        let now = stage.session.answers().clean_through();
+        in_flight = fixture.session.next(&fixture.cache);
+        assert!(in_flight.is_some());
+        assert!(fixture.session.next(&fixture.cache).is_none());
+        let now = fixture.session.acks().acked_through();
         assert!(ttl < 2 || now > last, "{last}, then {now}");
         last = now;
     }
 }
 
 #[test]
-fn a_client_that_returns_is_sent_nothing_that_it_holds() {
-    let mut stage = Stage::new();
+fn reconnecting_client_is_not_resent_cached_resources() {
+    let mut fixture = Fixture::new();
     let listeners = ["out/web.shop:80", "host/db.shop", "in/shop/web-1"];
-    stage.subscribe_like_a_proxy(&listeners);
-    let mut held: Vec<(TypeUrl, String, String)> = Vec::new();
-    while let Some(response) = stage.session.next(&stage.cache) {
-        held.extend(response.resources.iter().map(|one| {
+    fixture.subscribe_as_proxy(&listeners);
+    let mut cached: Vec<(TypeUrl, String, String)> = Vec::new();
+    while let Some(response) = fixture.session.next(&fixture.cache) {
+        cached.extend(response.resources.iter().map(|item| {
             (
                 response.kind,
-                one.name().to_string(),
-                one.version().to_string(),
+                item.name().to_string(),
+                item.version().to_string(),
             )
         }));
         let nonce = response.nonce.to_string();
-        stage.send(DeltaDiscoveryRequest {
+        fixture.send(DeltaDiscoveryRequest {
             response_nonce: nonce,
             ..request(response.kind)
         });
     }
     // Another controller, made from the same log.
-    let mut other = Stage::new();
+    let mut other = Fixture::new();
     for kind in [
         TypeUrl::Listener,
         TypeUrl::Cluster,
@@ -589,55 +590,55 @@ fn a_client_that_returns_is_sent_nothing_that_it_holds() {
         if kind == TypeUrl::Listener {
             first.resource_names_subscribe = listeners.iter().map(ToString::to_string).collect();
         }
-        let own = held.iter().filter(|(one, ..)| *one == kind);
-        first.initial_resource_versions = own
+        let of_kind = cached.iter().filter(|(item, ..)| *item == kind);
+        first.initial_resource_versions = of_kind
             .map(|(_, name, version)| (name.clone(), version.clone()))
             .collect();
         other.send(first);
     }
-    assert_eq!(other.answers(), ["CDS", "EDS", "RDS"]);
+    assert_eq!(other.drain(), ["CDS", "EDS", "RDS"]);
 }
 
 #[test]
-fn a_client_that_returns_keeps_its_clusters_until_its_routes_are_known() {
-    let mut stage = Stage::new();
-    stage.request(TypeUrl::Listener, &["out/web.shop:80"]);
+fn reconnecting_client_keeps_clusters_until_routes_are_sent() {
+    let mut fixture = Fixture::new();
+    fixture.request(TypeUrl::Listener, &["out/web.shop:80"]);
     // Its routes led there when it went.
     let mut clusters = request(TypeUrl::Cluster);
-    let held = ("shop/db:5432".to_owned(), "old".to_owned());
-    clusters.initial_resource_versions.extend([held]);
-    stage.send(clusters);
-    let early = stage.answers().concat();
+    let cached = ("shop/db:5432".to_owned(), "old".to_owned());
+    clusters.initial_resource_versions.extend([cached]);
+    fixture.send(clusters);
+    let early = fixture.drain().concat();
     assert!(!early.contains("shop/db:5432"), "{early}");
-    stage.request(TypeUrl::Route, &[]);
+    fixture.request(TypeUrl::Route, &[]);
     let late = ["RDS +shop/web:80", "CDS -shop/db:5432"];
-    assert_eq!(stage.answers(), late);
+    assert_eq!(fixture.drain(), late);
 }
 
 /// What a preview says, as `CDS +name -name`, sorted.
-fn previewed(stage: &Stage, command: &Command) -> Vec<String> {
-    let mut next = Log {
-        state: stage.log.state.clone(),
-        ..stage.log
+fn preview(fixture: &Fixture, command: &Command) -> Vec<String> {
+    let mut next = TestLog {
+        state: fixture.log.state.clone(),
+        ..fixture.log
     };
-    next.run(command.clone()).accepted().unwrap();
-    let now = stage.cache.published();
-    let next = Arc::new(now.followed_by(next.state.mesh()).unwrap());
-    let next_cache = Cache::at(next.clone());
-    let sent = stage.session.preview(
-        Moment {
-            cache: &stage.cache,
+    next.run(command.clone()).into_result().unwrap();
+    let now = fixture.cache.published();
+    let next = Arc::new(now.successor(next.state.mesh()).unwrap());
+    let next_cache = ResourceCache::with_snapshot(next.clone());
+    let sent = fixture.session.preview(
+        CachedSnapshot {
+            cache: &fixture.cache,
             published: &now,
         },
-        Moment {
+        CachedSnapshot {
             cache: &next_cache,
             published: &next,
         },
         false,
     );
-    let line = |one: Sent| {
-        let sign = if one.after.is_some() { '+' } else { '-' };
-        format!("{} {sign}{}", one.kind.short(), one.name)
+    let line = |item: ResourceUpdate| {
+        let sign = if item.after.is_some() { '+' } else { '-' };
+        format!("{} {sign}{}", item.kind.short(), item.name)
     };
     let mut lines: Vec<String> = sent.into_iter().map(line).collect();
     lines.sort();
@@ -645,10 +646,10 @@ fn previewed(stage: &Stage, command: &Command) -> Vec<String> {
 }
 
 /// The same of what goes out.
-fn really_sent(stage: &mut Stage) -> Vec<String> {
+fn sent_changes(fixture: &mut Fixture) -> Vec<String> {
     let mut lines = Vec::new();
-    for answer in stage.answers() {
-        let mut words = answer.split(' ');
+    for response in fixture.drain() {
+        let mut words = response.split(' ');
         let kind = words.next().unwrap().to_owned();
         lines.extend(words.map(|word| format!("{kind} {word}")));
     }
@@ -656,83 +657,83 @@ fn really_sent(stage: &mut Stage) -> Vec<String> {
     lines
 }
 
-const MOVED: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: moved, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{backendRefs: [{name: db, port: 5432}]}]}\n";
+const MOVED_ROUTE: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: moved, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{backendRefs: [{name: db, port: 5432}]}]}\n";
 
 #[test]
-fn a_preview_is_what_is_sent_afterwards_and_changes_nothing() {
-    let mut stage = Stage::new();
-    stage.subscribe_like_a_proxy(&["out/web.shop:80"]);
-    stage.answers();
-    let command = puts(MOVED);
-    let expected = previewed(&stage, &command);
-    assert!(stage.answers().is_empty());
-    stage.log.run(command).accepted().unwrap();
-    stage.publish();
-    let sent = really_sent(&mut stage);
+fn preview_matches_later_responses_and_has_no_side_effects() {
+    let mut fixture = Fixture::new();
+    fixture.subscribe_as_proxy(&["out/web.shop:80"]);
+    fixture.drain();
+    let command = puts(MOVED_ROUTE);
+    let expected = preview(&fixture, &command);
+    assert!(fixture.drain().is_empty());
+    fixture.log.run(command).into_result().unwrap();
+    fixture.publish();
+    let sent = sent_changes(&mut fixture);
     assert_eq!(sent, expected);
     assert!(sent.contains(&"CDS +shop/db:5432".to_owned()), "{sent:?}");
 }
 
 #[test]
-fn what_a_grpc_program_loses_is_in_the_preview() {
+fn preview_shows_resources_removed_from_a_grpc_client() {
     let service = |port: u16| {
         puts(&format!(
             "apiVersion: v1\nkind: Service\nmetadata: {{name: cart, namespace: shop}}\nspec: {{ports: [{{port: {port}}}]}}\n"
         ))
     };
-    let mut stage = Stage::new();
-    stage.log.run(service(80)).accepted().unwrap();
-    stage.publish();
-    let own = Own {
+    let mut fixture = Fixture::new();
+    fixture.log.run(service(80)).into_result().unwrap();
+    fixture.publish();
+    let client = ClientIdentity {
         dialect: Dialect::Grpc,
-        ..stage.session.own().clone()
+        ..fixture.session.client().clone()
     };
-    let session = Session::new(own, &stage.cache, stage.cache.published());
-    stage.session = session.speaking(Form::StateOfTheWorld, true);
-    stage.request(TypeUrl::Listener, &["cart.shop.mesh:80"]);
-    assert_eq!(stage.answers(), ["LDS +cart.shop.mesh:80"]);
-    let lost = previewed(&stage, &service(8888));
+    let session = Session::new(client, &fixture.cache, fixture.cache.published());
+    fixture.session = session.with_variant(Form::StateOfTheWorld, true);
+    fixture.request(TypeUrl::Listener, &["cart.shop.mesh:80"]);
+    assert_eq!(fixture.drain(), ["LDS +cart.shop.mesh:80"]);
+    let lost = preview(&fixture, &service(8888));
     assert_eq!(lost, ["LDS -cart.shop.mesh:80"]);
 }
 
 #[test]
-fn a_rollout_reaches_a_client_stays_and_goes_without_sending_anything_twice() {
-    let Command::WriteObjects(write) = puts(MOVED) else {
+fn rollout_sends_each_change_to_a_client_once() {
+    let Command::WriteObjects(write) = puts(MOVED_ROUTE) else {
         panic!("it puts an object");
     };
-    let mut stage = Stage::new();
-    stage.subscribe_like_a_proxy(&["out/web.shop:80"]);
-    stage.answers();
-    let own = place(0, &Name::new("shop", "web-1"));
+    let mut fixture = Fixture::new();
+    fixture.subscribe_as_proxy(&["out/web.shop:80"]);
+    fixture.drain();
+    let client_bucket = bucket(0, &Name::new("shop", "web-1"));
     let begin = |through| {
         Command::StageObjects(StageObjects {
             write: write.clone(),
             salt: 0,
-            through,
-            share: 50,
+            max_bucket: through,
+            percent: 50,
         })
     };
     let mut id = 0;
     let mut run = |command: &dyn Fn(u64) -> Command| {
-        let applied = stage.log.run(command(id)).accepted().unwrap();
+        let applied = fixture.log.run(command(id)).into_result().unwrap();
         if id == 0 {
             id = applied.index;
         }
-        stage.publish();
-        really_sent(&mut stage)
+        fixture.publish();
+        sent_changes(&mut fixture)
     };
-    assert!(run(&|_| begin(own - 1)).is_empty());
+    assert!(run(&|_| begin(client_bucket - 1)).is_empty());
     let move_to = |step: RolloutStep, through| {
         move |id| {
             Command::MoveRollout(MoveRollout {
                 id,
                 step: step as i32,
-                through,
-                share: 60,
+                max_bucket: through,
+                percent: 60,
             })
         }
     };
-    let reached = run(&move_to(RolloutStep::Widen, own));
+    let reached = run(&move_to(RolloutStep::Widen, client_bucket));
     assert!(
         reached.contains(&"CDS +shop/db:5432".to_owned()),
         "{reached:?}"

@@ -21,10 +21,10 @@ use xds_api::envoy::config::route::v3::{
 use xds_api::envoy::r#type::v3::FractionalPercent;
 use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
 
-use super::any::{duration, number};
+use super::any::{duration, uint32};
 use super::envoy;
-use super::policy::Policy;
-use super::rewrite::{Rewrite, redirects, rewrite};
+use super::policy::PortPolicy;
+use super::rewrite::{PathRewrite, redirects, rewrite};
 use crate::model::kinds::Duration;
 use crate::model::kinds::http_route::mirror::RequestMirror;
 use crate::model::kinds::http_route::{
@@ -32,7 +32,7 @@ use crate::model::kinds::http_route::{
 };
 use crate::model::kinds::traffic_policy::{Retries, RetryOn};
 use crate::model::{Mesh, Name};
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
 /// What a policy without conditions retries: what certainly, or very likely, was not processed.
@@ -44,12 +44,12 @@ const DEFAULT_RETRY_ON: [RetryOn; 3] = [
 /// The longest pause before a retry, as a multiple of the first, where a policy does not say.
 const BACKOFF_FACTOR: u64 = 10;
 /// The answer to a request where there is no backend to send it to, by Gateway API.
-pub(in crate::xds) const NO_BACKEND: u32 = 500;
+pub(in crate::xds) const NO_BACKEND_STATUS: u32 = 500;
 /// The same for a call: it ends with UNAVAILABLE.
 pub(in crate::xds) const UNAVAILABLE: u32 = 503;
 
 /// What no cluster's name ends with.
-const REFUSED: &str = "refused";
+const REJECTED_SUFFIX: &str = "refused";
 
 /// Changes to headers, in Envoy's four lists.
 #[derive(Debug, Default)]
@@ -61,20 +61,20 @@ pub(in crate::xds) struct HeaderChanges {
 }
 
 /// Makes the actions of one port's routes, and notes the clusters that they need.
-pub(in crate::xds) struct Actions<'a> {
+pub(in crate::xds) struct ActionBuilder<'a> {
     dialect: Dialect,
     mesh: &'a Mesh,
-    port: &'a ServicePort,
-    policy: &'a Policy,
+    port: &'a ServicePortRef,
+    policy: &'a PortPolicy,
     clusters: BTreeSet<Arc<str>>,
 }
 
-impl<'a> Actions<'a> {
+impl<'a> ActionBuilder<'a> {
     pub(in crate::xds) fn new(
         dialect: Dialect,
         mesh: &'a Mesh,
-        port: &'a ServicePort,
-        policy: &'a Policy,
+        port: &'a ServicePortRef,
+        policy: &'a PortPolicy,
     ) -> Self {
         Self {
             dialect,
@@ -91,26 +91,28 @@ impl<'a> Actions<'a> {
     }
 
     /// Sends to the service itself: what a service without routes does.
-    pub(in crate::xds) fn own(&mut self) -> Action {
-        let cluster = self.need(self.port);
+    pub(in crate::xds) fn default_action(&mut self) -> Action {
+        let cluster = self.require_cluster(self.port);
         Action::Route(RouteAction {
             cluster_specifier: Some(ClusterSpecifier::Cluster(cluster)),
             timeout: Some(duration(self.policy.timeout.unwrap_or_default())),
             retry_policy: self.retry(None),
-            ..self.base(NO_BACKEND)
+            ..self.base(NO_BACKEND_STATUS)
         })
     }
 
     /// What a rule does, with the path to match where that differs from the condition's own. `without`: the answer where there is no backend.
-    pub(in crate::xds) fn of(
+    pub(in crate::xds) fn for_rule(
         &mut self,
         route: &Name,
         rule: &Rule,
         condition: &Match,
-        without: u32,
+        no_backend_status: u32,
     ) -> Vec<(Option<PathSpecifier>, Action)> {
         if rule.refused.is_some() {
-            let refused = Action::DirectResponse(DirectResponseAction { status: without });
+            let refused = Action::DirectResponse(DirectResponseAction {
+                status: no_backend_status,
+            });
             return vec![(None, refused)];
         }
         let redirect = rule.filters.iter().find_map(|filter| match filter {
@@ -119,40 +121,51 @@ impl<'a> Actions<'a> {
         });
         match redirect {
             Some(redirect) => self.redirect(redirect, condition),
-            None => vec![(None, self.forward(route, rule, condition, without))],
+            None => vec![(
+                None,
+                self.forward(route, rule, condition, no_backend_status),
+            )],
         }
     }
 
     /// What the native proxy knows from elsewhere: it sees whether a request is a call where a share has no cluster, and a cluster says what it hashes by.
-    fn base(&self, without: u32) -> RouteAction {
+    fn base(&self, no_backend_status: u32) -> RouteAction {
         if self.dialect == Dialect::Native {
             return RouteAction::default();
         }
-        envoy::action::base(self.policy, without)
+        envoy::action::base(self.policy, no_backend_status)
     }
 
-    fn forward(&mut self, route: &Name, rule: &Rule, condition: &Match, without: u32) -> Action {
+    fn forward(
+        &mut self,
+        route: &Name,
+        rule: &Rule,
+        condition: &Match,
+        no_backend_status: u32,
+    ) -> Action {
         let weighted: Vec<&BackendRef> = rule
             .backend_refs
             .iter()
             .filter(|backend| backend.weight > 0)
             .collect();
-        let target = |backend: &BackendRef| ServicePort {
+        let target = |backend: &BackendRef| ServicePortRef {
             service: backend.service(route),
             port: backend.port,
         };
-        let takes = |backend: &&BackendRef| self.takes(&target(backend), backend);
-        if !weighted.iter().any(takes) {
-            return Action::DirectResponse(DirectResponseAction { status: without });
+        let is_usable = |backend: &&BackendRef| self.is_usable(&target(backend), backend);
+        if !weighted.iter().any(is_usable) {
+            return Action::DirectResponse(DirectResponseAction {
+                status: no_backend_status,
+            });
         }
         let specifier = match weighted.as_slice() {
             [only] if only.filters.is_empty() => {
-                ClusterSpecifier::Cluster(self.need(&target(only)))
+                ClusterSpecifier::Cluster(self.require_cluster(&target(only)))
             }
             several => {
                 let clusters = several
                     .iter()
-                    .map(|one| self.weight(&target(one), one))
+                    .map(|backend| self.cluster_weight(&target(backend), backend))
                     .collect();
                 ClusterSpecifier::WeightedClusters(WeightedCluster { clusters })
             }
@@ -164,7 +177,7 @@ impl<'a> Actions<'a> {
             timeout: Some(duration(timeout)),
             retry_policy: self.retry(timeouts.backend_request),
             request_mirror_policies: self.mirrors(route, rule),
-            ..self.base(without)
+            ..self.base(no_backend_status)
         };
         for filter in &rule.filters {
             if let Filter::UrlRewrite { url_rewrite } = filter {
@@ -176,39 +189,39 @@ impl<'a> Actions<'a> {
 
     /// Where copies go. A backend that gets nothing gets none either.
     fn mirrors(&mut self, route: &Name, rule: &Rule) -> Vec<RequestMirrorPolicy> {
-        let mut found = Vec::new();
+        let mut policies = Vec::new();
         for filter in &rule.filters {
             let Filter::RequestMirror { request_mirror } = filter else {
                 continue;
             };
             let backend = &request_mirror.backend_ref;
-            let target = ServicePort {
+            let target = ServicePortRef {
                 service: backend.service(route),
                 port: backend.port,
             };
-            if !self.takes(&target, backend) {
+            if !self.is_usable(&target, backend) {
                 continue;
             }
-            found.push(RequestMirrorPolicy {
-                cluster: self.need(&target),
-                runtime_fraction: part(request_mirror),
+            policies.push(RequestMirrorPolicy {
+                cluster: self.require_cluster(&target),
+                runtime_fraction: mirror_fraction(request_mirror),
                 disable_shadow_host_suffix_append: self.dialect == Dialect::Envoy,
             });
         }
-        found
+        policies
     }
 
-    fn weight(&mut self, target: &ServicePort, backend: &BackendRef) -> ClusterWeight {
+    fn cluster_weight(&mut self, target: &ServicePortRef, backend: &BackendRef) -> ClusterWeight {
         // A share without a cluster: the proxy answers it with an error. That of a backend that is refused must be without one, though there may be one.
-        let name = match (self.takes(target, backend), backend.refused) {
-            (true, _) => self.need(target),
+        let name = match (self.is_usable(target, backend), backend.refused) {
+            (true, _) => self.require_cluster(target),
             (false, None) => target.to_string(),
-            (false, Some(_)) => format!("{target}/{REFUSED}"),
+            (false, Some(_)) => format!("{target}/{REJECTED_SUFFIX}"),
         };
         let changes = self.header_changes(&backend.filters);
         ClusterWeight {
             name,
-            weight: number(backend.weight),
+            weight: uint32(backend.weight),
             request_headers_to_add: changes.request_add,
             request_headers_to_remove: changes.request_remove,
             response_headers_to_add: changes.response_add,
@@ -217,28 +230,28 @@ impl<'a> Actions<'a> {
     }
 
     /// Whether a backend gets its share.
-    fn takes(&self, target: &ServicePort, backend: &BackendRef) -> bool {
+    fn is_usable(&self, target: &ServicePortRef, backend: &BackendRef) -> bool {
         let service = self.mesh.services().get(&target.service);
         let exists = service.is_some_and(|entry| entry.object.spec.port(target.port).is_some());
         exists && backend.refused.is_none()
     }
 
-    fn need(&mut self, target: &ServicePort) -> String {
+    fn require_cluster(&mut self, target: &ServicePortRef) -> String {
         let name = target.to_string();
         self.clusters.insert(name.as_str().into());
         name
     }
 
     /// `attempt`: a route's own limit for one attempt, which wins over the policy's; zero: none.
-    fn retry(&self, attempt: Option<Duration>) -> Option<RetryPolicy> {
+    fn retry(&self, attempt_timeout: Option<Duration>) -> Option<RetryPolicy> {
         let policy = match &self.policy.retries {
-            Some(retries) => Some(retry_policy(retries, attempt)),
+            Some(retries) => Some(retry_policy(retries, attempt_timeout)),
             // Nothing is said of what is tried again.
-            None => attempt
-                .filter(|attempt| !attempt.is_zero())
-                .map(|attempt| RetryPolicy {
-                    num_retries: number(0),
-                    per_try_timeout: Some(duration(attempt)),
+            None => attempt_timeout
+                .filter(|attempt_timeout| !attempt_timeout.is_zero())
+                .map(|attempt_timeout| RetryPolicy {
+                    num_retries: uint32(0),
+                    per_try_timeout: Some(duration(attempt_timeout)),
                     ..Default::default()
                 }),
         };
@@ -275,14 +288,14 @@ impl<'a> Actions<'a> {
     }
 
     /// Has requests changed as a rule says before they are as its backends say; all but an Envoy do so by themselves.
-    pub(in crate::xds) fn order(
+    pub(in crate::xds) fn order_header_changes(
         &self,
-        fitting: &mut [(Option<PathSpecifier>, Action)],
-        of_rule: &mut HeaderChanges,
+        actions: &mut [(Option<PathSpecifier>, Action)],
+        rule_changes: &mut HeaderChanges,
     ) {
         if self.dialect == Dialect::Envoy {
-            for (_, action) in fitting {
-                envoy::action::rule_first(action, of_rule);
+            for (_, action) in actions {
+                envoy::action::apply_rule_headers_first(action, rule_changes);
             }
         }
     }
@@ -310,13 +323,13 @@ impl<'a> Actions<'a> {
     /// requests to port 80 have not.
     fn redirect_port(&self, redirect: &Redirect) -> u32 {
         let port = redirect_port(redirect, self.port.port);
-        let goes_without_saying = match redirect.scheme.unwrap_or(Scheme::Http) {
+        let default_port = match redirect.scheme.unwrap_or(Scheme::Http) {
             Scheme::Http => 80,
             Scheme::Https => 443,
         };
-        let keeps_none = redirect.hostname.is_some() || self.port.port == 80;
+        let can_omit = redirect.hostname.is_some() || self.port.port == 80;
         match self.dialect {
-            Dialect::Envoy if port == goes_without_saying && keeps_none => 0,
+            Dialect::Envoy if port == default_port && can_omit => 0,
             _ => u32::from(port),
         }
     }
@@ -352,7 +365,7 @@ impl<'a> Actions<'a> {
 }
 
 /// How many requests are copied; `None`: all.
-fn part(mirror: &RequestMirror) -> Option<RuntimeFractionalPercent> {
+fn mirror_fraction(mirror: &RequestMirror) -> Option<RuntimeFractionalPercent> {
     const ALL: u32 = 1_000_000;
     let numerator = mirror.per_million();
     (numerator < ALL).then_some(RuntimeFractionalPercent {
@@ -373,19 +386,19 @@ fn apply_rewrite(action: &mut RouteAction, url: &UrlRewrite, condition: &Match) 
         .as_ref()
         .map(|modifier| rewrite(condition, modifier))
     {
-        Some(Rewrite::Prefix(prefix)) => action.prefix_rewrite = prefix,
-        Some(Rewrite::Regex(regex)) => action.regex_rewrite = Some(regex),
+        Some(PathRewrite::Prefix(prefix)) => action.prefix_rewrite = prefix,
+        Some(PathRewrite::Regex(regex)) => action.regex_rewrite = Some(regex),
         None => {}
     }
 }
 
-fn retry_policy(retries: &Retries, attempt: Option<Duration>) -> RetryPolicy {
+fn retry_policy(retries: &Retries, attempt_timeout: Option<Duration>) -> RetryPolicy {
     let (retry_on, retriable_status_codes) = match retries.on.as_slice() {
-        [] => tokens(&DEFAULT_RETRY_ON),
-        on => tokens(on),
+        [] => retry_on_tokens(&DEFAULT_RETRY_ON),
+        on => retry_on_tokens(on),
     };
-    let limit = attempt.or(retries.per_try_timeout);
-    let limit = limit.filter(|limit| !limit.is_zero());
+    let timeout = attempt_timeout.or(retries.per_try_timeout);
+    let timeout = timeout.filter(|timeout| !timeout.is_zero());
     let back_off = retries.backoff.map(|backoff| {
         let max = backoff.max.unwrap_or(Duration::from_millis(
             backoff.base.as_millis() * BACKOFF_FACTOR,
@@ -397,8 +410,8 @@ fn retry_policy(retries: &Retries, attempt: Option<Duration>) -> RetryPolicy {
     });
     RetryPolicy {
         retry_on,
-        num_retries: number(retries.attempts),
-        per_try_timeout: limit.map(duration),
+        num_retries: uint32(retries.attempts),
+        per_try_timeout: timeout.map(duration),
         retriable_status_codes,
         retry_back_off: back_off,
         ..Default::default()
@@ -406,22 +419,25 @@ fn retry_policy(retries: &Retries, attempt: Option<Duration>) -> RetryPolicy {
 }
 
 /// Envoy's tokens, separated by commas, and the status codes beside them.
-fn tokens(on: &[RetryOn]) -> (String, Vec<u32>) {
-    let mut words: Vec<&str> = on.iter().filter_map(|one| token(*one)).collect();
+fn retry_on_tokens(on: &[RetryOn]) -> (String, Vec<u32>) {
+    let mut names: Vec<&str> = on
+        .iter()
+        .filter_map(|condition| retry_on_token(*condition))
+        .collect();
     let codes: Vec<u32> = on
         .iter()
-        .filter_map(|one| match one {
+        .filter_map(|condition| match condition {
             RetryOn::Status(code) => Some(u32::from(*code)),
             _ => None,
         })
         .collect();
     if !codes.is_empty() {
-        words.push("retriable-status-codes");
+        names.push("retriable-status-codes");
     }
-    (words.join(","), codes)
+    (names.join(","), codes)
 }
 
-fn token(on: RetryOn) -> Option<&'static str> {
+fn retry_on_token(on: RetryOn) -> Option<&'static str> {
     Some(match on {
         RetryOn::ServerError => "5xx",
         RetryOn::GatewayError => "gateway-error",

@@ -41,16 +41,16 @@ pub(in crate::xds) fn ads() -> Option<ConfigSource> {
 }
 
 /// "To this same server."
-pub(in crate::xds) fn here() -> ConfigSource {
-    let here = ConfigSourceSpecifier::Self_(SelfConfigSource::default());
+pub(in crate::xds) fn self_source() -> ConfigSource {
+    let specifier = ConfigSourceSpecifier::Self_(SelfConfigSource::default());
     ConfigSource {
-        config_source_specifier: Some(here),
+        config_source_specifier: Some(specifier),
         ..Default::default()
     }
 }
 
 /// A wrapped number.
-pub(in crate::xds) fn number(value: u32) -> Option<UInt32Value> {
+pub(in crate::xds) fn uint32(value: u32) -> Option<UInt32Value> {
     Some(UInt32Value { value })
 }
 

@@ -15,31 +15,31 @@ use crate::model::{Mesh, Name};
 
 /// The ports that a policy is about.
 #[derive(Debug)]
-enum Scope {
+enum PortScope {
     All,
     Ports(BTreeSet<u16>),
 }
 
 /// A policy that selects the workload.
 #[derive(Debug)]
-struct Applied<'a> {
+struct AppliedPolicy<'a> {
     name: String,
     spec: &'a AuthorizationPolicySpec,
-    scope: Scope,
+    scope: PortScope,
 }
 
 /// What a workload's policies say.
 #[derive(Debug)]
-pub(in crate::xds) struct Rules<'a> {
+pub(in crate::xds) struct WorkloadRules<'a> {
     /// The denials first, then by name.
-    policies: Vec<Applied<'a>>,
+    policies: Vec<AppliedPolicy<'a>>,
     /// What holds where none of them allows anything.
     default: DefaultAuthorization,
 }
 
-impl<'a> Rules<'a> {
+impl<'a> WorkloadRules<'a> {
     /// Collects the policies that select a workload.
-    pub(in crate::xds) fn of(
+    pub(in crate::xds) fn new(
         mesh: &'a Mesh,
         workload: &Name,
         labels: &BTreeMap<String, String>,
@@ -48,17 +48,17 @@ impl<'a> Rules<'a> {
         let all = mesh
             .authorization_policies()
             .range(Name::new(namespace, "")..);
-        let here = all.take_while(|(name, _)| name.namespace == namespace);
-        let applied = here.filter_map(|(name, entry)| {
+        let in_namespace = all.take_while(|(name, _)| name.namespace == namespace);
+        let applied = in_namespace.filter_map(|(name, entry)| {
             let spec = &entry.object.spec;
-            let scope = scope(mesh, workload, labels, spec)?;
-            Some(Applied {
+            let scope = port_scope(mesh, workload, labels, spec)?;
+            Some(AppliedPolicy {
                 name: name.to_string(),
                 spec,
                 scope,
             })
         });
-        let mut policies: Vec<Applied<'a>> = applied.collect();
+        let mut policies: Vec<AppliedPolicy<'a>> = applied.collect();
         policies.sort_by_key(|policy| policy.spec.action != Action::Deny);
         let settings = mesh.settings().map(|entry| &entry.object.spec);
         let default = settings.map(|settings| settings.default_authorization);
@@ -72,8 +72,8 @@ impl<'a> Rules<'a> {
     pub(in crate::xds) fn named_ports(&self) -> impl Iterator<Item = u16> + '_ {
         self.policies.iter().flat_map(|policy| {
             let targeted = match &policy.scope {
-                Scope::All => BTreeSet::new(),
-                Scope::Ports(ports) => ports.clone(),
+                PortScope::All => BTreeSet::new(),
+                PortScope::Ports(ports) => ports.clone(),
             };
             let operations = policy.spec.rules.iter().flat_map(|rule| &rule.to);
             let named = operations.flat_map(|operation| operation.ports.iter().copied());
@@ -83,87 +83,87 @@ impl<'a> Rules<'a> {
 
     /// The rules of a named port.
     pub(in crate::xds) fn for_port(&self, port: u16) -> Vec<v1::AuthorizationRule> {
-        let about = |policy: &&Applied| policy.is_about(Some(port));
-        let fits =
+        let applies = |policy: &&AppliedPolicy| policy.covers(Some(port));
+        let applies_to_port =
             |operation: &Operation| operation.ports.is_empty() || operation.ports.contains(&port);
         self.policies
             .iter()
-            .filter(about)
-            .flat_map(|policy| policy.rules(&fits))
+            .filter(applies)
+            .flat_map(|policy| policy.rules(&applies_to_port))
             .collect()
     }
 
     /// The rules of all ports that are not named.
-    pub(in crate::xds) fn elsewhere(&self) -> Vec<v1::AuthorizationRule> {
-        let about = |policy: &&Applied| policy.is_about(None);
-        let fits = |operation: &Operation| operation.ports.is_empty();
+    pub(in crate::xds) fn for_other_ports(&self) -> Vec<v1::AuthorizationRule> {
+        let applies = |policy: &&AppliedPolicy| policy.covers(None);
+        let applies_to_port = |operation: &Operation| operation.ports.is_empty();
         self.policies
             .iter()
-            .filter(about)
-            .flat_map(|policy| policy.rules(&fits))
+            .filter(applies)
+            .flat_map(|policy| policy.rules(&applies_to_port))
             .collect()
     }
 
     /// Whether a port needs a match; `None`: those that are not named.
     pub(in crate::xds) fn denies_by_default(&self, port: Option<u16>) -> bool {
         let is_default = self.default == DefaultAuthorization::Deny;
-        is_default || self.allowing(port).any(|policy| !policy.spec.audit)
+        is_default || self.allow_policies(port).any(|policy| !policy.spec.audit)
     }
 
     /// Who would demand a match there if it were more than a rehearsal; empty: nobody.
     pub(in crate::xds) fn audited_by(&self, port: Option<u16>) -> String {
-        let rehearsed = self.allowing(port).find(|policy| policy.spec.audit);
-        match (rehearsed, self.default) {
+        let audited = self.allow_policies(port).find(|policy| policy.spec.audit);
+        match (audited, self.default) {
             (Some(policy), _) => policy.name.clone(),
             (None, DefaultAuthorization::Audit) => Kind::MeshSettings.name().to_owned(),
             (None, _) => String::new(),
         }
     }
 
-    fn allowing(&self, port: Option<u16>) -> impl Iterator<Item = &Applied<'a>> {
+    fn allow_policies(&self, port: Option<u16>) -> impl Iterator<Item = &AppliedPolicy<'a>> {
         let all = self.policies.iter();
-        all.filter(move |policy| policy.spec.action == Action::Allow && policy.is_about(port))
+        all.filter(move |policy| policy.spec.action == Action::Allow && policy.covers(port))
     }
 }
 
-impl Applied<'_> {
+impl AppliedPolicy<'_> {
     /// Whether it is about a port; `None`: about those that are not named.
-    fn is_about(&self, port: Option<u16>) -> bool {
+    fn covers(&self, port: Option<u16>) -> bool {
         match &self.scope {
-            Scope::All => true,
-            Scope::Ports(ports) => port.is_some_and(|port| ports.contains(&port)),
+            PortScope::All => true,
+            PortScope::Ports(ports) => port.is_some_and(|port| ports.contains(&port)),
         }
     }
 
     /// Every source with every operation that fits.
-    fn rules(&self, fits: &impl Fn(&Operation) -> bool) -> Vec<v1::AuthorizationRule> {
+    fn rules(&self, applies_to_port: &impl Fn(&Operation) -> bool) -> Vec<v1::AuthorizationRule> {
         self.spec
             .rules
             .iter()
-            .flat_map(|rule| self.expand(rule, fits))
+            .flat_map(|rule| self.expand(rule, applies_to_port))
             .collect()
     }
 
     fn expand(
         &self,
         rule: &AuthorizationRule,
-        fits: &impl Fn(&Operation) -> bool,
+        applies_to_port: &impl Fn(&Operation) -> bool,
     ) -> Vec<v1::AuthorizationRule> {
-        let anybody = [Source::default()];
-        let anything = [Operation::default()];
+        let any_source = [Source::default()];
+        let any_operation = [Operation::default()];
         let from = if rule.from.is_empty() {
-            &anybody[..]
+            &any_source[..]
         } else {
             &rule.from
         };
         let to = if rule.to.is_empty() {
-            &anything[..]
+            &any_operation[..]
         } else {
             &rule.to
         };
         let pairs = to
             .iter()
-            .filter(|operation| fits(operation))
+            .filter(|operation| applies_to_port(operation))
             .flat_map(|operation| from.iter().map(move |source| (source, operation)));
         pairs
             .map(|(source, operation)| v1::AuthorizationRule {
@@ -184,26 +184,26 @@ impl Applied<'_> {
 }
 
 /// The ports of the workload that a policy is about; `None` where it does not select the workload.
-fn scope(
+fn port_scope(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
     spec: &AuthorizationPolicySpec,
-) -> Option<Scope> {
+) -> Option<PortScope> {
     if let Some(selector) = &spec.selector
         && !selects(&selector.match_labels, labels)
     {
         return None;
     }
     match &spec.target_ref {
-        None => Some(Scope::All),
-        Some(target) => targeted(mesh, workload, labels, target).map(Scope::Ports),
+        None => Some(PortScope::All),
+        Some(target) => targeted_ports(mesh, workload, labels, target).map(PortScope::Ports),
     }
 }
 
 /// Returns the workload's ports behind a Service, or `None` if the Service neither selects the
 /// workload nor lists it in an EndpointSlice.
-fn targeted(
+fn targeted_ports(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
@@ -211,14 +211,14 @@ fn targeted(
 ) -> Option<BTreeSet<u16>> {
     let service = Name::new(workload.namespace.as_str(), target.name.as_str());
     let spec = &mesh.services().get(&service)?.object.spec;
-    let is_meant = |port: &ServicePort| target.port.is_none_or(|number| number == port.port);
+    let is_targeted = |port: &ServicePort| target.port.is_none_or(|number| number == port.port);
     let mut found = selects(&spec.selector, labels).then(|| {
-        let ports = spec.ports.iter().filter(|port| is_meant(port));
+        let ports = spec.ports.iter().filter(|port| is_targeted(port));
         let ports = ports.filter_map(|port| target_port(mesh, workload, port));
         ports.collect::<BTreeSet<_>>()
     });
     for listed in mesh.slice_ports(workload) {
-        if *listed.service == service && is_meant(listed.port) {
+        if *listed.service == service && is_targeted(listed.port) {
             found.get_or_insert_default().insert(listed.target);
         }
     }

@@ -6,15 +6,15 @@ use xds_api::envoy::config::cluster::v3::circuit_breakers::thresholds::RetryBudg
 use xds_api::envoy::config::cluster::v3::cluster::LbPolicy;
 use xds_api::envoy::r#type::v3::Percent;
 
-use super::any::{duration, number};
-use super::policy::Policy;
+use super::any::{duration, uint32};
+use super::policy::PortPolicy;
 use crate::model::kinds::Duration;
 use crate::model::kinds::traffic_policy::{self, Algorithm, Balancer, Ejection};
 
 /// Retries at once as a share of the requests at once, where a policy has retries and says nothing: Envoy's own default.
 pub(in crate::xds) const BUDGET_PERCENT: u32 = 20;
 /// Retries that may run whatever the share, so that a quiet service is retried at all: Envoy's own default.
-const BUDGET_FLOOR: u32 = 3;
+const BUDGET_MIN_CONCURRENCY: u32 = 3;
 /// Ejection, where a policy leaves it out: Envoy's times, and half of the endpoints, since small services have few.
 const EJECTION_INTERVAL: Duration = Duration::from_secs(10);
 const EJECTION_BASE: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ const EJECTION_MAX: Duration = Duration::from_secs(300);
 const EJECTION_PERCENT: u32 = 50;
 
 /// Envoy's policy that is nearest.
-pub(in crate::xds) fn nearest(balancer: &Balancer) -> LbPolicy {
+pub(in crate::xds) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
     match balancer.algorithm {
         Algorithm::PeakEwma | Algorithm::LeastRequest => LbPolicy::LeastRequest,
         Algorithm::RoundRobin => LbPolicy::RoundRobin,
@@ -32,8 +32,8 @@ pub(in crate::xds) fn nearest(balancer: &Balancer) -> LbPolicy {
 }
 
 /// What a cluster may be asked at once; `None`: nothing is said of it.
-pub(in crate::xds) fn thresholds(policy: &Policy) -> Option<Thresholds> {
-    let wrap = |limit: Option<u32>| limit.and_then(number);
+pub(in crate::xds) fn thresholds(policy: &PortPolicy) -> Option<Thresholds> {
+    let wrap = |limit: Option<u32>| limit.and_then(uint32);
     let thresholds = Thresholds {
         max_connections: wrap(policy.limits.max_connections),
         max_pending_requests: wrap(policy.limits.max_pending_requests),
@@ -41,36 +41,38 @@ pub(in crate::xds) fn thresholds(policy: &Policy) -> Option<Thresholds> {
         retry_budget: policy
             .retries
             .as_ref()
-            .map(|retries| budget(retries.budget)),
+            .map(|retries| retry_budget(retries.budget)),
     };
     (thresholds != Thresholds::default()).then_some(thresholds)
 }
 
 /// How many retries may run at once, as it is written or not.
-pub(in crate::xds) fn budget(written: Option<traffic_policy::RetryBudget>) -> RetryBudget {
-    let percent = written.map_or(BUDGET_PERCENT, |budget| budget.percent);
-    let floor = written.and_then(|budget| budget.min_concurrency);
+pub(in crate::xds) fn retry_budget(configured: Option<traffic_policy::RetryBudget>) -> RetryBudget {
+    let percent = configured.map_or(BUDGET_PERCENT, |budget| budget.percent);
+    let min_concurrency = configured.and_then(|budget| budget.min_concurrency);
     RetryBudget {
         budget_percent: Some(Percent {
             value: f64::from(percent),
         }),
-        min_retry_concurrency: number(floor.unwrap_or(BUDGET_FLOOR)),
+        min_retry_concurrency: uint32(min_concurrency.unwrap_or(BUDGET_MIN_CONCURRENCY)),
     }
 }
 
 /// When an endpoint that fails is left alone.
-pub(in crate::xds) fn outliers(ejection: &Ejection) -> OutlierDetection {
+pub(in crate::xds) fn to_outlier_detection(ejection: &Ejection) -> OutlierDetection {
     // One of the two may be written alone, and an Envoy refuses a cluster whose longest time is shorter than the first.
-    let least = ejection.base_time.unwrap_or_default();
-    let longest = ejection.max_time.unwrap_or(EJECTION_MAX.max(least));
-    let first = ejection.base_time.unwrap_or(EJECTION_BASE.min(longest));
+    let configured_base = ejection.base_time.unwrap_or_default();
+    let max_time = ejection
+        .max_time
+        .unwrap_or(EJECTION_MAX.max(configured_base));
+    let base_time = ejection.base_time.unwrap_or(EJECTION_BASE.min(max_time));
     OutlierDetection {
-        consecutive_5xx: number(ejection.consecutive_errors),
+        consecutive_5xx: uint32(ejection.consecutive_errors),
         interval: Some(duration(ejection.interval.unwrap_or(EJECTION_INTERVAL))),
-        base_ejection_time: Some(duration(first)),
-        max_ejection_percent: number(ejection.max_percent.unwrap_or(EJECTION_PERCENT)),
-        consecutive_gateway_failure: number(ejection.consecutive_errors),
-        max_ejection_time: Some(duration(longest)),
+        base_ejection_time: Some(duration(base_time)),
+        max_ejection_percent: uint32(ejection.max_percent.unwrap_or(EJECTION_PERCENT)),
+        consecutive_gateway_failure: uint32(ejection.consecutive_errors),
+        max_ejection_time: Some(duration(max_time)),
         ..Default::default()
     }
 }
@@ -82,16 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_ejection_is_no_shorter_than_the_first() {
+    fn max_ejection_time_is_at_least_the_base_time() {
         let check = |base: Option<u64>, max: Option<u64>, expected: (i64, i64)| {
-            let told = outliers(&Ejection {
+            let detection = to_outlier_detection(&Ejection {
                 base_time: base.map(Duration::from_secs),
                 max_time: max.map(Duration::from_secs),
                 ..Ejection::default()
             });
-            let (first, longest) = (told.base_ejection_time, told.max_ejection_time);
-            let found = (first.unwrap().seconds, longest.unwrap().seconds);
-            assert_eq!(found, expected);
+            let (base_time, max_time) = (detection.base_ejection_time, detection.max_ejection_time);
+            let actual = (base_time.unwrap().seconds, max_time.unwrap().seconds);
+            assert_eq!(actual, expected);
         };
         check(None, None, (30, 300));
         check(Some(600), None, (600, 600));

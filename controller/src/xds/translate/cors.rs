@@ -10,30 +10,34 @@ use xds_api::envoy::r#type::matcher::v3::{RegexMatcher, StringMatcher};
 use xds_api::google::protobuf::{Any, BoolValue};
 
 use super::any::pack;
-use crate::model::kinds::http_route::cors::{ALL, Cors};
+use crate::model::kinds::http_route::cors::{Cors, WILDCARD};
 
 /// The filter.
 pub(in crate::xds) const FILTER: &str = "envoy.filters.http.cors";
 /// Seconds, where a route does not say (Gateway API).
-const MAX_AGE: u32 = 5;
+const DEFAULT_MAX_AGE: u32 = 5;
 /// A host by name or address, without a port.
-const NAME: &str = "[a-zA-Z0-9._-]+";
+const HOST_NAME: &str = "[a-zA-Z0-9._-]+";
 const ANY_HOST: &str = r"(?:[a-zA-Z0-9._-]+|\[[0-9a-f:.]+\])";
 
 /// What the filter is told of a route.
 pub(in crate::xds) fn policies(cors: &Cors) -> BTreeMap<String, Any> {
-    let exposes_all = cors.expose_headers == [ALL];
+    let exposes_all = cors.expose_headers == [WILDCARD];
     let exposed = match exposes_all && cors.allow_credentials {
         // It would mean a header of that name.
         true => String::new(),
         false => cors.expose_headers.join(", "),
     };
     let policy = CorsPolicy {
-        allow_origin_string_match: cors.allow_origins.iter().map(|one| origin(one)).collect(),
+        allow_origin_string_match: cors
+            .allow_origins
+            .iter()
+            .map(|allowed| origin_matcher(allowed))
+            .collect(),
         allow_methods: cors.allow_methods.join(", "),
         allow_headers: cors.allow_headers.join(", "),
         expose_headers: exposed,
-        max_age: cors.max_age.unwrap_or(MAX_AGE).to_string(),
+        max_age: cors.max_age.unwrap_or(DEFAULT_MAX_AGE).to_string(),
         allow_credentials: cors.allow_credentials.then_some(BoolValue { value: true }),
         forward_not_matching_preflights: Some(BoolValue { value: false }),
     };
@@ -41,14 +45,14 @@ pub(in crate::xds) fn policies(cors: &Cors) -> BTreeMap<String, Any> {
 }
 
 /// What an application says itself of who may read its answers: the route's word holds in its place.
-pub(in crate::xds) const REPLACED: [&str; 3] = [
+pub(in crate::xds) const REPLACED_HEADERS: [&str; 3] = [
     "access-control-allow-origin",
     "access-control-allow-credentials",
     "access-control-expose-headers",
 ];
 
 /// Answers differ by who asks: caches must know.
-pub(in crate::xds) fn varies() -> HeaderValueOption {
+pub(in crate::xds) fn vary_origin() -> HeaderValueOption {
     HeaderValueOption {
         header: Some(HeaderValue {
             key: "vary".to_owned(),
@@ -59,13 +63,13 @@ pub(in crate::xds) fn varies() -> HeaderValueOption {
 }
 
 /// Browsers write hosts in lower case, and leave out a port that goes without saying.
-fn origin(written: &str) -> StringMatcher {
-    let text = written.to_ascii_lowercase();
-    let usual = match text.starts_with("https:") {
+fn origin_matcher(allowed: &str) -> StringMatcher {
+    let text = allowed.to_ascii_lowercase();
+    let default_port = match text.starts_with("https:") {
         true => ":443",
         false => ":80",
     };
-    let text = text.strip_suffix(usual).unwrap_or(&text);
+    let text = text.strip_suffix(default_port).unwrap_or(&text);
     let pattern = match text.split_once('*') {
         None => MatchPattern::Exact(text.to_owned()),
         Some(("", "")) => MatchPattern::SafeRegex(RegexMatcher {
@@ -73,7 +77,7 @@ fn origin(written: &str) -> StringMatcher {
         }),
         Some((scheme, rest)) => {
             let host = match rest.starts_with('.') {
-                true => NAME,
+                true => HOST_NAME,
                 false => ANY_HOST,
             };
             let regex = format!("{scheme}{host}{}", regex::escape(rest));
@@ -93,17 +97,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_allowed_as_it_is_written() {
-        let check = |written: &str, asked: &str, expected: bool| {
-            let found = match origin(written).match_pattern.unwrap() {
-                MatchPattern::Exact(text) => text == asked,
+    fn origin_patterns_match_as_configured() {
+        let check = |allowed: &str, request_origin: &str, expected: bool| {
+            let actual = match origin_matcher(allowed).match_pattern.unwrap() {
+                MatchPattern::Exact(text) => text == request_origin,
                 MatchPattern::SafeRegex(RegexMatcher { regex }) => {
-                    let whole = regex::Regex::new(&format!("^(?:{regex})$")).unwrap();
-                    whole.is_match(asked)
+                    let anchored = regex::Regex::new(&format!("^(?:{regex})$")).unwrap();
+                    anchored.is_match(request_origin)
                 }
                 other => panic!("{other:?}"),
             };
-            assert_eq!(found, expected, "{written} for {asked}");
+            assert_eq!(actual, expected, "{allowed} for {request_origin}");
         };
         check("https://shop.example", "https://shop.example", true);
         check("https://Shop.example:443", "https://shop.example", true);

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1::Protocol;
 use xds_api::maille::v1::authorization_rule::Action;
 
-use super::authorization::{Rules, target_port};
+use super::authorization::{WorkloadRules, target_port};
 use super::protocol::{may_be_opaque, protocol};
-use super::rbac::about_requests;
+use super::rbac::has_http_conditions;
 use super::workload::{instance, protocols, spec};
 use crate::model::kinds::ServicePort;
 use crate::model::{Kind, Mesh, Name, ObjectKey};
@@ -23,7 +23,7 @@ const OPAQUE_PORTS_LEVEL: u32 = 2;
 /// The workload's own declaration comes first. Otherwise a port is HTTP or opaque if all Services
 /// that declare it agree. An opaque port is still inspected if an authorization rule needs to see
 /// its methods or paths.
-pub(super) fn served(
+pub(super) fn port_protocols(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
@@ -37,9 +37,9 @@ pub(super) fn served(
             _ => http.insert(*target),
         };
     }
-    let mut served = protocols(instance(mesh, workload), spec(mesh, workload));
+    let mut by_port = protocols(instance(mesh, workload), spec(mesh, workload));
     let mut declare = |port: u16, declared: Protocol| {
-        let protocol = served.entry(port).or_insert(declared);
+        let protocol = by_port.entry(port).or_insert(declared);
         if *protocol == Protocol::Detect {
             *protocol = declared;
         }
@@ -48,20 +48,20 @@ pub(super) fn served(
         declare(*port, Protocol::Http);
     }
     if mesh.level() >= OPAQUE_PORTS_LEVEL {
-        let routed = connection_routed(mesh, &workload.namespace);
+        let routed = l4_routed_ports(mesh, &workload.namespace);
         for (service, port, target) in ports {
             if routed.contains(&(service.clone(), port.port)) {
                 opaque.insert(target);
             }
         }
-        let rules = Rules::of(mesh, workload, labels);
+        let rules = WorkloadRules::new(mesh, workload, labels);
         for port in opaque.difference(&http) {
-            if !needs_requests(&rules, *port) {
+            if !has_http_rules(&rules, *port) {
                 declare(*port, Protocol::Tcp);
             }
         }
     }
-    served
+    by_port
 }
 
 /// Returns the Service ports that lead to a workload, each with the workload's port.
@@ -78,24 +78,28 @@ fn service_ports<'a>(
         }
     }
     let listed = mesh.slice_ports(workload).into_iter();
-    found.extend(listed.map(|one| (one.service, one.port, one.target)));
+    found.extend(listed.map(|slice| (slice.service, slice.port, slice.target)));
     found
 }
 
 /// Returns the parent and backend ports of a namespace's TCPRoutes and TLSRoutes. Consumer routes
 /// and routes that are not in effect do not count.
-fn connection_routed(mesh: &Mesh, namespace: &str) -> BTreeSet<(Name, u16)> {
+fn l4_routed_ports(mesh: &Mesh, namespace: &str) -> BTreeSet<(Name, u16)> {
     let first = || Name::new(namespace, "");
-    let is_here = |name: &&Name| name.namespace == namespace;
+    let in_namespace = |name: &&Name| name.namespace == namespace;
     let tcp = mesh.tcp_routes().range(first()..).map(|(name, _)| name);
-    let tcp = tcp.take_while(is_here).map(|name| (Kind::TcpRoute, name));
+    let tcp = tcp
+        .take_while(in_namespace)
+        .map(|name| (Kind::TcpRoute, name));
     let tls = mesh.tls_routes().range(first()..).map(|(name, _)| name);
-    let tls = tls.take_while(is_here).map(|name| (Kind::TlsRoute, name));
+    let tls = tls
+        .take_while(in_namespace)
+        .map(|name| (Kind::TlsRoute, name));
     let mut routed = BTreeSet::new();
     for (kind, name) in tcp.chain(tls) {
         let route = ObjectKey::new(kind, name.clone());
         let mut parents = Vec::new();
-        for service in mesh.services_routed_by(&route).iter().filter(is_here) {
+        for service in mesh.services_routed_by(&route).iter().filter(in_namespace) {
             let entry = mesh.services().get(service);
             for port in entry.into_iter().flat_map(|entry| &entry.object.spec.ports) {
                 if mesh
@@ -117,7 +121,9 @@ fn connection_routed(mesh: &Mesh, namespace: &str) -> BTreeSet<(Name, u16)> {
 }
 
 /// Returns whether an enforced rule of a port names methods or paths.
-fn needs_requests(rules: &Rules<'_>, port: u16) -> bool {
+fn has_http_rules(rules: &WorkloadRules<'_>, port: u16) -> bool {
     let mut rules = rules.for_port(port).into_iter();
-    rules.any(|rule| matches!(rule.action(), Action::Allow | Action::Deny) && about_requests(&rule))
+    rules.any(|rule| {
+        matches!(rule.action(), Action::Allow | Action::Deny) && has_http_conditions(&rule)
+    })
 }

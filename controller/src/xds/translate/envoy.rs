@@ -29,21 +29,21 @@ use xds_api::envoy::config::route::v3::RouteConfiguration;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::l4_route::NOWHERE;
-use super::{Link, Translated, pods, route, workload};
+use super::l4_route::BLACKHOLE;
+use super::{ResourceRef, TranslatedResource, pods, route, workload};
 use crate::model::{Instance, Mesh, Name};
 use crate::xds::names::{
-    Application, Authorization, Callers, ListenerName, PodPort, ServicePort, Split,
+    AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, ServicePortRef, SplitName,
 };
 use crate::xds::scope::Dialect;
 
 /// The cluster of connections that leave the mesh, to where they were made to.
 const PASSTHROUGH: &str = "passthrough";
 /// The ending of the name of a cluster that carries opaque connections.
-pub(in crate::xds) const OPAQUE: &str = "/tcp";
+pub(in crate::xds) const OPAQUE_SUFFIX: &str = "/tcp";
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
 /// about 100 KiB. Connections to further node ports are passed through.
-const NODE_PORT_LISTENERS: usize = 128;
+const MAX_NODE_PORT_LISTENERS: usize = 128;
 
 /// See `super::translate`.
 pub(crate) fn translate(
@@ -51,53 +51,53 @@ pub(crate) fn translate(
     kind: TypeUrl,
     name: &Arc<str>,
     client: Option<&str>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     let name = name.clone();
     match kind {
         TypeUrl::Listener => listener(mesh, name, client),
         TypeUrl::Route => match PodPort::parse(&name) {
             Some(port) => pods::routes(Dialect::Envoy, mesh, name, &port),
             None => {
-                let port = ServicePort::parse(&name)?;
+                let port = ServicePortRef::parse(&name)?;
                 route::translate(Dialect::Envoy, mesh, name, &port, client)
             }
         },
         TypeUrl::Cluster => cluster::translate(mesh, name),
         TypeUrl::Endpoints => match PodPort::parse(&name) {
             Some(port) => pods::endpoint(mesh, name, &port, endpoints::lb_endpoint),
-            None => endpoints::translate(mesh, name.clone(), &ServicePort::parse(&name)?, ""),
+            None => endpoints::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, ""),
         },
-        TypeUrl::Secret => match Callers::parse(&name) {
+        TypeUrl::Secret => match AllowedPeersName::parse(&name) {
             Some(callers) => allowed_peers::translate(mesh, name, &callers),
             None => secret::translate(mesh, name),
         },
-        TypeUrl::Extension => match Split::parse(&name) {
+        TypeUrl::Extension => match SplitName::parse(&name) {
             Some(split) => split::translate(mesh, name, &split, client),
-            None => authorization::translate(mesh, name.clone(), &Authorization::parse(&name)?),
+            None => authorization::translate(mesh, name.clone(), &AuthzName::parse(&name)?),
         },
     }
 }
 
-fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<Translated> {
+fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<TranslatedResource> {
     match ListenerName::parse(&name)? {
         ListenerName::Inbound(workload) => inbound::translate(mesh, name, &workload, true),
-        ListenerName::Outbound(workload) => outbound::redirected(mesh, name, &workload),
-        ListenerName::Address(at) => match mesh.service_at(at) {
+        ListenerName::Outbound(workload) => outbound::redirect_listener(mesh, name, &workload),
+        ListenerName::Address(addr) => match mesh.service_at(addr) {
             Some((service, port)) => {
                 let service = service.clone();
-                outbound::at_address(mesh, name, &ServicePort { service, port }, at, client)
+                outbound::at_address(mesh, name, &ServicePortRef { service, port }, addr, client)
             }
-            None => pod::listener(mesh, name, at),
+            None => pod::listener(mesh, name, addr),
         },
         ListenerName::Upstream(workload, listen) => {
-            outbound::explicit(mesh, name, &workload, listen)
+            outbound::explicit_listener(mesh, name, &workload, listen)
         }
         _ => None,
     }
 }
 
 /// What a workload's Envoy of before 1.40 takes in: without an access log, and with fewer forged names taken out; nothing for other listeners.
-pub(crate) fn unlogged(mesh: &Mesh, name: &Arc<str>) -> Option<Translated> {
+pub(crate) fn legacy_inbound(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResource> {
     match ListenerName::parse(name)? {
         ListenerName::Inbound(workload) => inbound::translate(mesh, name.clone(), &workload, false),
         _ => None,
@@ -105,7 +105,7 @@ pub(crate) fn unlogged(mesh: &Mesh, name: &Arc<str>) -> Option<Translated> {
 }
 
 /// Where every client's view of the mesh begins: the listeners of services, and of pods behind headless ones.
-pub(crate) fn roots(mesh: &Mesh) -> BTreeSet<Link> {
+pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     let services = mesh.services().iter().flat_map(|(service, entry)| {
         let external = entry.object.spec.exposure.addresses.iter().copied();
         let addresses = mesh.addresses_of(service).into_iter().chain(external);
@@ -114,27 +114,29 @@ pub(crate) fn roots(mesh: &Mesh) -> BTreeSet<Link> {
     });
     let addresses = services.chain(mesh.headless_addresses());
     let addresses = addresses.chain(node_port_addresses(mesh));
-    let listeners = addresses.map(|at| (TypeUrl::Listener, ListenerName::Address(at).resource()));
-    let clusters = [PASSTHROUGH, NOWHERE].map(|name| (TypeUrl::Cluster, name.into()));
+    let listeners =
+        addresses.map(|addr| (TypeUrl::Listener, ListenerName::Address(addr).resource()));
+    let clusters = [PASSTHROUGH, BLACKHOLE].map(|name| (TypeUrl::Cluster, name.into()));
     listeners.chain(clusters).collect()
 }
 
 /// Returns the lowest node ports that fit [`NODE_PORT_LISTENERS`], each at every node.
 fn node_port_addresses(mesh: &Mesh) -> impl Iterator<Item = SocketAddr> + '_ {
-    let fitting = NODE_PORT_LISTENERS / mesh.node_ips().len().max(1);
-    let ports = mesh.node_ports().take(fitting);
+    let max_ports = MAX_NODE_PORT_LISTENERS / mesh.node_ips().len().max(1);
+    let ports = mesh.node_ports().take(max_ports);
     ports.flat_map(|port| mesh.node_ips().map(move |ip| SocketAddr::new(ip, port)))
 }
 
 /// Where one client's does besides: its own listeners.
-pub(crate) fn own_roots(mesh: &Mesh, own: &Name) -> BTreeSet<Link> {
+pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<ResourceRef> {
     let redirected = [
-        ListenerName::Inbound(own.clone()),
-        ListenerName::Outbound(own.clone()),
+        ListenerName::Inbound(workload_name.clone()),
+        ListenerName::Outbound(workload_name.clone()),
     ];
-    let described = workload::spec(mesh, own);
-    let upstreams = described.iter().flat_map(|spec| &spec.upstreams);
-    let explicit = upstreams.map(|one| ListenerName::Upstream(own.clone(), one.listen));
+    let workload_spec = workload::spec(mesh, workload_name);
+    let upstreams = workload_spec.iter().flat_map(|spec| &spec.upstreams);
+    let explicit =
+        upstreams.map(|upstream| ListenerName::Upstream(workload_name.clone(), upstream.listen));
     let names = redirected.into_iter().chain(explicit);
     names
         .map(|name| (TypeUrl::Listener, name.resource()))
@@ -160,13 +162,13 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
             },
         ),
         TypeUrl::Extension => {
-            let authorization = Authorization::parse(name)?;
-            let nobody = authorization::nobody(authorization.is_http);
+            let authorization = AuthzName::parse(name)?;
+            let deny_all = authorization::deny_all(authorization.is_http);
             Resource::new(
                 name.clone(),
                 &TypedExtensionConfig {
                     name: name.to_string(),
-                    typed_config: Some(nobody),
+                    typed_config: Some(deny_all),
                 },
             )
         }
@@ -175,18 +177,18 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
 }
 
 /// The registered sidecar of a workload, where that is an Envoy.
-fn registered<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Instance> {
+fn envoy_instance<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Instance> {
     workload::instance(mesh, workload).filter(|instance| instance.envoy.is_some())
 }
 
 /// Where the Envoy beside a workload reaches the application.
-fn application(instance: &Instance, port: u16) -> Option<SocketAddr> {
-    let known = instance.port(port)?;
-    match known.application.as_str() {
+fn application_address(instance: &Instance, port: u16) -> Option<SocketAddr> {
+    let declared = instance.port(port)?;
+    match declared.app_address.as_str() {
         // In a pod at its own address: many programs trust whoever calls from the loopback.
         "" if instance.source.is_some() => {
-            let own = instance.addresses.first()?.parse().ok()?;
-            Some(SocketAddr::new(own, port))
+            let pod_ip = instance.addresses.first()?.parse().ok()?;
+            Some(SocketAddr::new(pod_ip, port))
         }
         "" => Some(SocketAddr::from(([127, 0, 0, 1], port))),
         text => text.parse().ok(),
@@ -195,12 +197,12 @@ fn application(instance: &Instance, port: u16) -> Option<SocketAddr> {
 
 /// The name of the cluster that carries the opaque connections to a port.
 fn opaque_cluster(port: &impl Display) -> String {
-    format!("{port}{OPAQUE}")
+    format!("{port}{OPAQUE_SUFFIX}")
 }
 
 /// The name of an application's cluster.
 fn application_cluster(workload: &Name, port: u16) -> String {
-    let application = Application {
+    let application = AppClusterName {
         workload: workload.clone(),
         port,
     };

@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;
 
-use super::Translated;
-use crate::model::{Endpoint, Mesh, MeshMode};
-use crate::xds::names::{ListenerName, ServicePort};
+use super::TranslatedResource;
+use crate::model::{Mesh, MeshMode, ServiceEndpoint};
+use crate::xds::names::{ListenerName, ServicePortRef};
 
 /// The cluster without endpoints, for the share of a service that does not exist.
-const NOWHERE: &str = "nowhere";
+const BLACKHOLE: &str = "nowhere";
 
 /// See `super::translate`.
 pub(crate) fn translate(
@@ -28,44 +28,49 @@ pub(crate) fn translate(
     kind: TypeUrl,
     name: &Arc<str>,
     client: Option<&str>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     let name = name.clone();
     match kind {
         TypeUrl::Listener => match ListenerName::parse(&name)? {
             ListenerName::Target(port) => api_listener::translate(mesh, name, &port),
-            ListenerName::Serving(workload, at) => {
-                server_listener::translate(mesh, name, &workload, at)
+            ListenerName::Serving(workload, addr) => {
+                server_listener::translate(mesh, name, &workload, addr)
             }
             _ => None,
         },
-        TypeUrl::Route => route::translate(mesh, name.clone(), &ServicePort::parse(&name)?, client),
-        TypeUrl::Cluster if *name == *NOWHERE => Some(cluster::nowhere(mesh)),
-        TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePort::parse(&name)?),
-        TypeUrl::Endpoints if *name == *NOWHERE => Some(endpoints::nowhere()),
+        TypeUrl::Route => {
+            route::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, client)
+        }
+        TypeUrl::Cluster if *name == *BLACKHOLE => Some(cluster::blackhole(mesh)),
+        TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?),
+        TypeUrl::Endpoints if *name == *BLACKHOLE => Some(endpoints::blackhole()),
         TypeUrl::Endpoints => {
-            endpoints::translate(mesh, name.clone(), &ServicePort::parse(&name)?, "")
+            endpoints::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, "")
         }
         TypeUrl::Secret | TypeUrl::Extension => None,
     }
 }
 
 /// Whom a port of a service is called at.
-struct Called {
-    endpoints: Vec<Endpoint>,
+struct UpstreamEndpoints {
+    endpoints: Vec<ServiceEndpoint>,
     /// In clear text, for none of them is in the mesh.
-    clear: bool,
+    plaintext: bool,
 }
 
 /// A cluster of gRPC's has one transport socket. Beside endpoints in the mesh those outside are left out, rather than the other way round; and where
 /// there is none at all, none can be called in clear text.
-fn called(mesh: &Mesh, port: &ServicePort) -> Called {
+fn upstream_endpoints(mesh: &Mesh, port: &ServicePortRef) -> UpstreamEndpoints {
     let mut endpoints = mesh.endpoints(&port.service, port.port);
-    let meshed = |endpoint: &Endpoint| endpoint.mesh != MeshMode::None;
-    let clear = !endpoints.is_empty() && !endpoints.iter().any(meshed);
-    if !clear {
+    let meshed = |endpoint: &ServiceEndpoint| endpoint.mesh != MeshMode::None;
+    let plaintext = !endpoints.is_empty() && !endpoints.iter().any(meshed);
+    if !plaintext {
         endpoints.retain(meshed);
     }
-    Called { endpoints, clear }
+    UpstreamEndpoints {
+        endpoints,
+        plaintext,
+    }
 }
 
 #[cfg(test)]

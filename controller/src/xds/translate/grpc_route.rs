@@ -9,28 +9,28 @@ use crate::model::kinds::http_route::{Match, PathMatch, PathMatchType, ValueMatc
 /// The method of every call.
 pub(in crate::xds) const POST: &str = "POST";
 /// A name that is not asked about: absent, or empty.
-const ANY: &str = "[^/]+";
+const ANY_SEGMENT: &str = "[^/]+";
 /// The feature level from which a leading dot in a service name is ignored.
 const LEADING_DOT_LEVEL: u32 = 2;
 
 /// Removes the dot that starts a fully qualified Protobuf name. A call's path does not have it.
-pub(in crate::xds) fn without_leading_dot(mut one: GrpcMatch, level: u32) -> GrpcMatch {
+pub(in crate::xds) fn without_leading_dot(mut grpc_match: GrpcMatch, level: u32) -> GrpcMatch {
     if level >= LEADING_DOT_LEVEL
-        && let Some(method) = &mut one.method
+        && let Some(method) = &mut grpc_match.method
         && method.match_type == ValueMatchType::Exact
         && let Some(service) = &mut method.service
         && service.starts_with('.')
     {
         service.remove(0);
     }
-    one
+    grpc_match
 }
 
 /// A call is `POST /<service>/<method>`.
-pub(in crate::xds) fn as_request(one: &GrpcMatch) -> Match {
+pub(in crate::xds) fn to_http_match(grpc_match: &GrpcMatch) -> Match {
     Match {
-        path: one.method.as_ref().and_then(path),
-        headers: one.headers.clone(),
+        path: grpc_match.method.as_ref().and_then(path),
+        headers: grpc_match.headers.clone(),
         query_params: Vec::new(),
         method: Some(POST.to_owned()),
     }
@@ -48,7 +48,7 @@ fn path(method: &MethodMatch) -> Option<PathMatch> {
         // The name of a method has no letter that means something in an expression.
         (_, service, method) => {
             let part = |text: &Option<String>| match text.as_deref() {
-                None | Some("") => ANY.to_owned(),
+                None | Some("") => ANY_SEGMENT.to_owned(),
                 Some(text) => format!("(?:{text})"),
             };
             let value = format!("/{}/{}", part(service), part(method));
@@ -60,16 +60,16 @@ fn path(method: &MethodMatch) -> Option<PathMatch> {
 
 /// Where a condition stands: by the service, then by the method, then by how many headers. An exact name comes before an expression, and both before
 /// none; Gateway API counts characters, which orders expressions.
-pub(in crate::xds) fn precedence(one: &GrpcMatch) -> Precedence {
-    let nothing = MethodMatch::default();
-    let method = one.method.as_ref().unwrap_or(&nothing);
+pub(in crate::xds) fn precedence(grpc_match: &GrpcMatch) -> Precedence {
+    let unset = MethodMatch::default();
+    let method = grpc_match.method.as_ref().unwrap_or(&unset);
     let rank = |text: &Option<String>| match (text.as_deref(), method.match_type) {
         (None | Some(""), _) => (2, Reverse(0)),
         (Some(text), ValueMatchType::Exact) => (0, Reverse(text.len())),
         (Some(text), ValueMatchType::RegularExpression) => (1, Reverse(text.len())),
     };
     let (service, method) = (rank(&method.service), rank(&method.method));
-    let headers = Reverse(one.headers.len());
+    let headers = Reverse(grpc_match.headers.len());
     (
         service.0,
         service.1,
@@ -86,18 +86,18 @@ mod tests {
 
     use super::*;
 
-    fn read(json: &str) -> GrpcMatch {
+    fn parse(json: &str) -> GrpcMatch {
         serde_json::from_str(json).unwrap()
     }
 
     #[test]
-    fn a_method_is_a_path() {
+    fn method_match_becomes_a_path_match() {
         let check = |json: &str, expected: Option<(PathMatchType, &str)>| {
-            let found = as_request(&read(&format!("{{\"method\":{json}}}"))).path;
-            let found = found
+            let actual = to_http_match(&parse(&format!("{{\"method\":{json}}}"))).path;
+            let actual = actual
                 .as_ref()
                 .map(|path| (path.match_type, path.value.as_str()));
-            assert_eq!(found, expected, "{json}");
+            assert_eq!(actual, expected, "{json}");
         };
         check("{}", None);
         check(
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_service_comes_before_the_method_and_that_before_headers() {
+    fn precedence_is_service_then_method_then_headers() {
         let ordered = [
             r#"{"method":{"service":"a","method":"m"},"headers":[{"name":"x","value":"1"}]}"#,
             r#"{"method":{"service":"a","method":"m"}}"#,
@@ -138,7 +138,10 @@ mod tests {
             r#"{"headers":[{"name":"x","value":"1"}]}"#,
             "{}",
         ];
-        let ranks = ordered.map(|json| precedence(&read(json)));
-        assert!(ranks.is_sorted_by(|one, next| one < next), "{ranks:?}");
+        let ranks = ordered.map(|json| precedence(&parse(json)));
+        assert!(
+            ranks.is_sorted_by(|previous, next| previous < next),
+            "{ranks:?}"
+        );
     }
 }

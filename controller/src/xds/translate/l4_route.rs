@@ -11,25 +11,25 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::{
 use xds_api::maille::v1::Protocol;
 
 use super::protocol::protocol_of;
-use crate::model::attachment::carries;
+use crate::model::attachment::supports_route_kind;
 use crate::model::kinds::http_route::BackendRef;
 use crate::model::kinds::tcp_route::TcpRule;
 use crate::model::{Kind, Mesh, Name};
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 
 /// The cluster without endpoints, for what must not be passed on.
-pub(in crate::xds) const NOWHERE: &str = "nowhere";
+pub(in crate::xds) const BLACKHOLE: &str = "nowhere";
 
 /// Where connections go.
-pub(in crate::xds) struct Split {
+pub(in crate::xds) struct TcpSplit {
     pub(in crate::xds) specifier: ClusterSpecifier,
     /// The clusters that this needs.
     pub(in crate::xds) clusters: BTreeSet<Arc<str>>,
 }
 
-impl Split {
+impl TcpSplit {
     /// All to one cluster.
-    pub(in crate::xds) fn whole(cluster: String) -> Self {
+    pub(in crate::xds) fn single(cluster: String) -> Self {
         Self {
             clusters: BTreeSet::from([cluster.as_str().into()]),
             specifier: ClusterSpecifier::Cluster(cluster),
@@ -37,55 +37,57 @@ impl Split {
     }
 
     /// Those of a client to a port. `cluster`: what the cluster of a port is called.
-    pub(in crate::xds) fn of(
+    pub(in crate::xds) fn for_port(
         mesh: &Mesh,
-        port: &ServicePort,
+        port: &ServicePortRef,
         client: Option<&str>,
-        cluster: impl Fn(&ServicePort) -> String,
+        cluster: impl Fn(&ServicePortRef) -> String,
     ) -> Self {
-        let route = holding(mesh, port, client, Kind::TcpRoute)
+        let route = effective_routes(mesh, port, client, Kind::TcpRoute)
             .into_iter()
             .next();
         match route.and_then(|route| mesh.tcp_routes().get_key_value(route)) {
-            Some((route, entry)) => Self::by(mesh, route, &entry.object.spec.rules, cluster),
-            None => Self::whole(cluster(port)),
+            Some((route, entry)) => {
+                Self::from_rules(mesh, route, &entry.object.spec.rules, cluster)
+            }
+            None => Self::single(cluster(port)),
         }
     }
 
     /// Those that a `TLSRoute` is about; where it is gone, nowhere.
-    pub(in crate::xds) fn named(
+    pub(in crate::xds) fn for_tls_route(
         mesh: &Mesh,
         route: &Name,
-        cluster: impl Fn(&ServicePort) -> String,
+        cluster: impl Fn(&ServicePortRef) -> String,
     ) -> Self {
         let entry = mesh.tls_routes().get(route);
         let rules = entry.map(|entry| &entry.object.spec.rules[..]);
-        Self::by(mesh, route, rules.unwrap_or_default(), cluster)
+        Self::from_rules(mesh, route, rules.unwrap_or_default(), cluster)
     }
 
     /// By the one rule of a route.
-    fn by(
+    fn from_rules(
         mesh: &Mesh,
         route: &Name,
         rules: &[TcpRule],
-        cluster: impl Fn(&ServicePort) -> String,
+        cluster: impl Fn(&ServicePortRef) -> String,
     ) -> Self {
         let rule = rules.first().filter(|rule| rule.refused.is_none());
         let backends = rule.into_iter().flat_map(|rule| &rule.backend_refs);
         let share = |backend: &BackendRef| ClusterWeight {
             name: match target(mesh, route, backend) {
                 Some(target) => cluster(&target),
-                None => NOWHERE.to_owned(),
+                None => BLACKHOLE.to_owned(),
             },
             weight: backend.weight,
         };
-        let drawn = backends.filter(|backend| backend.weight > 0);
-        let shares: Vec<ClusterWeight> = drawn.map(share).collect();
-        let named = shares.iter().filter(|share| share.name != NOWHERE);
+        let weighted = backends.filter(|backend| backend.weight > 0);
+        let shares: Vec<ClusterWeight> = weighted.map(share).collect();
+        let usable = shares.iter().filter(|share| share.name != BLACKHOLE);
         Self {
-            clusters: named.map(|share| share.name.as_str().into()).collect(),
+            clusters: usable.map(|share| share.name.as_str().into()).collect(),
             specifier: match shares.as_slice() {
-                [] => ClusterSpecifier::Cluster(NOWHERE.to_owned()),
+                [] => ClusterSpecifier::Cluster(BLACKHOLE.to_owned()),
                 [only] => ClusterSpecifier::Cluster(only.name.clone()),
                 _ => ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: shares }),
             },
@@ -94,17 +96,17 @@ impl Split {
 }
 
 /// What is spoken at a port, for a client. Where a route is about all connections, nothing but what it is about is looked for in them.
-pub(in crate::xds) fn spoken(
+pub(in crate::xds) fn effective_protocol(
     mesh: &Mesh,
-    port: &ServicePort,
+    port: &ServicePortRef,
     client: Option<&str>,
 ) -> Option<Protocol> {
     let declared = protocol_of(mesh, port)?;
     if declared != Protocol::Detect {
         return Some(declared);
     }
-    let holding = mesh.holding(&port.service, port.port, client);
-    Some(match holding.first().map(|route| route.kind()) {
+    let routes = mesh.effective_routes(&port.service, port.port, client);
+    Some(match routes.first().map(|route| route.kind()) {
         Some(Kind::TlsRoute) => Protocol::Tls,
         Some(Kind::TcpRoute) => Protocol::Tcp,
         _ => declared,
@@ -112,45 +114,54 @@ pub(in crate::xds) fn spoken(
 }
 
 /// Whether a `TCPRoute` holds for a client's connections to a port.
-pub(in crate::xds) fn is_routed(mesh: &Mesh, port: &ServicePort, client: Option<&str>) -> bool {
-    !holding(mesh, port, client, Kind::TcpRoute).is_empty()
+pub(in crate::xds) fn has_tcp_route(
+    mesh: &Mesh,
+    port: &ServicePortRef,
+    client: Option<&str>,
+) -> bool {
+    !effective_routes(mesh, port, client, Kind::TcpRoute).is_empty()
 }
 
 /// The `TLSRoute`s that hold for a client's connections to a port, each with the names that no earlier one has.
-pub(in crate::xds) fn by_name<'a>(
+pub(in crate::xds) fn tls_routes_by_sni<'a>(
     mesh: &'a Mesh,
-    port: &ServicePort,
+    port: &ServicePortRef,
     client: Option<&str>,
 ) -> Vec<(&'a Name, Vec<String>)> {
-    let mut taken = BTreeSet::new();
-    let routes = holding(mesh, port, client, Kind::TlsRoute).into_iter();
+    let mut claimed = BTreeSet::new();
+    let routes = effective_routes(mesh, port, client, Kind::TlsRoute).into_iter();
     let found = routes.filter_map(|route| {
         let names = mesh.tls_routes().get(route)?.object.spec.hostnames.iter();
-        let own: Vec<String> = names.filter(|name| taken.insert(*name)).cloned().collect();
-        (!own.is_empty()).then_some((route, own))
+        let hostnames: Vec<String> = names
+            .filter(|name| claimed.insert(*name))
+            .cloned()
+            .collect();
+        (!hostnames.is_empty()).then_some((route, hostnames))
     });
     found.collect()
 }
 
 /// The routes that hold for a client's connections to a port, where they are of this kind.
-fn holding<'a>(
+fn effective_routes<'a>(
     mesh: &'a Mesh,
-    port: &ServicePort,
+    port: &ServicePortRef,
     client: Option<&str>,
     kind: Kind,
 ) -> Vec<&'a Name> {
-    let holding = mesh.holding(&port.service, port.port, client).into_iter();
-    let of_kind = holding.filter(|route| route.kind() == kind);
+    let routes = mesh
+        .effective_routes(&port.service, port.port, client)
+        .into_iter();
+    let of_kind = routes.filter(|route| route.kind() == kind);
     of_kind.map(|route| &route.name).collect()
 }
 
 /// Where a backend's share goes; none: nowhere.
-fn target(mesh: &Mesh, route: &Name, backend: &BackendRef) -> Option<ServicePort> {
+fn target(mesh: &Mesh, route: &Name, backend: &BackendRef) -> Option<ServicePortRef> {
     let service = backend.service(route);
     let spec = &mesh.services().get(&service)?.object.spec;
     let port = spec.port(backend.port)?;
-    let takes = backend.refused.is_none() && carries(port, Kind::TcpRoute);
-    takes.then_some(ServicePort {
+    let is_usable = backend.refused.is_none() && supports_route_kind(port, Kind::TcpRoute);
+    is_usable.then_some(ServicePortRef {
         service,
         port: port.port,
     })

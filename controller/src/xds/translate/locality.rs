@@ -13,58 +13,58 @@ use xds_api::envoy::config::endpoint::v3::{
 };
 use xds_api::resource::Resource;
 
-use super::Translated;
+use super::TranslatedResource;
 use super::any::locality;
 use super::policy::policy;
 use super::readiness::retain_eligible;
 use super::workload;
 use crate::model::kinds::{InternalTrafficPolicy, TrafficDistribution};
-use crate::model::{Endpoint, Mesh, Name};
-use crate::xds::names::ServicePort;
+use crate::model::{Mesh, Name, ServiceEndpoint};
+use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
 /// What stands before a node.
-const AT: char = '@';
+const NODE_SEPARATOR: char = '@';
 
-fn text<'a>(locality: &'a str, node: &str) -> Cow<'a, str> {
+fn location<'a>(locality: &'a str, node: &str) -> Cow<'a, str> {
     match node {
         "" => locality.into(),
-        node => format!("{locality}{AT}{node}").into(),
+        node => format!("{locality}{NODE_SEPARATOR}{node}").into(),
     }
 }
 
 /// Where a workload is; empty where that is unknown.
-pub(crate) fn place<'a>(mesh: &'a Mesh, name: &Name) -> Cow<'a, str> {
+pub(crate) fn workload_location<'a>(mesh: &'a Mesh, name: &Name) -> Cow<'a, str> {
     let node = workload::instance(mesh, name).map_or("", |instance| &instance.node);
-    text(workload::locality(mesh, name), node)
+    location(workload::locality(mesh, name), node)
 }
 
 /// Where an endpoint is.
-fn of(endpoint: &Endpoint) -> String {
-    text(&endpoint.locality, &endpoint.node).into_owned()
+fn endpoint_location(endpoint: &ServiceEndpoint) -> String {
+    location(&endpoint.locality, &endpoint.node).into_owned()
 }
 
 /// As much of a client's place as a service looks at. The native proxy knows by itself what is near, but where a service says what shall be.
-pub(crate) fn looked_at<'a>(
+pub(crate) fn relevant_location<'a>(
     dialect: Dialect,
     mesh: &Mesh,
-    port: &ServicePort,
-    here: &'a str,
+    port: &ServicePortRef,
+    client: &'a str,
 ) -> &'a str {
     // Of a pod that is called by its own address there is only one.
     let Some(service) = mesh.services().get(&port.service) else {
         return "";
     };
     match (service.object.spec.traffic_distribution, dialect) {
-        _ if is_local(mesh, port) => here,
+        _ if is_node_local(mesh, port) => client,
         (None, Dialect::Native) => "",
-        (Some(TrafficDistribution::PreferSameNode), _) => here,
-        _ => here.split(AT).next().unwrap_or_default(),
+        (Some(TrafficDistribution::PreferSameNode), _) => client,
+        _ => client.split(NODE_SEPARATOR).next().unwrap_or_default(),
     }
 }
 
 /// Whether clients of a port call their own node only.
-fn is_local(mesh: &Mesh, port: &ServicePort) -> bool {
+fn is_node_local(mesh: &Mesh, port: &ServicePortRef) -> bool {
     let service = mesh.services().get(&port.service);
     let policy = service.map(|entry| entry.object.spec.internal_traffic_policy);
     policy == Some(InternalTrafficPolicy::Local)
@@ -74,77 +74,78 @@ fn is_local(mesh: &Mesh, port: &ServicePort) -> bool {
 pub(super) fn endpoints(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
-    here: &str,
-    told: impl Fn(&Endpoint) -> Option<LbEndpoint>,
-) -> Option<Translated> {
+    port: &ServicePortRef,
+    client: &str,
+    convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
+) -> Option<TranslatedResource> {
     let service = mesh.services().get(&port.service)?;
     service.object.spec.port(port.port)?;
     let endpoints = mesh.endpoints(&port.service, port.port);
     let assignment = ClusterLoadAssignment {
         cluster_name: name.to_string(),
-        endpoints: seen(mesh, port, here, endpoints, told),
+        endpoints: prioritized(mesh, port, client, endpoints, convert),
     };
-    Some(Translated::new(
+    Some(TranslatedResource::new(
         Resource::new(name, &assignment),
         Vec::new(),
     ))
 }
 
 /// The endpoints of a port as clients at `here` see them, each as `told` has it.
-pub(super) fn seen(
+pub(super) fn prioritized(
     mesh: &Mesh,
-    port: &ServicePort,
-    here: &str,
-    mut endpoints: Vec<Endpoint>,
-    told: impl Fn(&Endpoint) -> Option<LbEndpoint>,
+    port: &ServicePortRef,
+    client: &str,
+    mut endpoints: Vec<ServiceEndpoint>,
+    convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
 ) -> Vec<LocalityLbEndpoints> {
-    if is_local(mesh, port) {
+    if is_node_local(mesh, port) {
         // Who is on no node has nobody beside it.
-        let own_node = here.split_once(AT).map(|(_, node)| node);
-        endpoints.retain(|endpoint| own_node == Some(endpoint.node.as_str()));
+        let client_node = client.split_once(NODE_SEPARATOR).map(|(_, node)| node);
+        endpoints.retain(|endpoint| client_node == Some(endpoint.node.as_str()));
     }
     retain_eligible(mesh, &port.service, &mut endpoints);
     let endpoints = endpoints.iter();
-    let placed = endpoints.filter_map(|endpoint| Some((of(endpoint), told(endpoint)?)));
-    groups(matters(mesh, port, here), placed)
+    let located =
+        endpoints.filter_map(|endpoint| Some((endpoint_location(endpoint), convert(endpoint)?)));
+    group_by_locality(effective_location(mesh, port, client), located)
 }
 
 /// Where the clients of a port are, as far as that matters: a balancer that hashes takes the same endpoint for everybody.
-fn matters<'a>(mesh: &Mesh, port: &ServicePort, here: &'a str) -> &'a str {
-    match policy(mesh, port).balancer.algorithm.hashes() {
+fn effective_location<'a>(mesh: &Mesh, port: &ServicePortRef, client: &'a str) -> &'a str {
+    match policy(mesh, port).balancer.algorithm.uses_hash() {
         true => "",
-        false => here,
+        false => client,
     }
 }
 
 /// Endpoints, each with its place, by locality. Priorities are counted from 0 without gaps, as they must be: of what is near to `here` nothing may be
 /// there.
-fn groups(
-    here: &str,
+fn group_by_locality(
+    client: &str,
     endpoints: impl IntoIterator<Item = (String, LbEndpoint)>,
 ) -> Vec<LocalityLbEndpoints> {
-    let (here, own_node) = here.split_once(AT).unwrap_or((here, ""));
+    let (client, client_node) = client.split_once(NODE_SEPARATOR).unwrap_or((client, ""));
     // `eu/` is `eu`, and gRPC refuses all endpoints where one locality stands twice.
-    let here = here.trim_end_matches('/');
+    let client = client.trim_end_matches('/');
     let mut localities: BTreeMap<(String, bool), Vec<LbEndpoint>> = BTreeMap::new();
-    for (there, endpoint) in endpoints {
-        let (there, node) = there.split_once(AT).unwrap_or((&there, ""));
-        let there = there.trim_end_matches('/');
-        let beside = !own_node.is_empty() && node == own_node;
-        let group = localities.entry((there.to_owned(), beside));
+    for (server, endpoint) in endpoints {
+        let (server, node) = server.split_once(NODE_SEPARATOR).unwrap_or((&server, ""));
+        let server = server.trim_end_matches('/');
+        let same_node = !client_node.is_empty() && node == client_node;
+        let group = localities.entry((server.to_owned(), same_node));
         group.or_default().push(endpoint);
     }
-    let distance = |(there, beside): &(String, bool)| match beside {
+    let distance = |(server, same_node): &(String, bool)| match same_node {
         true => Distance::Node,
-        false => distance(here, there),
+        false => distance(client, server),
     };
     let distances = localities.keys().map(distance);
     let nearest_first: BTreeSet<Distance> = distances.collect();
-    let group = |(there, lb_endpoints): ((String, bool), Vec<LbEndpoint>)| {
-        let nearer = nearest_first.range(..distance(&there));
+    let group = |(server, lb_endpoints): ((String, bool), Vec<LbEndpoint>)| {
+        let nearer = nearest_first.range(..distance(&server));
         LocalityLbEndpoints {
-            locality: locality(&there.0),
+            locality: locality(&server.0),
             lb_endpoints,
             priority: nearer.map(|_| 1).sum(),
             ..Default::default()
@@ -158,20 +159,20 @@ enum Distance {
     Node,
     Zone,
     Region,
-    Elsewhere,
+    Remote,
 }
 
 /// Who does not know where it stands is near to all.
-fn distance(here: &str, there: &str) -> Distance {
+fn distance(client: &str, server: &str) -> Distance {
     fn region(locality: &str) -> &str {
         locality.split('/').next().unwrap_or_default()
     }
-    if here.is_empty() || here == there {
+    if client.is_empty() || client == server {
         Distance::Zone
-    } else if region(here) == region(there) {
+    } else if region(client) == region(server) {
         Distance::Region
     } else {
-        Distance::Elsewhere
+        Distance::Remote
     }
 }
 
@@ -180,28 +181,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_come_first_and_no_priority_is_left_out() {
-        let check = |here: &str, there: &[(&str, u32)]| {
-            let endpoints = there
+    fn priorities_are_nearest_first_without_gaps() {
+        let check = |client: &str, server: &[(&str, u32)]| {
+            let endpoints = server
                 .iter()
-                .map(|(there, _)| ((*there).to_owned(), LbEndpoint::default()));
-            let found: Vec<_> = groups(here, endpoints)
+                .map(|(server, _)| ((*server).to_owned(), LbEndpoint::default()));
+            let actual: Vec<_> = group_by_locality(client, endpoints)
                 .into_iter()
                 .map(|group| (group.locality, group.priority))
                 .collect();
-            let expected: Vec<_> = there
+            let expected: Vec<_> = server
                 .iter()
-                .map(|(there, priority)| (locality(there), *priority))
+                .map(|(server, priority)| (locality(server), *priority))
                 .collect();
-            assert_eq!(found, expected, "{here:?}");
+            assert_eq!(actual, expected, "{client:?}");
         };
         let all = ["", "eu", "eu/a", "eu/b", "eux/a", "us/a"];
-        let at = |priorities: [u32; 6]| all.into_iter().zip(priorities).collect::<Vec<_>>();
-        check("", &at([0; 6]));
-        check("eu/a", &at([2, 1, 0, 1, 2, 2]));
-        check("eu/c", &at([1, 0, 0, 0, 1, 1]));
-        check("eu", &at([2, 0, 1, 1, 2, 2]));
-        check("asia/a", &at([0; 6]));
+        let with_priorities =
+            |priorities: [u32; 6]| all.into_iter().zip(priorities).collect::<Vec<_>>();
+        check("", &with_priorities([0; 6]));
+        check("eu/a", &with_priorities([2, 1, 0, 1, 2, 2]));
+        check("eu/c", &with_priorities([1, 0, 0, 0, 1, 1]));
+        check("eu", &with_priorities([2, 0, 1, 1, 2, 2]));
+        check("asia/a", &with_priorities([0; 6]));
         check("eu/a", &[("eu/a", 0), ("us/a", 1)]);
         check("eu/a", &[("us/a", 0)]);
         check("eu/a", &[]);
@@ -209,29 +211,29 @@ mod tests {
     }
 
     #[test]
-    fn a_region_without_a_zone_is_one_place_however_it_is_written() {
-        let there = ["eu", "eu/", "us"].map(|one| (one.to_owned(), LbEndpoint::default()));
-        let found = groups("eu/", there).into_iter();
-        let found: Vec<_> = found
+    fn trailing_slash_does_not_create_a_second_locality() {
+        let server = ["eu", "eu/", "us"].map(|name| (name.to_owned(), LbEndpoint::default()));
+        let actual = group_by_locality("eu/", server).into_iter();
+        let actual: Vec<_> = actual
             .map(|group| (group.lb_endpoints.len(), group.priority))
             .collect();
-        assert_eq!(found, [(2, 0), (1, 1)]);
+        assert_eq!(actual, [(2, 0), (1, 1)]);
     }
 
     #[test]
-    fn those_on_the_same_node_come_first() {
-        let there = ["eu/a@one", "eu/a@two", "eu/b@one", "eu/b@three", "@four"];
-        let check = |here: &str, expected: &[(&str, u32, usize)]| {
-            let endpoints = there.map(|there| (there.to_owned(), LbEndpoint::default()));
-            let found = groups(here, endpoints).into_iter();
-            let found: Vec<_> = found
+    fn same_node_endpoints_come_first() {
+        let server = ["eu/a@one", "eu/a@two", "eu/b@one", "eu/b@three", "@four"];
+        let check = |client: &str, expected: &[(&str, u32, usize)]| {
+            let endpoints = server.map(|server| (server.to_owned(), LbEndpoint::default()));
+            let actual = group_by_locality(client, endpoints).into_iter();
+            let actual: Vec<_> = actual
                 .map(|group| (group.locality, group.priority, group.lb_endpoints.len()))
                 .collect();
             let expected = expected.iter();
             let expected: Vec<_> = expected
-                .map(|(there, priority, count)| (locality(there), *priority, *count))
+                .map(|(server, priority, count)| (locality(server), *priority, *count))
                 .collect();
-            assert_eq!(found, expected, "{here:?}");
+            assert_eq!(actual, expected, "{client:?}");
         };
         check(
             "eu/a@two",

@@ -28,8 +28,8 @@ pub(in crate::xds) type Precedence = (
 );
 
 /// Where a condition stands.
-pub(in crate::xds) fn precedence(one: &Match) -> Precedence {
-    let (class, length) = match &one.path {
+pub(in crate::xds) fn precedence(condition: &Match) -> Precedence {
+    let (class, length) = match &condition.path {
         Some(path) => match path.match_type {
             PathMatchType::Exact => (0, path.value.len()),
             PathMatchType::RegularExpression => (1, path.value.len()),
@@ -40,16 +40,16 @@ pub(in crate::xds) fn precedence(one: &Match) -> Precedence {
     (
         class,
         Reverse(length),
-        u8::from(one.method.is_none()),
+        u8::from(condition.method.is_none()),
         Reverse(0),
-        Reverse(one.headers.len()),
-        Reverse(one.query_params.len()),
+        Reverse(condition.headers.len()),
+        Reverse(condition.query_params.len()),
     )
 }
 
 /// A condition in Envoy's terms.
-pub(in crate::xds) fn route_match(one: &Match) -> RouteMatch {
-    let path = match &one.path {
+pub(in crate::xds) fn route_match(condition: &Match) -> RouteMatch {
+    let path = match &condition.path {
         Some(path) => match path.match_type {
             PathMatchType::Exact => PathSpecifier::Path(path.value.clone()),
             PathMatchType::RegularExpression => PathSpecifier::SafeRegex(regex(&path.value)),
@@ -60,21 +60,21 @@ pub(in crate::xds) fn route_match(one: &Match) -> RouteMatch {
         },
         None => PathSpecifier::Prefix("/".to_owned()),
     };
-    let method = one.method.iter().map(|method| HeaderMatcher {
+    let method = condition.method.iter().map(|method| HeaderMatcher {
         name: METHOD.to_owned(),
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(method))),
     });
-    let headers = one.headers.iter().map(|header| HeaderMatcher {
+    let headers = condition.headers.iter().map(|header| HeaderMatcher {
         name: header.name.to_ascii_lowercase(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(value(header))),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(value_matcher(header))),
     });
-    let query = one
+    let query = condition
         .query_params
         .iter()
         .map(|parameter| QueryParameterMatcher {
             name: parameter.name.clone(),
             query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(
-                value(parameter),
+                value_matcher(parameter),
             )),
         });
     RouteMatch {
@@ -89,11 +89,11 @@ pub(in crate::xds) fn prefix(path: &PathMatch) -> &str {
     path.value.trim_end_matches('/')
 }
 
-fn value(one: &ValueMatch) -> StringMatcher {
-    match one.match_type {
-        ValueMatchType::Exact => exact(&one.value),
+fn value_matcher(condition: &ValueMatch) -> StringMatcher {
+    match condition.match_type {
+        ValueMatchType::Exact => exact(&condition.value),
         ValueMatchType::RegularExpression => StringMatcher {
-            match_pattern: Some(MatchPattern::SafeRegex(regex(&one.value))),
+            match_pattern: Some(MatchPattern::SafeRegex(regex(&condition.value))),
             ..StringMatcher::default()
         },
     }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_expression_is_empty() {
+    fn empty_regex_is_replaced() {
         let path = PathMatch {
             match_type: PathMatchType::RegularExpression,
             value: String::new(),
@@ -131,7 +131,7 @@ mod tests {
             path: Some(path),
             ..Match::default()
         };
-        let told = route_match(&condition).path_specifier;
-        assert_eq!(told, Some(PathSpecifier::SafeRegex(regex("(?:)"))));
+        let actual = route_match(&condition).path_specifier;
+        assert_eq!(actual, Some(PathSpecifier::SafeRegex(regex("(?:)"))));
     }
 }

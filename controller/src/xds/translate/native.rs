@@ -20,9 +20,9 @@ use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;
 
-use super::{Translated, pods, route};
+use super::{TranslatedResource, pods, route};
 use crate::model::Mesh;
-use crate::xds::names::{ListenerName, PodPort, ServicePort};
+use crate::xds::names::{ListenerName, PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
 
 /// See `super::translate`.
@@ -31,7 +31,7 @@ pub(crate) fn translate(
     kind: TypeUrl,
     name: &Arc<str>,
     client: Option<&str>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     let name = name.clone();
     // Listeners have names of their own.
     let pod = PodPort::parse(&name).filter(|_| kind != TypeUrl::Listener);
@@ -48,22 +48,22 @@ pub(crate) fn translate(
             ListenerName::Inbound(workload) => inbound::translate(mesh, name, &workload),
             ListenerName::Host(service) => host::translate(mesh, name, &service),
             ListenerName::Port(port) => outbound::translate(mesh, name, &port, client),
-            ListenerName::Address(at) => match mesh.service_at(at) {
+            ListenerName::Address(addr) => match mesh.service_at(addr) {
                 Some((service, port)) => {
                     let service = service.clone();
-                    outbound::translate(mesh, name, &ServicePort { service, port }, client)
+                    outbound::translate(mesh, name, &ServicePortRef { service, port }, client)
                 }
-                None => pod::listener(mesh, name, &pods::at(mesh, at)?),
+                None => pod::listener(mesh, name, &pods::pod_port_at(mesh, addr)?),
             },
             _ => None,
         },
         TypeUrl::Route => {
-            let port = ServicePort::parse(&name)?;
+            let port = ServicePortRef::parse(&name)?;
             route::translate(Dialect::Native, mesh, name, &port, client)
         }
-        TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePort::parse(&name)?),
+        TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?),
         TypeUrl::Endpoints => {
-            endpoints::translate(mesh, name.clone(), &ServicePort::parse(&name)?, "")
+            endpoints::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, "")
         }
         TypeUrl::Secret => secret::translate(mesh, name),
         TypeUrl::Extension => None,

@@ -12,35 +12,35 @@ use xds_api::maille::v1::Protocol;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::Translated;
-use super::action::Actions;
+use super::TranslatedResource;
+use super::action::ActionBuilder;
 use super::any::locality;
 use super::matching::route_match;
-use super::policy::{Policy, policy};
+use super::policy::{PortPolicy, policy};
 use super::protocol::{may_be_http, protocol_of};
 use crate::model::kinds::http_route::Match;
-use crate::model::{Endpoint, Health, Instance, Mesh, Name};
-use crate::xds::names::{PodPort, ServicePort};
+use crate::model::{Health, Instance, Mesh, Name, ServiceEndpoint};
+use crate::xds::names::{PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
 
 /// One port of a pod as a client calls it.
-pub(in crate::xds) struct Called<'a> {
+pub(in crate::xds) struct PodTarget<'a> {
     pod: &'a Instance,
     changed_at: u64,
     /// What says how it is called: a headless service that leads there.
-    pub(in crate::xds) service: Option<ServicePort>,
+    pub(in crate::xds) service: Option<ServicePortRef>,
     pub(in crate::xds) protocol: Protocol,
 }
 
-impl<'a> Called<'a> {
+impl<'a> PodTarget<'a> {
     pub(in crate::xds) fn new(mesh: &'a Mesh, port: &PodPort) -> Option<Self> {
-        let entry = mesh.pod_at(&port.at.ip())?;
+        let entry = mesh.pod_at(&port.address.ip())?;
         let pod = &entry.instance;
         if pod.name.namespace != port.namespace {
             return None;
         }
-        let service = mesh.headless_port(&pod.name, port.at.port());
-        let service = service.map(|(service, port)| ServicePort { service, port });
+        let service = mesh.headless_port(&pod.name, port.address.port());
+        let service = service.map(|(service, port)| ServicePortRef { service, port });
         let protocol = service.as_ref().and_then(|port| protocol_of(mesh, port));
         Some(Self {
             pod,
@@ -56,17 +56,17 @@ impl<'a> Called<'a> {
     }
 
     /// What it counts as: the service that leads there, else the pod.
-    pub(in crate::xds) fn target(&self, port: &PodPort) -> ServicePort {
-        let own = || ServicePort {
+    pub(in crate::xds) fn target(&self, port: &PodPort) -> ServicePortRef {
+        let pod_port = || ServicePortRef {
             service: self.pod.name.clone(),
-            port: port.at.port(),
+            port: port.address.port(),
         };
-        self.service.clone().unwrap_or_else(own)
+        self.service.clone().unwrap_or_else(pod_port)
     }
 
     /// There is nowhere else to go: nothing is ejected.
-    pub(in crate::xds) fn policy(&self, mesh: &Mesh, port: &PodPort) -> Policy {
-        Policy {
+    pub(in crate::xds) fn policy(&self, mesh: &Mesh, port: &PodPort) -> PortPolicy {
+        PortPolicy {
             ejection: None,
             ..policy(mesh, &self.target(port))
         }
@@ -74,10 +74,13 @@ impl<'a> Called<'a> {
 }
 
 /// What stands behind an address: the pod that has it now.
-pub(in crate::xds) fn at(mesh: &Mesh, at: SocketAddr) -> Option<PodPort> {
-    let pod = &mesh.pod_at(&at.ip())?.instance.name;
+pub(in crate::xds) fn pod_port_at(mesh: &Mesh, addr: SocketAddr) -> Option<PodPort> {
+    let pod = &mesh.pod_at(&addr.ip())?.instance.name;
     let namespace = pod.namespace.clone();
-    Some(PodPort { namespace, at })
+    Some(PodPort {
+        namespace,
+        address: addr,
+    })
 }
 
 /// All requests go to the pod.
@@ -86,18 +89,18 @@ pub(in crate::xds) fn routes(
     mesh: &Mesh,
     name: Arc<str>,
     port: &PodPort,
-) -> Option<Translated> {
-    let called = Called::new(mesh, port)?;
-    if !may_be_http(called.protocol) {
+) -> Option<TranslatedResource> {
+    let pod_target = PodTarget::new(mesh, port)?;
+    if !may_be_http(pod_target.protocol) {
         return None;
     }
-    let policy = called.policy(mesh, port);
-    let itself = ServicePort::parse(&name)?;
-    let mut actions = Actions::new(dialect, mesh, &itself, &policy);
+    let policy = pod_target.policy(mesh, port);
+    let service_port = ServicePortRef::parse(&name)?;
+    let mut actions = ActionBuilder::new(dialect, mesh, &service_port, &policy);
     let route = Route {
         name: "default".to_owned(),
         r#match: Some(route_match(&Match::default())),
-        action: Some(actions.own()),
+        action: Some(actions.default_action()),
         ..Default::default()
     };
     let host = VirtualHost {
@@ -110,7 +113,10 @@ pub(in crate::xds) fn routes(
         virtual_hosts: vec![host],
     };
     let links = vec![(TypeUrl::Cluster, name.clone())];
-    Some(Translated::new(Resource::new(name, &configuration), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &configuration),
+        links,
+    ))
 }
 
 /// The pod alone, as `told` has it, ready or not: whoever calls it by its address means it.
@@ -118,15 +124,15 @@ pub(in crate::xds) fn endpoint(
     mesh: &Mesh,
     name: Arc<str>,
     port: &PodPort,
-    told: impl Fn(&Endpoint) -> Option<LbEndpoint>,
-) -> Option<Translated> {
-    let Called {
+    convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
+) -> Option<TranslatedResource> {
+    let PodTarget {
         pod, changed_at, ..
-    } = Called::new(mesh, port)?;
-    let endpoint = Endpoint {
+    } = PodTarget::new(mesh, port)?;
+    let endpoint = ServiceEndpoint {
         name: pod.name.clone(),
-        addresses: vec![port.at.ip()],
-        port: port.at.port(),
+        addresses: vec![port.address.ip()],
+        port: port.address.port(),
         health: Health::Healthy,
         draining: false,
         mesh: pod.mesh(),
@@ -138,14 +144,14 @@ pub(in crate::xds) fn endpoint(
     };
     let group = LocalityLbEndpoints {
         locality: locality(&endpoint.locality),
-        lb_endpoints: told(&endpoint).into_iter().collect(),
+        lb_endpoints: convert(&endpoint).into_iter().collect(),
         ..Default::default()
     };
     let assignment = ClusterLoadAssignment {
         cluster_name: name.to_string(),
         endpoints: vec![group],
     };
-    Some(Translated::new(
+    Some(TranslatedResource::new(
         Resource::new(name, &assignment),
         Vec::new(),
     ))

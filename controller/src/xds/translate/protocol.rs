@@ -4,10 +4,10 @@ use xds_api::maille::v1::Protocol;
 
 use crate::model::Mesh;
 use crate::model::kinds::AppProtocol;
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 
 /// What is spoken at a port; `None` where there is no such port.
-pub(in crate::xds) fn protocol_of(mesh: &Mesh, port: &ServicePort) -> Option<Protocol> {
+pub(in crate::xds) fn protocol_of(mesh: &Mesh, port: &ServicePortRef) -> Option<Protocol> {
     let service = mesh.services().get(&port.service)?;
     service
         .object

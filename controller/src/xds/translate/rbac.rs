@@ -13,64 +13,68 @@ use xds_api::envoy::r#type::matcher::v3::{PathMatcher, RegexMatcher, StringMatch
 use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 
-use super::authorization::Rules;
+use super::authorization::WorkloadRules;
 use super::revoked;
 use crate::model::Mesh;
-use crate::xds::names::Authorization;
+use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
 
 /// Half of the rules of a port; `None`: this half lets everybody through.
-pub(in crate::xds) fn half(mesh: &Mesh, half: &Authorization, dialect: Dialect) -> Option<Rbac> {
-    let rules = rules(mesh, half);
-    let must_match = !half.denies && rules.denies_by_default(Some(half.port));
-    let mut policies = match half.denies {
-        true => policies(mesh, half, &rules, Action::Deny),
-        false => policies(mesh, half, &rules, Action::Allow),
+pub(in crate::xds) fn enforced_rules(
+    mesh: &Mesh,
+    filter: &AuthzName,
+    dialect: Dialect,
+) -> Option<Rbac> {
+    let rules = rules(mesh, filter);
+    let must_match = !filter.is_deny && rules.denies_by_default(Some(filter.port));
+    let mut policies = match filter.is_deny {
+        true => policies(mesh, filter, &rules, Action::Deny),
+        false => policies(mesh, filter, &rules, Action::Allow),
     };
-    if half.denies {
+    if filter.is_deny {
         policies.extend(revoked::policies(mesh, dialect));
-        policies.extend(hidden(half, &rules));
+        policies.extend(deny_traversal(filter, &rules));
     }
-    let in_force = must_match || !policies.is_empty();
-    in_force.then(|| of_half(half, policies))
+    let is_needed = must_match || !policies.is_empty();
+    is_needed.then(|| to_rbac(filter, policies))
 }
 
 /// The same half of what is only rehearsed; `None`: it would refuse nobody. Where a match is demanded already, another allowance refuses nobody more.
-pub(in crate::xds) fn rehearsed(mesh: &Mesh, half: &Authorization) -> Option<Rbac> {
-    let (rules, port) = (rules(mesh, half), Some(half.port));
-    let policies = match half.denies {
-        true => policies(mesh, half, &rules, Action::WouldDeny),
-        false => policies(mesh, half, &rules, Action::WouldAllow),
+pub(in crate::xds) fn shadow_rules(mesh: &Mesh, filter: &AuthzName) -> Option<Rbac> {
+    let (rules, port) = (rules(mesh, filter), Some(filter.port));
+    let policies = match filter.is_deny {
+        true => policies(mesh, filter, &rules, Action::WouldDeny),
+        false => policies(mesh, filter, &rules, Action::WouldAllow),
     };
-    let would_refuse = match half.denies {
+    let would_deny = match filter.is_deny {
         true => !policies.is_empty(),
         false => !rules.denies_by_default(port) && !rules.audited_by(port).is_empty(),
     };
-    would_refuse.then(|| of_half(half, policies))
+    would_deny.then(|| to_rbac(filter, policies))
 }
 
-fn rules<'a>(mesh: &'a Mesh, half: &Authorization) -> Rules<'a> {
-    let workload = &half.workload;
-    Rules::of(mesh, workload, &mesh.merged_labels(workload))
+fn rules<'a>(mesh: &'a Mesh, filter: &AuthzName) -> WorkloadRules<'a> {
+    let workload = &filter.workload;
+    WorkloadRules::new(mesh, workload, &mesh.merged_labels(workload))
 }
 
 fn policies(
     mesh: &Mesh,
-    half: &Authorization,
-    rules: &Rules<'_>,
-    wanted: Action,
+    filter: &AuthzName,
+    rules: &WorkloadRules<'_>,
+    action: Action,
 ) -> BTreeMap<String, Policy> {
-    let mut applied = rules.for_port(half.port);
-    applied.retain(|rule| rule.action() == wanted);
+    let mut applied = rules.for_port(filter.port);
+    applied.retain(|rule| rule.action() == action);
     let policies = applied.iter().enumerate().filter_map(|(number, rule)| {
-        let policy = policy(mesh.trust_domain(), rule, half)?;
+        let policy = policy(mesh.trust_domain(), rule, filter)?;
         Some((format!("{}#{number:04}", rule.policy), policy))
     });
     policies.collect()
 }
 
-fn of_half(half: &Authorization, policies: BTreeMap<String, Policy>) -> Rbac {
-    let action = match half.denies {
+fn to_rbac(filter: &AuthzName, policies: BTreeMap<String, Policy>) -> Rbac {
+    let action = match filter.is_deny {
         true => RbacAction::Deny,
         false => RbacAction::Allow,
     };
@@ -81,7 +85,7 @@ fn of_half(half: &Authorization, policies: BTreeMap<String, Policy>) -> Rbac {
 }
 
 /// Lets nobody through.
-pub(in crate::xds) fn nobody() -> Rbac {
+pub(in crate::xds) fn deny_all() -> Rbac {
     Rbac {
         action: RbacAction::Allow as i32,
         policies: BTreeMap::new(),
@@ -89,121 +93,131 @@ pub(in crate::xds) fn nobody() -> Rbac {
 }
 
 /// On an opaque connection nobody can tell the method or the path: a denial of some denies all, and an allowance of some allows none (`None`).
-fn policy(trust_domain: &str, rule: &AuthorizationRule, half: &Authorization) -> Option<Policy> {
-    let permission = match half.is_http {
-        true => requests(rule, half.denies),
-        false if about_requests(rule) && !half.denies => return None,
+fn policy(trust_domain: &str, rule: &AuthorizationRule, filter: &AuthzName) -> Option<Policy> {
+    let permission = match filter.is_http {
+        true => request_permission(rule, filter.is_deny),
+        false if has_http_conditions(rule) && !filter.is_deny => return None,
         false => any_permission(),
     };
     Some(Policy {
         permissions: vec![permission],
-        principals: vec![peers(trust_domain, rule)],
+        principals: vec![peer_principal(trust_domain, rule)],
         condition: None,
     })
 }
 
 /// Whether a rule is about some requests and not about others.
-pub(in crate::xds) fn about_requests(rule: &AuthorizationRule) -> bool {
+pub(in crate::xds) fn has_http_conditions(rule: &AuthorizationRule) -> bool {
     !rule.methods.is_empty() || !rule.paths.is_empty()
 }
 
 /// `..` beside an encoded slash, or before a `;`: servlets take what follows that for parameters, and `..;` for `..`.
-const HIDDEN: &str = r"(?i).*(?:(?:%2f|%5c)(?:\.|%2e){2}|(?:\.|%2e){2}(?:%2f|%5c|%3b|;)).*";
+const TRAVERSAL_PATTERN: &str =
+    r"(?i).*(?:(?:%2f|%5c)(?:\.|%2e){2}|(?:\.|%2e){2}(?:%2f|%5c|%3b|;)).*";
 
 /// An allowed beginning of a path must not be left unseen: an Envoy takes what is hidden for a part of a name, and the application for a way out.
-fn hidden(half: &Authorization, rules: &Rules<'_>) -> Option<(String, Policy)> {
-    let goes_on = |rule: &AuthorizationRule| {
+fn deny_traversal(filter: &AuthzName, rules: &WorkloadRules<'_>) -> Option<(String, Policy)> {
+    let allows_prefix = |rule: &AuthorizationRule| {
         rule.action() == Action::Allow && rule.paths.iter().any(|path| path.ends_with('*'))
     };
-    let rules = rules.for_port(half.port);
+    let rules = rules.for_port(filter.port);
     let policy = || Policy {
         permissions: vec![Permission {
-            rule: Some(path(text(expression(HIDDEN.to_owned())))),
+            rule: Some(path_rule(string_matcher(regex_pattern(
+                TRAVERSAL_PATTERN.to_owned(),
+            )))),
         }],
         principals: vec![Principal {
             identifier: Some(principal::Identifier::Any(true)),
         }],
         condition: None,
     };
-    (half.is_http && rules.iter().any(goes_on)).then(|| ("hidden/paths".to_owned(), policy()))
+    (filter.is_http && rules.iter().any(allows_prefix))
+        .then(|| ("hidden/paths".to_owned(), policy()))
 }
 
 /// What some server may take for one of these paths. Many know no case in them (Express, ASP.NET).
-fn denied(paths: &[String]) -> Vec<StringMatcher> {
+fn deny_path_matchers(paths: &[String]) -> Vec<StringMatcher> {
     let caseless = |pattern| StringMatcher {
         ignore_case: true,
-        ..text(pattern)
+        ..string_matcher(pattern)
     };
-    let readings = paths.iter().flat_map(|path| readings(path)).map(caseless);
-    let evasive = (!paths.is_empty()).then(|| text(evasive(paths)));
-    readings.chain(evasive).collect()
+    let variants = paths
+        .iter()
+        .flat_map(|path| path_variants(path))
+        .map(caseless);
+    let evasion = (!paths.is_empty()).then(|| string_matcher(evasion_pattern(paths)));
+    variants.chain(evasion).collect()
 }
 
 /// A path as it is written, with the other end where a `/` there makes no difference, and with parameters (`;`) behind each of its names.
-fn readings(path: &str) -> Vec<MatchPattern> {
-    let written = path.trim_end_matches('*');
-    let name = written.trim_end_matches('/');
-    let is_whole = written == path && !name.is_empty();
-    let other_end = is_whole.then(|| match name == written {
+fn path_variants(path: &str) -> Vec<MatchPattern> {
+    let configured = path.trim_end_matches('*');
+    let name = configured.trim_end_matches('/');
+    let is_exact = configured == path && !name.is_empty();
+    let toggled_slash = is_exact.then(|| match name == configured {
         true => format!("{name}/"),
         false => name.to_owned(),
     });
-    let inner = written.match_indices('/').map(|(end, _)| end);
-    let last = (is_whole && name == written).then_some(name.len());
+    let inner = configured.match_indices('/').map(|(end, _)| end);
+    let last = (is_exact && name == configured).then_some(name.len());
     let ends = inner.filter(|end| *end > 0).chain(last);
-    let with_parameters = ends.map(|end| MatchPattern::Prefix(format!("{};", &written[..end])));
+    let with_parameters = ends.map(|end| MatchPattern::Prefix(format!("{};", &configured[..end])));
     [pattern(path, "/")]
         .into_iter()
-        .chain(other_end.map(MatchPattern::Exact))
+        .chain(toggled_slash.map(MatchPattern::Exact))
         .chain(with_parameters)
         .collect()
 }
 
 /// Paths that have a character of these ones encoded. An Envoy decodes letters and the like alone, and an application may decode more: a denial could be
 /// walked around. So it could by parameters where no name is (`/;a/`, `/..;/`).
-fn evasive(paths: &[String]) -> MatchPattern {
-    let written = paths
+fn evasion_pattern(paths: &[String]) -> MatchPattern {
+    let configured = paths
         .iter()
         .flat_map(|path| path.trim_end_matches('*').bytes());
     // To some applications that is a slash, too.
-    let all = written.chain([b'\\']);
-    let codes: BTreeSet<String> = all
+    let chars = configured.chain([b'\\']);
+    let codes: BTreeSet<String> = chars
         .filter(|byte| !byte.is_ascii_alphanumeric())
         .map(|byte| format!("{byte:02x}"))
         .collect();
     let codes: Vec<String> = codes.into_iter().collect();
-    expression(format!("(?i).*(?:%(?:{})|/[.]{{0,2}};).*", codes.join("|")))
+    regex_pattern(format!("(?i).*(?:%(?:{})|/[.]{{0,2}};).*", codes.join("|")))
 }
 
-fn expression(regex: String) -> MatchPattern {
+fn regex_pattern(regex: String) -> MatchPattern {
     MatchPattern::SafeRegex(RegexMatcher { regex })
 }
 
-fn path(text: StringMatcher) -> permission::Rule {
+fn path_rule(text: StringMatcher) -> permission::Rule {
     permission::Rule::UrlPath(PathMatcher {
         rule: Some(path_matcher::Rule::Path(text)),
     })
 }
 
-fn requests(rule: &AuthorizationRule, denies: bool) -> Permission {
+fn request_permission(rule: &AuthorizationRule, denies: bool) -> Permission {
     let method = |method: &String| {
         permission::Rule::Header(HeaderMatcher {
             name: ":method".to_owned(),
             header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
                 // Some servers take `delete` for DELETE.
                 ignore_case: denies,
-                ..text(MatchPattern::Exact(method.clone()))
+                ..string_matcher(MatchPattern::Exact(method.clone()))
             })),
         })
     };
-    let written = rule.paths.iter().map(|one| text(pattern(one, "/")));
+    let configured = rule
+        .paths
+        .iter()
+        .map(|value| string_matcher(pattern(value, "/")));
     let paths = match denies {
-        true => denied(&rule.paths),
-        false => written.collect(),
+        true => deny_path_matchers(&rule.paths),
+        false => configured.collect(),
     };
-    let all: Vec<Permission> = [
+    let conditions: Vec<Permission> = [
         rule.methods.iter().map(method).collect::<Vec<_>>(),
-        paths.into_iter().map(path).collect(),
+        paths.into_iter().map(path_rule).collect(),
     ]
     .into_iter()
     .filter(|one_of| !one_of.is_empty())
@@ -216,11 +230,13 @@ fn requests(rule: &AuthorizationRule, denies: bool) -> Permission {
         })),
     })
     .collect();
-    if all.is_empty() {
+    if conditions.is_empty() {
         return any_permission();
     }
     Permission {
-        rule: Some(permission::Rule::AndRules(permission::Set { rules: all })),
+        rule: Some(permission::Rule::AndRules(permission::Set {
+            rules: conditions,
+        })),
     }
 }
 
@@ -231,15 +247,15 @@ fn any_permission() -> Permission {
 }
 
 /// A peer without a verified certificate has no name, and so matches no rule that names anybody.
-fn peers(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
+fn peer_principal(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
     let named = |pattern| Principal {
         identifier: Some(principal::Identifier::Authenticated(
             principal::Authenticated {
-                principal_name: Some(text(pattern)),
+                principal_name: Some(string_matcher(pattern)),
             },
         )),
     };
-    let all: Vec<Principal> = sources(trust_domain, rule)
+    let conditions: Vec<Principal> = source_patterns(trust_domain, rule)
         .into_iter()
         .map(|one_of| Principal {
             identifier: Some(principal::Identifier::OrIds(principal::Set {
@@ -247,9 +263,9 @@ fn peers(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
             })),
         })
         .collect();
-    let identifier = match all.is_empty() {
+    let identifier = match conditions.is_empty() {
         true => principal::Identifier::Any(true),
-        false => principal::Identifier::AndIds(principal::Set { ids: all }),
+        false => principal::Identifier::AndIds(principal::Set { ids: conditions }),
     };
     Principal {
         identifier: Some(identifier),
@@ -257,11 +273,11 @@ fn peers(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
 }
 
 /// Whom a rule is about: a peer whose name matches something in each of these lists. Without a list it is about anybody, with a name or without.
-pub(in crate::xds) fn sources(
+pub(in crate::xds) fn source_patterns(
     trust_domain: &str,
     rule: &AuthorizationRule,
 ) -> Vec<Vec<MatchPattern>> {
-    let identity = |one: &String| pattern(one, "spiffe://");
+    let identity = |value: &String| pattern(value, "spiffe://");
     let namespace =
         |name: &String| MatchPattern::Prefix(format!("spiffe://{trust_domain}/ns/{name}/"));
     let lists = [
@@ -272,15 +288,15 @@ pub(in crate::xds) fn sources(
 }
 
 /// Exact, or what stands before a `*` at the end; `least` is what every text of the kind begins with, since Envoy knows no empty prefix.
-fn pattern(written: &str, least: &str) -> MatchPattern {
-    match written.strip_suffix('*') {
-        Some("") => MatchPattern::Prefix(least.to_owned()),
+fn pattern(configured: &str, common_prefix: &str) -> MatchPattern {
+    match configured.strip_suffix('*') {
+        Some("") => MatchPattern::Prefix(common_prefix.to_owned()),
         Some(prefix) => MatchPattern::Prefix(prefix.to_owned()),
-        None => MatchPattern::Exact(written.to_owned()),
+        None => MatchPattern::Exact(configured.to_owned()),
     }
 }
 
-fn text(pattern: MatchPattern) -> StringMatcher {
+fn string_matcher(pattern: MatchPattern) -> StringMatcher {
     StringMatcher {
         match_pattern: Some(pattern),
         ..StringMatcher::default()

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Endpoint, Health, KUBE_PROXY_LEVEL, Mesh, Name};
+use crate::model::{Health, KUBE_PROXY_LEVEL, Mesh, Name, ServiceEndpoint};
 
 /// Keeps the ready endpoints or, if there are none, those that are terminating but still serving.
 ///
 /// The others are omitted, not marked unhealthy. Clients fall back to unhealthy endpoints when no
 /// healthy one is left, and Envoy counts them when it decides to spill over to another zone.
 /// Services outside Kubernetes keep that fallback.
-pub(super) fn retain_eligible(mesh: &Mesh, service: &Name, endpoints: &mut Vec<Endpoint>) {
-    if mesh.level() < KUBE_PROXY_LEVEL || !mesh.is_of_kubernetes(&service.namespace) {
+pub(super) fn retain_eligible(mesh: &Mesh, service: &Name, endpoints: &mut Vec<ServiceEndpoint>) {
+    if mesh.level() < KUBE_PROXY_LEVEL || !mesh.is_k8s_namespace(&service.namespace) {
         return;
     }
-    let is_ready = |endpoint: &Endpoint| endpoint.health == Health::Healthy;
+    let is_ready = |endpoint: &ServiceEndpoint| endpoint.health == Health::Healthy;
     if endpoints.iter().any(is_ready) {
         endpoints.retain(is_ready);
     } else {
@@ -24,5 +24,5 @@ pub(super) fn retain_eligible(mesh: &Mesh, service: &Name, endpoints: &mut Vec<E
     }
     // An address can be in several EndpointSlices, and match the selector too.
     let mut seen = BTreeSet::new();
-    endpoints.retain(|one| seen.insert((one.addresses.first().copied(), one.port, one.mesh_port)));
+    endpoints.retain(|e| seen.insert((e.addresses.first().copied(), e.port, e.mesh_port)));
 }

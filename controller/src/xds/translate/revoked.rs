@@ -51,7 +51,7 @@ pub(super) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
 /// Denials for every port. Names of policies have a `#`, these have none.
 pub(super) fn policies(mesh: &Mesh, dialect: Dialect) -> BTreeMap<String, Policy> {
     let mut policies = BTreeMap::new();
-    let named = |identity: &str| Principal {
+    let principal_for = |identity: &str| Principal {
         identifier: Some(principal::Identifier::Authenticated(
             principal::Authenticated {
                 principal_name: Some(StringMatcher {
@@ -61,40 +61,40 @@ pub(super) fn policies(mesh: &Mesh, dialect: Dialect) -> BTreeMap<String, Policy
             },
         )),
     };
-    let principals: Vec<Principal> = identities(mesh).map(named).collect();
+    let principals: Vec<Principal> = identities(mesh).map(principal_for).collect();
     if !principals.is_empty() {
-        let policy = denied(principals, None);
+        let policy = deny_policy(principals, None);
         policies.insert("revoked/identities".to_owned(), policy);
     }
-    let digests: Vec<Expr> = certificates(mesh).map(text).collect();
-    let knows_certificates = Feature::RevokedCertificates.kept_by(dialect).is_told();
-    if !digests.is_empty() && knows_certificates {
-        let anybody = Principal {
+    let digests: Vec<Expr> = certificates(mesh).map(string_literal).collect();
+    let supports_certificates = Feature::RevokedCertificates.support(dialect).is_sent();
+    if !digests.is_empty() && supports_certificates {
+        let any_principal = Principal {
             identifier: Some(principal::Identifier::Any(true)),
         };
-        let policy = denied(vec![anybody], Some(shows_one_of(digests)));
+        let policy = deny_policy(vec![any_principal], Some(peer_digest_in(digests)));
         policies.insert("revoked/certificates".to_owned(), policy);
     }
     policies
 }
 
-fn denied(principals: Vec<Principal>, condition: Option<Expr>) -> Policy {
-    let anything = Permission {
+fn deny_policy(principals: Vec<Principal>, condition: Option<Expr>) -> Policy {
+    let any_permission = Permission {
         rule: Some(permission::Rule::Any(true)),
     };
     Policy {
-        permissions: vec![anything],
+        permissions: vec![any_permission],
         principals,
         condition,
     }
 }
 
 /// `connection.sha256_peer_certificate_digest in [...]`.
-fn shows_one_of(digests: Vec<Expr>) -> Expr {
+fn peer_digest_in(digests: Vec<Expr>) -> Expr {
     let connection = Ident {
         name: "connection".to_owned(),
     };
-    let shown = Select {
+    let peer_digest = Select {
         operand: Some(Box::new(expression(ExprKind::IdentExpr(connection)))),
         field: "sha256_peer_certificate_digest".to_owned(),
     };
@@ -102,13 +102,13 @@ fn shows_one_of(digests: Vec<Expr>) -> Expr {
     expression(ExprKind::CallExpr(Call {
         function: "@in".to_owned(),
         args: vec![
-            expression(ExprKind::SelectExpr(Box::new(shown))),
+            expression(ExprKind::SelectExpr(Box::new(peer_digest))),
             expression(ExprKind::ListExpr(list)),
         ],
     }))
 }
 
-fn text(digest: &str) -> Expr {
+fn string_literal(digest: &str) -> Expr {
     expression(ExprKind::ConstExpr(Constant {
         constant_kind: Some(ConstantKind::StringValue(digest.to_owned())),
     }))
@@ -123,18 +123,18 @@ fn expression(kind: ExprKind) -> Expr {
 /// What makes an Envoy's filter chain another than it was before the last revocation. Envoy ends the connections of a chain that changes, after its drain
 /// time, and has no other way to end opaque ones and WebSockets: whoever was let in stays. It says when something was revoked, not what is: so nothing ends
 /// when entries go. Nothing before the first revocation.
-pub(super) fn mark(mesh: &Mesh) -> Option<Metadata> {
+pub(super) fn revocation_marker(mesh: &Mesh) -> Option<Metadata> {
     if mesh.revoked_at() == 0 {
         return None;
     }
     let index = Value {
         kind: Some(value::Kind::StringValue(mesh.revoked_at().to_string())),
     };
-    let mark = Struct {
+    let marker = Struct {
         fields: BTreeMap::from([("revoked".to_owned(), index)]),
     };
     Some(Metadata {
-        filter_metadata: BTreeMap::from([(METADATA_KEY.to_owned(), mark)]),
+        filter_metadata: BTreeMap::from([(METADATA_KEY.to_owned(), marker)]),
         ..Default::default()
     })
 }

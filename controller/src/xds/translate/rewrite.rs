@@ -12,28 +12,28 @@ use crate::model::kinds::http_route::{Match, PathMatchType, PathModifier};
 
 /// What becomes of the path of a request that is sent on.
 #[derive(Debug, PartialEq)]
-pub(in crate::xds) enum Rewrite {
+pub(in crate::xds) enum PathRewrite {
     Prefix(String),
     Regex(RegexMatchAndSubstitute),
 }
 
 /// The change in Envoy's terms, for requests that fit `one`.
-pub(in crate::xds) fn rewrite(one: &Match, modifier: &PathModifier) -> Rewrite {
+pub(in crate::xds) fn rewrite(condition: &Match, modifier: &PathModifier) -> PathRewrite {
     match modifier {
         PathModifier::ReplaceFullPath { replace_full_path } => {
-            whole("^.*$".to_owned(), escape_substitution(replace_full_path))
+            regex_rewrite("^.*$".to_owned(), escape_substitution(replace_full_path))
         }
         PathModifier::ReplacePrefixMatch {
             replace_prefix_match,
         } => {
             let replacement = replace_prefix_match.trim_end_matches('/');
-            match (matched(one), replacement) {
-                ("", replacement) => Rewrite::Prefix(format!("{replacement}/")),
+            match (matched_prefix(condition), replacement) {
+                ("", replacement) => PathRewrite::Prefix(format!("{replacement}/")),
                 (matched, "") => {
                     let matched = regex::escape(matched);
-                    whole(format!("^{matched}/*(.*)$"), r"/\1".to_owned())
+                    regex_rewrite(format!("^{matched}/*(.*)$"), r"/\1".to_owned())
                 }
-                (_, replacement) => Rewrite::Prefix(replacement.to_owned()),
+                (_, replacement) => PathRewrite::Prefix(replacement.to_owned()),
             }
         }
     }
@@ -41,7 +41,7 @@ pub(in crate::xds) fn rewrite(one: &Match, modifier: &PathModifier) -> Rewrite {
 
 /// The conditions and paths of a redirect: one, or two where the matched prefix goes and a slash must stay.
 pub(in crate::xds) fn redirects(
-    one: &Match,
+    condition: &Match,
     modifier: &PathModifier,
 ) -> Vec<(Option<PathSpecifier>, PathRewriteSpecifier)> {
     match modifier {
@@ -54,25 +54,31 @@ pub(in crate::xds) fn redirects(
         PathModifier::ReplacePrefixMatch {
             replace_prefix_match,
         } => {
-            let to = |text: &str| PathRewriteSpecifier::PrefixRewrite(text.to_owned());
-            match (matched(one), replace_prefix_match.trim_end_matches('/')) {
-                ("", replacement) => vec![(None, to(&format!("{replacement}/")))],
+            let prefix_rewrite = |text: &str| PathRewriteSpecifier::PrefixRewrite(text.to_owned());
+            match (
+                matched_prefix(condition),
+                replace_prefix_match.trim_end_matches('/'),
+            ) {
+                ("", replacement) => vec![(None, prefix_rewrite(&format!("{replacement}/")))],
                 (matched, "") => vec![
                     (
                         Some(PathSpecifier::Path(matched.to_owned())),
                         PathRewriteSpecifier::PathRedirect("/".to_owned()),
                     ),
-                    (Some(PathSpecifier::Prefix(format!("{matched}/"))), to("/")),
+                    (
+                        Some(PathSpecifier::Prefix(format!("{matched}/"))),
+                        prefix_rewrite("/"),
+                    ),
                 ],
-                (_, replacement) => vec![(None, to(replacement))],
+                (_, replacement) => vec![(None, prefix_rewrite(replacement))],
             }
         }
     }
 }
 
-fn whole(regex: String, substitution: String) -> Rewrite {
+fn regex_rewrite(regex: String, substitution: String) -> PathRewrite {
     let pattern = Some(RegexMatcher { regex });
-    Rewrite::Regex(RegexMatchAndSubstitute {
+    PathRewrite::Regex(RegexMatchAndSubstitute {
         pattern,
         substitution,
     })
@@ -80,8 +86,8 @@ fn whole(regex: String, substitution: String) -> Rewrite {
 
 /// The prefix that the condition matches, without the slash at its end. Other conditions have no prefix to replace;
 /// `apply` refuses such a change.
-fn matched(one: &Match) -> &str {
-    match &one.path {
+fn matched_prefix(condition: &Match) -> &str {
+    match &condition.path {
         Some(path) if path.match_type == PathMatchType::PathPrefix => prefix(path),
         _ => "",
     }

@@ -13,10 +13,10 @@ use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::ClusterSpecifier;
 
-use super::l4_route::NOWHERE;
+use super::l4_route::BLACKHOLE;
 use super::*;
-use crate::model::tests::observe::{crowd, own_settings, pod, shop, source};
-use crate::model::tests::{Log, puts};
+use crate::model::tests::observe::{pod, shop, source, too_many_services, user_settings};
+use crate::model::tests::{TestLog, puts};
 use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
 mod cached;
@@ -39,13 +39,13 @@ spec: {selector: {app: copy}, ports: [{port: 80, appProtocol: http}]}
 ";
 
 /// `web` has one `HTTPRoute`, whose only rule sends to it.
-fn mesh(filters: &str) -> Log {
+fn mesh(filters: &str) -> TestLog {
     let route = format!(
         "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{filters: [{filters}], backendRefs: [{{name: web, port: 80}}]}}]}}\n"
     );
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     log.run(puts(&format!("{SERVICES}---\n{route}")))
-        .accepted()
+        .into_result()
         .unwrap();
     log
 }
@@ -53,7 +53,7 @@ fn mesh(filters: &str) -> Log {
 /// The routes of `web`, and what they lead to.
 fn routes(dialect: Dialect, filters: &str) -> (Vec<Route>, Vec<String>) {
     let log = mesh(filters);
-    let (mesh, port) = (log.state.mesh(), ServicePort::new("shop", "web", 80));
+    let (mesh, port) = (log.state.mesh(), ServicePortRef::new("shop", "web", 80));
     let found = translate(
         dialect,
         mesh,
@@ -62,13 +62,13 @@ fn routes(dialect: Dialect, filters: &str) -> (Vec<Route>, Vec<String>) {
         Some("shop"),
     )
     .unwrap();
-    let read = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+    let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
     let links = found.links.iter().map(|(_, name)| name.to_string());
-    let host = read.virtual_hosts.into_iter().next().unwrap();
+    let host = decoded.virtual_hosts.into_iter().next().unwrap();
     (host.routes, links.collect())
 }
 
-fn sent_on(dialect: Dialect, filters: &str) -> (RouteAction, Vec<String>) {
+fn forward_action(dialect: Dialect, filters: &str) -> (RouteAction, Vec<String>) {
     let (mut routes, links) = routes(dialect, filters);
     match routes.remove(0).action {
         Some(Action::Route(action)) => (action, links),
@@ -77,23 +77,24 @@ fn sent_on(dialect: Dialect, filters: &str) -> (RouteAction, Vec<String>) {
 }
 
 #[test]
-fn copies_are_made_by_who_can() {
+fn mirrors_are_sent_to_dialects_that_support_them() {
     let mirror = |more: &str| {
         format!(
             "{{type: RequestMirror, requestMirror: {{backendRef: {{name: copy, port: 80}}{more}}}}}"
         )
     };
     let check = |dialect: Dialect, filters: &str, expected: &[(&str, Option<u32>)]| {
-        let (action, links) = sent_on(dialect, filters);
-        let found = action.request_mirror_policies.iter().map(|one| {
-            let part = one.runtime_fraction.as_ref();
-            let part = part.map(|part| part.default_value.as_ref().unwrap().numerator);
+        let (action, links) = forward_action(dialect, filters);
+        let found = action.request_mirror_policies.iter().map(|item| {
+            let fraction = item.runtime_fraction.as_ref();
+            let fraction =
+                fraction.map(|fraction| fraction.default_value.as_ref().unwrap().numerator);
             // Only an Envoy would change the host.
             assert_eq!(
-                one.disable_shadow_host_suffix_append,
+                item.disable_shadow_host_suffix_append,
                 dialect == Dialect::Envoy
             );
-            (one.cluster.as_str(), part)
+            (item.cluster.as_str(), fraction)
         });
         assert_eq!(found.collect::<Vec<_>>(), expected, "{dialect:?} {filters}");
         let is_linked = links.iter().any(|name| name == "shop/copy:80");
@@ -108,19 +109,19 @@ fn copies_are_made_by_who_can() {
 }
 
 #[test]
-fn a_route_says_how_long_an_attempt_may_take_and_that_it_may_take_any_time() {
+fn route_overrides_or_disables_the_per_try_timeout() {
     let check = |timeouts: &str, expected: Option<i64>| {
         let mut log = mesh("");
         let more = format!(
             "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: web, namespace: shop}}\nspec: {{targetRef: {{name: web}}, retries: {{attempts: 1, perTryTimeout: 2s}}}}\n---\napiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{timeouts: {{{timeouts}}}, backendRefs: [{{name: web, port: 80}}]}}]}}\n"
         );
-        log.run(puts(&more)).accepted().unwrap();
+        log.run(puts(&more)).into_result().unwrap();
         for dialect in [Dialect::Native, Dialect::Envoy] {
             let name = "shop/web:80".into();
             let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
-            let read = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-            let Some(Action::Route(action)) = &read.virtual_hosts[0].routes[0].action else {
-                panic!("{read:?}")
+            let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+            let Some(Action::Route(action)) = &decoded.virtual_hosts[0].routes[0].action else {
+                panic!("{decoded:?}")
             };
             let policy = action.retry_policy.as_ref().unwrap();
             let limit = policy.per_try_timeout.map(|limit| limit.seconds);
@@ -133,7 +134,7 @@ fn a_route_says_how_long_an_attempt_may_take_and_that_it_may_take_any_time() {
 }
 
 #[test]
-fn an_envoy_ends_a_share_without_a_backend_as_the_route_would() {
+fn envoy_missing_backend_status_depends_on_route_kind() {
     use route_action::ClusterNotFoundResponseCode::{InternalServerError, ServiceUnavailable};
 
     for (kind, expected) in [
@@ -143,40 +144,40 @@ fn an_envoy_ends_a_share_without_a_backend_as_the_route_would() {
         let route = format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: {kind}\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{backendRefs: [{{name: web, port: 80}}, {{name: copy, port: 80}}]}}]}}\n"
         );
-        let mut log = Log::new();
-        let written = log.run(puts(&format!("{SERVICES}---\n{route}")));
-        written.accepted().unwrap();
+        let mut log = TestLog::new();
+        let response = log.run(puts(&format!("{SERVICES}---\n{route}")));
+        response.into_result().unwrap();
         let (mesh, name) = (log.state.mesh(), "shop/web:80".into());
         let found = translate(Dialect::Envoy, mesh, TypeUrl::Route, &name, None).unwrap();
-        let read = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-        let Some(Action::Route(action)) = &read.virtual_hosts[0].routes[0].action else {
-            panic!("{read:?}")
+        let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+        let Some(Action::Route(action)) = &decoded.virtual_hosts[0].routes[0].action else {
+            panic!("{decoded:?}")
         };
         assert_eq!(action.cluster_not_found_response_code(), expected, "{kind}");
     }
 }
 
 #[test]
-fn a_redirect_leaves_the_requests_port() {
+fn redirect_does_not_inherit_the_request_port() {
     let check = |port: u16, redirect: &str, expected: [u32; 2]| {
         let services = SERVICES.replace("port: 80", &format!("port: {port}"));
         let route = format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{filters: [{{type: RequestRedirect, requestRedirect: {{{redirect}}}}}]}}]}}\n"
         );
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         log.run(puts(&format!("{services}---\n{route}")))
-            .accepted()
+            .into_result()
             .unwrap();
         let name: Arc<str> = format!("shop/web:{port}").into();
-        let told = [Dialect::Native, Dialect::Envoy].map(|dialect| {
+        let actual = [Dialect::Native, Dialect::Envoy].map(|dialect| {
             let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
-            let read = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-            match &read.virtual_hosts[0].routes[0].action {
+            let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+            match &decoded.virtual_hosts[0].routes[0].action {
                 Some(Action::Redirect(redirect)) => redirect.port_redirect,
                 other => panic!("{other:?}"),
             }
         });
-        assert_eq!(told, expected, "{port} {redirect}");
+        assert_eq!(actual, expected, "{port} {redirect}");
     };
     check(80, "scheme: https", [443, 0]);
     // An Envoy that is told of no port would send to https://web:8080.
@@ -191,9 +192,9 @@ fn a_leading_dot_in_a_grpc_service_is_ignored_from_level_2() {
     use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
 
     let route = "apiVersion: gateway.networking.k8s.io/v1\nkind: GRPCRoute\nmetadata: {name: web, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{matches: [{method: {service: .shop.Cart, method: Add}}]}]}\n";
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     log.put(&format!("{SERVICES}---\n{route}"))
-        .accepted()
+        .into_result()
         .unwrap();
     for (level, expected) in [(1, "/.shop.Cart/Add"), (2, "/shop.Cart/Add")] {
         log.set_level(level);
@@ -211,7 +212,7 @@ fn a_leading_dot_in_a_grpc_service_is_ignored_from_level_2() {
 }
 
 #[test]
-fn a_header_is_what_was_written() {
+fn header_values_are_escaped_for_envoy() {
     let filter = "{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: x-share, value: '50% %REQ(x)%'}]}}";
     let check = |dialect: Dialect, expected: &str| {
         let (routes, _) = routes(dialect, filter);
@@ -224,25 +225,25 @@ fn a_header_is_what_was_written() {
 
 /// By itself an Envoy would do as the rule says last.
 #[test]
-fn a_backend_has_the_last_word_on_a_requests_headers() {
-    let change = |what: &str| {
-        format!("filters: [{{type: RequestHeaderModifier, requestHeaderModifier: {{{what}}}}}]")
+fn backend_request_header_changes_apply_last() {
+    let change = |changes: &str| {
+        format!("filters: [{{type: RequestHeaderModifier, requestHeaderModifier: {{{changes}}}}}]")
     };
-    let of_rule = change(
+    let rule_filters = change(
         "remove: [x-canary], set: [{name: x-version, value: '1'}, {name: x-gone, value: a}], add: [{name: x-more, value: a}, {name: x-own, value: a}]",
     );
-    let of_backend = change(
+    let backend_filters = change(
         "remove: [x-gone], set: [{name: x-canary, value: b}, {name: x-version, value: '2'}, {name: x-own, value: b}], add: [{name: x-more, value: b}]",
     );
     let mut log = mesh("");
     let route = format!(
-        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{{of_rule}, backendRefs: [{{name: web, port: 80}}, {{name: copy, port: 80, {of_backend}}}]}}]}}\n"
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{{rule_filters}, backendRefs: [{{name: web, port: 80}}, {{name: copy, port: 80, {backend_filters}}}]}}]}}\n"
     );
-    log.run(puts(&route)).accepted().unwrap();
+    log.run(puts(&route)).into_result().unwrap();
     let (mesh, name) = (log.state.mesh(), "shop/web:80".into());
     let found = translate(Dialect::Envoy, mesh, TypeUrl::Route, &name, None).unwrap();
-    let read = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-    let route = &read.virtual_hosts[0].routes[0];
+    let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+    let route = &decoded.virtual_hosts[0].routes[0];
     assert_eq!(route.request_headers_to_add, []);
     assert_eq!(route.request_headers_to_remove, [""; 0]);
     let Some(Action::Route(action)) = &route.action else {
@@ -253,13 +254,13 @@ fn a_backend_has_the_last_word_on_a_requests_headers() {
     else {
         panic!("{action:?}")
     };
-    let told = weighted.clusters.iter().map(|one| {
-        let headers = one.request_headers_to_add.iter();
-        let headers = headers.map(|one| one.header.as_ref().unwrap());
+    let actual = weighted.clusters.iter().map(|item| {
+        let headers = item.request_headers_to_add.iter();
+        let headers = headers.map(|item| item.header.as_ref().unwrap());
         let add: Vec<String> = headers
             .map(|header| format!("{}={}", header.key, header.value))
             .collect();
-        [one.request_headers_to_remove.join(" "), add.join(" ")]
+        [item.request_headers_to_remove.join(" "), add.join(" ")]
     });
     let expected = [
         ["x-canary", "x-version=1 x-gone=a x-more=a x-own=a"],
@@ -268,11 +269,11 @@ fn a_backend_has_the_last_word_on_a_requests_headers() {
             "x-more=a x-canary=b x-version=2 x-own=b x-more=b",
         ],
     ];
-    assert_eq!(told.collect::<Vec<_>>(), expected);
+    assert_eq!(actual.collect::<Vec<_>>(), expected);
 }
 
 #[test]
-fn a_route_that_tells_browsers_of_others_has_a_policy_for_it_and_its_listener_the_filter() {
+fn cors_route_gets_a_policy_and_its_listener_the_filter() {
     let filter = "{type: CORS, cors: {allowOrigins: ['https://shop.example'], allowMethods: [PUT, DELETE], allowCredentials: true, exposeHeaders: ['*']}}";
     for dialect in [Dialect::Native, Dialect::Envoy] {
         let (routes, _) = routes(dialect, filter);
@@ -283,7 +284,7 @@ fn a_route_that_tells_browsers_of_others_has_a_policy_for_it_and_its_listener_th
         assert_eq!((&*policy.expose_headers, &*policy.max_age), ("", "5"));
         // Or caches would give one site what another was told.
         let added = routes[0].response_headers_to_add.iter();
-        let mut added = added.filter_map(|one| one.header.as_ref());
+        let mut added = added.filter_map(|item| item.header.as_ref());
         assert!(added.any(|header| header.key == "vary" && header.value == "origin"));
     }
     assert_eq!(
@@ -292,24 +293,25 @@ fn a_route_that_tells_browsers_of_others_has_a_policy_for_it_and_its_listener_th
     );
     for filter in [filter, ""] {
         let log = mesh(filter);
-        assert_eq!(tells_browsers(log.state.mesh(), None), !filter.is_empty());
+        assert_eq!(has_cors_filter(log.state.mesh(), None), !filter.is_empty());
     }
 }
 
 /// Whether an Envoy's listener for `web` has the filter, for clients of a namespace.
-fn tells_browsers(mesh: &Mesh, client: Option<&str>) -> bool {
-    let at = mesh.vips()[&Name::new("shop", "web")].v4;
-    let name: Arc<str> = format!("out/{at}:80").into();
+fn has_cors_filter(mesh: &Mesh, client: Option<&str>) -> bool {
+    let vip = mesh.vips()[&Name::new("shop", "web")].v4;
+    let name: Arc<str> = format!("out/{vip}:80").into();
     // Only then they get one of their own.
-    let client = client.filter(|_| routed(mesh, TypeUrl::Listener, &name, client).is_some());
+    let client =
+        client.filter(|_| routing_service(mesh, TypeUrl::Listener, &name, client).is_some());
     let listener = translate(Dialect::Envoy, mesh, TypeUrl::Listener, &name, client);
     let bytes = listener.unwrap().resource.body().clone();
     let name = b"envoy.filters.http.cors";
-    bytes.windows(name.len()).any(|part| part == name)
+    bytes.windows(name.len()).any(|window| window == name)
 }
 
 #[test]
-fn a_route_for_the_clients_of_one_namespace_changes_no_others_listeners() {
+fn consumer_cors_route_does_not_change_other_namespaces_listeners() {
     let route = "
 ---
 apiVersion: gateway.networking.k8s.io/v1
@@ -319,19 +321,23 @@ spec:
   parentRefs: [{kind: Service, name: web, namespace: shop}]
   rules: [{filters: [{type: CORS, cors: {allowOrigins: ['*']}}], backendRefs: [{name: web, namespace: shop, port: 80}]}]
 ";
-    let mut log = Log::new();
-    log.put(&format!("{SERVICES}{route}")).accepted().unwrap();
+    let mut log = TestLog::new();
+    log.put(&format!("{SERVICES}{route}"))
+        .into_result()
+        .unwrap();
     let mesh = log.state.mesh();
-    let found = [None, Some("desk")].map(|client| tells_browsers(mesh, client));
+    let found = [None, Some("desk")].map(|client| has_cors_filter(mesh, client));
     assert_eq!(found, [false, true]);
 }
 
 #[test]
-fn a_service_without_a_virtual_address_is_called_at_that_of_kubernetes() {
-    let mut log = Log::new();
-    let range = own_settings("{vipRange: {v4: 10.9.0.0/24}}");
-    log.run(range).accepted().unwrap();
-    log.run(Command::Observe(crowd())).accepted().unwrap();
+fn service_without_a_vip_is_reached_at_its_cluster_ip() {
+    let mut log = TestLog::new();
+    let range = user_settings("{vipRange: {v4: 10.9.0.0/24}}");
+    log.run(range).into_result().unwrap();
+    log.run(Command::Observe(too_many_services()))
+        .into_result()
+        .unwrap();
     let mesh = log.state.mesh();
     assert!(!mesh.vips().contains_key(&Name::new("shop", "web")));
     let links = |dialect, name: &str| {
@@ -346,14 +352,14 @@ fn a_service_without_a_virtual_address_is_called_at_that_of_kubernetes() {
 }
 
 #[test]
-fn a_service_keeps_a_client_where_no_policy_balances() {
+fn session_affinity_applies_unless_a_policy_sets_a_balancer() {
     let check = |affinity: &str, policy: &str, expected: LbPolicy| {
         let mut log = mesh("");
         let service = SERVICES.split("---").next().unwrap();
         let service = service.replace("spec: {", &format!("spec: {{{affinity}"));
-        log.run(puts(&service)).accepted().unwrap();
+        log.run(puts(&service)).into_result().unwrap();
         if !policy.is_empty() {
-            log.run(puts(&format!("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: web, namespace: shop}}\nspec: {{targetRef: {{name: web}}, {policy}}}\n"))).accepted().unwrap();
+            log.run(puts(&format!("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: web, namespace: shop}}\nspec: {{targetRef: {{name: web}}, {policy}}}\n"))).into_result().unwrap();
         }
         let name = "shop/web:80".into();
         let found = native::translate(log.state.mesh(), TypeUrl::Cluster, &name, None).unwrap();
@@ -368,47 +374,47 @@ fn a_service_keeps_a_client_where_no_policy_balances() {
 }
 
 #[test]
-fn of_a_service_that_is_local_a_client_is_told_what_is_on_its_own_node() {
-    let on = |name: &str, node: &str, address: &str| Instance {
+fn node_local_service_has_only_endpoints_on_the_clients_node() {
+    let pod_on = |name: &str, node: &str, address: &str| Instance {
         node: node.to_owned(),
         addresses: vec![address.to_owned()],
         ..pod(name, source(name, 1))
     };
     let check = |more: &str| {
-        let mut all = shop(1);
-        let json = &mut all.objects[0].json;
+        let mut observation = shop(1);
+        let json = &mut observation.objects[0].json;
         let local = format!(r#""internalTrafficPolicy":"Local",{more}"selector""#);
         *json = json.replace(r#""selector""#, &local);
         let idle = Instance {
             labels: [].into(),
-            ..on("idle", "three", "10.0.0.3")
+            ..pod_on("idle", "three", "10.0.0.3")
         };
-        all.pods = vec![
-            on("web-1", "one", "10.0.0.1"),
-            on("web-2", "two", "10.0.0.2"),
+        observation.pods = vec![
+            pod_on("web-1", "one", "10.0.0.1"),
+            pod_on("web-2", "two", "10.0.0.2"),
             idle,
         ];
-        let mut log = Log::new();
-        assert_eq!(log.run(Command::Observe(all)).skipped, 0);
-        let (mesh, port) = (log.state.mesh(), ServicePort::new("shop", "web", 80));
+        let mut log = TestLog::new();
+        assert_eq!(log.run(Command::Observe(observation)).skipped, 0);
+        let (mesh, port) = (log.state.mesh(), ServicePortRef::new("shop", "web", 80));
         for dialect in Dialect::ALL {
-            let told = |client: &str| {
-                let place = place(mesh, &Name::new("shop", client));
-                let here = looked_at(dialect, mesh, &port, &place);
-                let found = near_endpoints(dialect, mesh, port.resource(), &port, here);
+            let hosts_for = |client: &str| {
+                let location = workload_location(mesh, &Name::new("shop", client));
+                let relevant = relevant_location(dialect, mesh, &port, &location);
+                let found = locality_endpoints(dialect, mesh, port.resource(), &port, relevant);
                 let body = found.unwrap().resource.body().clone();
                 let groups = ClusterLoadAssignment::decode(body).unwrap().endpoints;
                 let endpoints = groups.into_iter().flat_map(|group| group.lb_endpoints);
-                let hosts = endpoints.map(|one| format!("{:?}", one.host_identifier));
+                let hosts = endpoints.map(|item| format!("{:?}", item.host_identifier));
                 hosts.collect::<Vec<_>>()
             };
             for (client, address) in [("web-1", "10.0.0.1"), ("web-2", "10.0.0.2")] {
-                let told = told(client);
-                let is_own = told.len() == 1 && told[0].contains(address);
-                assert!(is_own, "{dialect:?} {more} {client}: {told:?}");
+                let hosts_for = hosts_for(client);
+                let is_local = hosts_for.len() == 1 && hosts_for[0].contains(address);
+                assert!(is_local, "{dialect:?} {more} {client}: {hosts_for:?}");
             }
             for client in ["idle", "host"] {
-                assert_eq!(told(client), [""; 0], "{dialect:?} {more} {client}");
+                assert_eq!(hosts_for(client), [""; 0], "{dialect:?} {more} {client}");
             }
         }
     };
@@ -419,9 +425,9 @@ fn of_a_service_that_is_local_a_client_is_told_what_is_on_its_own_node() {
 }
 
 /// What the connections of a client to `db` are told, in a dialect: the listener's protocol or filters, and where it sends them.
-fn connections(dialect: Dialect, log: &Log, client: &str) -> (ClusterSpecifier, Vec<String>) {
+fn tcp_split(dialect: Dialect, log: &TestLog, client: &str) -> (ClusterSpecifier, Vec<String>) {
     let mesh = log.state.mesh();
-    let read = |kind, name: &str| {
+    let fetch = |kind, name: &str| {
         let found = translate(dialect, mesh, kind, &name.into(), Some(client)).unwrap();
         let links: Vec<String> = found
             .links
@@ -430,8 +436,8 @@ fn connections(dialect: Dialect, log: &Log, client: &str) -> (ClusterSpecifier, 
             .collect();
         (found.resource.body().clone(), links)
     };
-    let at = mesh.vips()[&Name::new("shop", "db")].v4;
-    let (listener, mut links) = read(TypeUrl::Listener, &format!("out/{at}:1"));
+    let vip = mesh.vips()[&Name::new("shop", "db")].v4;
+    let (listener, mut links) = fetch(TypeUrl::Listener, &format!("out/{vip}:1"));
     let listener = Listener::decode(listener).unwrap();
     // Nothing is looked for in what a `TCPRoute` is about, though nobody has declared it.
     assert_eq!(listener.listener_filters, []);
@@ -444,8 +450,8 @@ fn connections(dialect: Dialect, log: &Log, client: &str) -> (ClusterSpecifier, 
         filter::ConfigType::TypedConfig(any) => any,
         filter::ConfigType::ConfigDiscovery(_) => {
             assert_eq!(links, [filters[0].name.as_str()]);
-            let (extension, behind) = read(TypeUrl::Extension, &filters[0].name);
-            links = behind;
+            let (extension, dependencies) = fetch(TypeUrl::Extension, &filters[0].name);
+            links = dependencies;
             let extension = TypedExtensionConfig::decode(extension).unwrap();
             extension.typed_config.unwrap()
         }
@@ -455,7 +461,7 @@ fn connections(dialect: Dialect, log: &Log, client: &str) -> (ClusterSpecifier, 
 }
 
 #[test]
-fn connections_are_shared_out_and_what_no_backend_takes_goes_nowhere() {
+fn tcp_route_splits_connections_and_drops_unusable_shares() {
     let services = "
 apiVersion: v1
 kind: Service
@@ -479,15 +485,15 @@ spec: {selector: {app: db}, ports: [{name: any, port: 1}, {name: sql, port: 2, a
             key,
             json,
         });
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         log.run(Command::Observe(Observe {
             term: 1,
             namespaces: vec!["shop".to_owned()],
             objects: observed.collect(),
             ..Observe::default()
         }));
-        for (dialect, ending) in [(Dialect::Native, ""), (Dialect::Envoy, "/tcp")] {
-            let (specifier, links) = connections(dialect, &log, "shop");
+        for (dialect, suffix) in [(Dialect::Native, ""), (Dialect::Envoy, "/tcp")] {
+            let (specifier, links) = tcp_split(dialect, &log, "shop");
             let shares = match specifier {
                 ClusterSpecifier::Cluster(name) => vec![(name, 0)],
                 ClusterSpecifier::WeightedClusters(weighted) => {
@@ -496,12 +502,16 @@ spec: {selector: {app: db}, ports: [{name: any, port: 1}, {name: sql, port: 2, a
                 }
             };
             let name = |name: &str| match name {
-                NOWHERE => name.to_owned(),
-                _ => format!("shop/{name}{ending}"),
+                BLACKHOLE => name.to_owned(),
+                _ => format!("shop/{name}{suffix}"),
             };
-            let wanted = expected.iter().map(|(one, weight)| (name(one), *weight));
-            assert_eq!(shares, wanted.collect::<Vec<_>>(), "{dialect:?} {backends}");
-            let linked = shares.iter().filter(|(name, _)| name != NOWHERE);
+            let expected_shares = expected.iter().map(|(item, weight)| (name(item), *weight));
+            assert_eq!(
+                shares,
+                expected_shares.collect::<Vec<_>>(),
+                "{dialect:?} {backends}"
+            );
+            let linked = shares.iter().filter(|(name, _)| name != BLACKHOLE);
             assert!(linked.clone().all(|(name, _)| links.contains(name)));
             assert_eq!(links.len(), linked.count());
         }
@@ -518,19 +528,19 @@ spec: {selector: {app: db}, ports: [{name: any, port: 1}, {name: sql, port: 2, a
     );
     check(
         &format!(r#"{db},{{"name":"none","port":2,"weight":3}}"#),
-        &[("db:1", 9), (NOWHERE, 3)],
+        &[("db:1", 9), (BLACKHOLE, 3)],
     );
     // It understands requests alone.
-    check(r#"{"name":"web","port":80}"#, &[(NOWHERE, 0)]);
+    check(r#"{"name":"web","port":80}"#, &[(BLACKHOLE, 0)]);
     check(
         r#"{"name":"db","port":2,"refused":"RefNotPermitted"}"#,
-        &[(NOWHERE, 0)],
+        &[(BLACKHOLE, 0)],
     );
-    check("", &[(NOWHERE, 0)]);
+    check("", &[(BLACKHOLE, 0)]);
 }
 
 #[test]
-fn connections_go_by_the_names_that_they_ask_for_and_each_name_stands_once() {
+fn tls_routes_match_by_sni_and_each_hostname_appears_once() {
     let service = "apiVersion: v1\nkind: Service\nmetadata: {name: db, namespace: shop}\nspec: {selector: {app: db}, ports: [{port: 1}]}\n";
     let route = |name: &str, hostnames: &str| {
         format!(
@@ -545,12 +555,12 @@ fn connections_go_by_the_names_that_they_ask_for_and_each_name_stands_once() {
         &route("c", "a.test"),
     ]
     .concat();
-    let mut log = Log::new();
-    log.run(puts(&text)).accepted().unwrap();
+    let mut log = TestLog::new();
+    log.run(puts(&text)).into_result().unwrap();
     let mesh = log.state.mesh();
-    let at = mesh.vips()[&Name::new("shop", "db")].v4;
-    let name = format!("out/{at}:1").into();
-    for (dialect, needed) in [
+    let vip = mesh.vips()[&Name::new("shop", "db")].v4;
+    let name = format!("out/{vip}:1").into();
+    for (dialect, expected_links) in [
         (Dialect::Native, vec!["shop/db:1", "shop/db:1"]),
         (
             Dialect::Envoy,
@@ -559,7 +569,7 @@ fn connections_go_by_the_names_that_they_ask_for_and_each_name_stands_once() {
     ] {
         let found = translate(dialect, mesh, TypeUrl::Listener, &name, None).unwrap();
         let links: Vec<&str> = found.links.iter().map(|(_, name)| &**name).collect();
-        assert_eq!(links, needed);
+        assert_eq!(links, expected_links);
         let listener = Listener::decode(found.resource.body().clone()).unwrap();
         assert_eq!(listener.default_filter_chain, None);
         let chains = listener.filter_chains.into_iter();

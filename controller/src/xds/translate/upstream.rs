@@ -7,10 +7,10 @@ use xds_api::envoy::config::core::v3::address::Address as AddressKind;
 use xds_api::envoy::config::core::v3::socket_address::PortSpecifier;
 use xds_api::envoy::config::core::v3::{Address, SocketAddress};
 
-use crate::model::{Endpoint, Mesh, MeshMode};
+use crate::model::{Mesh, MeshMode, ServiceEndpoint};
 
 /// A sidecar and an Envoy are called at their mesh port, a gRPC server and what has no sidecar at the application's own.
-pub(in crate::xds) fn at(endpoint: &Endpoint) -> Option<SocketAddr> {
+pub(in crate::xds) fn dial_address(endpoint: &ServiceEndpoint) -> Option<SocketAddr> {
     let port = match endpoint.mesh {
         MeshMode::Native | MeshMode::Envoy => endpoint.mesh_port,
         MeshMode::None | MeshMode::Grpc => endpoint.port,
@@ -36,18 +36,18 @@ pub(in crate::xds) fn address(address: SocketAddr) -> Option<Address> {
 /// The identities of some endpoints; where they have none, one that nobody has, since an empty list would mean anybody.
 pub(in crate::xds) fn identities(
     mesh: &Mesh,
-    endpoints: impl IntoIterator<Item = Endpoint>,
+    endpoints: impl IntoIterator<Item = ServiceEndpoint>,
 ) -> BTreeSet<String> {
     let identities = endpoints.into_iter().map(|endpoint| endpoint.identity);
     let mut identities: BTreeSet<String> =
         identities.filter(|identity| !identity.is_empty()).collect();
     if identities.is_empty() {
-        identities.insert(nobody(mesh));
+        identities.insert(unmatchable_identity(mesh));
     }
     identities
 }
 
 /// A name that no certificate has.
-pub(in crate::xds) fn nobody(mesh: &Mesh) -> String {
+pub(in crate::xds) fn unmatchable_identity(mesh: &Mesh) -> String {
     format!("spiffe://{}/nobody", mesh.trust_domain())
 }

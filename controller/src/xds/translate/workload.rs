@@ -39,10 +39,10 @@ pub(in crate::xds) fn spec<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Wo
 
 /// Where a workload is, `<region>/<zone>`: as the operator says, else as its sidecar does. May be empty.
 pub(crate) fn locality<'a>(mesh: &'a Mesh, workload: &Name) -> &'a str {
-    let described = spec(mesh, workload).map_or("", |spec| spec.locality.as_str());
-    match described.is_empty() {
+    let configured = spec(mesh, workload).map_or("", |spec| spec.locality.as_str());
+    match configured.is_empty() {
         true => instance(mesh, workload).map_or("", |instance| instance.locality.as_str()),
-        false => described,
+        false => configured,
     }
 }
 
@@ -58,10 +58,10 @@ pub(in crate::xds) fn protocols(
     });
     let mut protocols: BTreeMap<u16, Protocol> = registered.collect();
     for port in spec.iter().flat_map(|spec| &spec.ports) {
-        let described = protocol(port.app_protocol);
-        let entry = protocols.entry(port.port).or_insert(described);
-        if described != Protocol::Detect {
-            *entry = described;
+        let configured = protocol(port.app_protocol);
+        let entry = protocols.entry(port.port).or_insert(configured);
+        if configured != Protocol::Detect {
+            *entry = configured;
         }
     }
     protocols
@@ -88,35 +88,43 @@ pub(in crate::xds) fn overrides<'a>(
         .settings()
         .into_iter()
         .flat_map(|entry| &entry.object.spec.mtls.overrides);
-    let here = all.filter(|one| one.namespace == workload.namespace);
-    here.filter(|one| one.match_labels.is_empty() || selects(&one.match_labels, labels))
+    let applicable = all.filter(|candidate| candidate.namespace == workload.namespace);
+    applicable
+        .filter(|candidate| {
+            candidate.match_labels.is_empty() || selects(&candidate.match_labels, labels)
+        })
         .collect()
 }
 
 /// Port over workload over namespace; among equals the first.
-pub(in crate::xds) fn mtls(
+pub(in crate::xds) fn mtls_mode(
     mesh: &Mesh,
     overrides: &[&MtlsOverride],
     port: Option<u16>,
 ) -> MtlsMode {
-    let fits = |one: &&MtlsOverride| {
-        one.ports.is_empty() || port.is_some_and(|port| one.ports.contains(&port))
+    let applies = |candidate: &&MtlsOverride| {
+        candidate.ports.is_empty() || port.is_some_and(|port| candidate.ports.contains(&port))
     };
-    let exactness = |one: &MtlsOverride| (!one.ports.is_empty(), !one.match_labels.is_empty());
-    let fitting = overrides.iter().copied().filter(fits);
-    let best = fitting.reduce(|best, one| {
-        if exactness(one) > exactness(best) {
-            one
+    let specificity = |candidate: &MtlsOverride| {
+        (
+            !candidate.ports.is_empty(),
+            !candidate.match_labels.is_empty(),
+        )
+    };
+    let applicable = overrides.iter().copied().filter(applies);
+    let best = applicable.reduce(|best, candidate| {
+        if specificity(candidate) > specificity(best) {
+            candidate
         } else {
             best
         }
     });
-    let general = || {
+    let mesh_default = || {
         mesh.settings()
             .map(|entry| entry.object.spec.mtls.mode)
             .unwrap_or_default()
     };
-    best.map_or_else(general, |one| one.mode)
+    best.map_or_else(mesh_default, |candidate| candidate.mode)
 }
 
 /// Whether the sidecar of a workload takes plain text at a port; nothing where the workload has none.
@@ -124,7 +132,7 @@ pub(crate) fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMod
     let sidecar = instance(mesh, workload)?.mesh();
     matches!(sidecar, MeshMode::Native | MeshMode::Envoy).then(|| {
         let labels = mesh.merged_labels(workload);
-        mtls(mesh, &overrides(mesh, workload, &labels), Some(port))
+        mtls_mode(mesh, &overrides(mesh, workload, &labels), Some(port))
     })
 }
 
@@ -134,23 +142,23 @@ pub(in crate::xds) fn access_log(
     workload: &Name,
     labels: &BTreeMap<String, String>,
 ) -> AccessLog {
-    let described = spec(mesh, workload).and_then(|spec| spec.access_log);
-    let of_pod = || {
+    let configured = spec(mesh, workload).and_then(|spec| spec.access_log);
+    let from_pod = || {
         let instance = instance(mesh, workload)?;
         instance.access_log.map(|_| instance.access_log())
     };
-    let general = || {
+    let mesh_default = || {
         let settings = &mesh.settings()?.object.spec.access_log;
-        let here = settings.overrides.iter().filter(|one| {
-            one.namespace == workload.namespace
-                && (one.match_labels.is_empty() || selects(&one.match_labels, labels))
+        let applicable = settings.overrides.iter().filter(|candidate| {
+            candidate.namespace == workload.namespace
+                && (candidate.match_labels.is_empty() || selects(&candidate.match_labels, labels))
         });
-        let best = here.reduce(|best, one| match best.match_labels.is_empty() {
-            true if !one.match_labels.is_empty() => one,
+        let best = applicable.reduce(|best, candidate| match best.match_labels.is_empty() {
+            true if !candidate.match_labels.is_empty() => candidate,
             _ => best,
         });
-        Some(best.map_or(settings.format, |one| one.format))
+        Some(best.map_or(settings.format, |candidate| candidate.format))
     };
-    let said = described.or_else(of_pod).or_else(general);
-    said.unwrap_or(AccessLog::None)
+    let format = configured.or_else(from_pod).or_else(mesh_default);
+    format.unwrap_or(AccessLog::None)
 }

@@ -2,8 +2,8 @@
 
 use super::{backends, headers, seconds};
 use crate::snapshot::{
-    Cors, HeaderTest, Mirror, PathMatch, PathRewrite, RedirectPath, RetryPolicy, Route,
-    RouteAction, RouteMatch, Routes, TextTest,
+    Cors, HeaderCondition, Mirror, PathMatch, PathRewrite, RedirectPath, RetryPolicy, Route,
+    RouteAction, RouteMatch, Routes, StringMatch,
 };
 use http::HeaderValue;
 use serde_json::{Value, json};
@@ -23,49 +23,48 @@ fn route(route: &Route) -> Value {
     })
 }
 
-fn matches(told: &RouteMatch) -> Value {
-    let path = match &told.path {
+fn matches(config: &RouteMatch) -> Value {
+    let path = match &config.path {
         PathMatch::Exact(text) => json!({ "exact": text }),
         PathMatch::Prefix(text) => json!({ "prefix": text }),
         PathMatch::Segments(text) => json!({ "segments": text }),
         PathMatch::Regex(regex) => json!({ "regex": regex.as_str() }),
     };
-    let header = |one: &crate::snapshot::HeaderMatch| {
-        let test = match &one.test {
-            HeaderTest::Present(present) => json!({ "present": present }),
-            HeaderTest::Value(test) => text(test),
+    let header = |matcher: &crate::snapshot::HeaderMatch| {
+        let test = match &matcher.condition {
+            HeaderCondition::Present(present) => json!({ "present": present }),
+            HeaderCondition::Value(test) => text_match(test),
         };
-        json!({ "name": one.name.as_str(), "test": test })
+        json!({ "name": matcher.name.as_str(), "test": test })
     };
-    let query =
-        |one: &crate::snapshot::QueryMatch| json!({ "name": one.name, "test": text(&one.test) });
+    let query = |matcher: &crate::snapshot::QueryMatch| json!({ "name": matcher.name, "test": text_match(&matcher.condition) });
     json!({
         "path": path,
-        "method": told.method.as_ref().map(text),
-        "headers": told.headers.iter().map(header).collect::<Vec<_>>(),
-        "query": told.query.iter().map(query).collect::<Vec<_>>(),
+        "method": config.method.as_ref().map(text_match),
+        "headers": config.headers.iter().map(header).collect::<Vec<_>>(),
+        "query": config.query.iter().map(query).collect::<Vec<_>>(),
     })
 }
 
-fn cors(told: &Cors) -> Value {
+fn cors(config: &Cors) -> Value {
     let value = |value: &Option<HeaderValue>| {
         let bytes = value.as_ref().map(HeaderValue::as_bytes);
         bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     };
     json!({
-        "origins": told.origins.iter().map(text).collect::<Vec<_>>(),
-        "credentials": told.credentials,
-        "methods": value(&told.methods),
-        "headers": value(&told.headers),
-        "expose": value(&told.expose),
-        "maxAge": value(&told.max_age),
+        "origins": config.origins.iter().map(text_match).collect::<Vec<_>>(),
+        "credentials": config.credentials,
+        "methods": value(&config.methods),
+        "headers": value(&config.headers),
+        "expose": value(&config.expose),
+        "maxAge": value(&config.max_age),
     })
 }
 
-fn text(test: &TextTest) -> Value {
+fn text_match(test: &StringMatch) -> Value {
     match test {
-        TextTest::Exact(text) => json!({ "exact": text }),
-        TextTest::Regex(regex) => json!({ "regex": regex.as_str() }),
+        StringMatch::Exact(text) => json!({ "exact": text }),
+        StringMatch::Regex(regex) => json!({ "regex": regex.as_str() }),
     }
 }
 
@@ -74,7 +73,9 @@ fn action(action: &RouteAction) -> Value {
         RouteAction::Forward(forward) => {
             let rewrite = forward.rewrite.as_ref().map(|rewrite| match rewrite {
                 PathRewrite::Prefix(prefix) => json!({ "prefix": prefix }),
-                PathRewrite::Regex(regex, with) => json!({ "regex": regex.as_str(), "with": with }),
+                PathRewrite::Regex(regex, replacement) => {
+                    json!({ "regex": regex.as_str(), "with": replacement })
+                }
             });
             let host = forward.host.as_ref();
             json!({ "forward": {
@@ -86,20 +87,22 @@ fn action(action: &RouteAction) -> Value {
                 "mirrors": forward.mirrors.iter().map(mirror).collect::<Vec<_>>(),
             } })
         }
-        RouteAction::Redirect(to) => {
-            let path = to.path.as_ref().map(|path| match path {
-                RedirectPath::Whole(path) => json!({ "whole": path }),
+        RouteAction::Redirect(redirect) => {
+            let path = redirect.path.as_ref().map(|path| match path {
+                RedirectPath::Full(path) => json!({ "whole": path }),
                 RedirectPath::Prefix(path) => json!({ "prefix": path }),
             });
             json!({ "redirect": {
-                "status": to.status.as_u16(),
-                "scheme": to.scheme,
-                "host": to.host,
-                "port": to.port,
+                "status": redirect.status.as_u16(),
+                "scheme": redirect.scheme,
+                "host": redirect.host,
+                "port": redirect.port,
                 "path": path,
             } })
         }
-        RouteAction::Respond(answer) => json!({ "respond": { "status": answer.status.as_u16() } }),
+        RouteAction::Respond(response) => {
+            json!({ "respond": { "status": response.status.as_u16() } })
+        }
     }
 }
 
@@ -131,7 +134,7 @@ fn retry(policy: &RetryPolicy) -> Value {
         "on": on,
         "safeOnly": policy.safe_only,
         "statuses": policy.statuses.iter().map(|status| status.as_u16()).collect::<Vec<_>>(),
-        "limit": policy.limit,
+        "limit": policy.max_retries,
         "perTryTimeout": policy.per_try_timeout.map(seconds),
         "backoffBase": seconds(policy.backoff_base),
         "backoffMax": seconds(policy.backoff_max),

@@ -1,10 +1,12 @@
 //! What is passed on to a controller, and what is said where there is none.
 
-use super::World;
-use crate::agent::failover::PATIENCE;
-use crate::agent::relay::CALLS;
-use crate::fakes::{Authority, Caller, Controller, eventually, front, front_on, serve, spiffe};
-use crate::registration::Standing;
+use super::TestAgent;
+use crate::agent::failover::FAILOVER_TIMEOUT;
+use crate::agent::relay::MAX_CALLS;
+use crate::fakes::{
+    CallerIdentity, FakeController, TestCa, eventually, serve, spiffe, tls_front, tls_front_on,
+};
+use crate::registration::RegistrationState;
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
@@ -35,17 +37,17 @@ use xds_api::node::{Claim, NATIVE_AGENT};
 use xds_api::testing::{FakeClient, FakeServer};
 use xds_api::type_url::TypeUrl;
 
-const DELTAS: &str =
+const ADS_PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
-const LOADS: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
+const LRS_PATH: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
 
 /// Answers a call with its own bytes as they come, then with trailers; remembers who called with which headers, and tells of the first
 /// call that is over.
 #[derive(Clone, Default)]
-struct Echo(Arc<Mutex<Vec<Seen>>>, CancellationToken);
+struct Echo(Arc<Mutex<Vec<RecordedCall>>>, CancellationToken);
 
 /// The caller's identity and the headers of one call.
-type Seen = (Option<String>, HeaderMap);
+type RecordedCall = (Option<String>, HeaderMap);
 
 impl NamedService for Echo {
     const NAME: &'static str = "envoy.service.load_stats.v3.LoadReportingService";
@@ -61,12 +63,17 @@ impl Service<Request<Body>> for Echo {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let caller = request.extensions().get::<Caller>().unwrap().0.clone();
+        let caller = request
+            .extensions()
+            .get::<CallerIdentity>()
+            .unwrap()
+            .0
+            .clone();
         let headers = request.headers().clone();
         self.0.lock().unwrap().push((caller, headers));
-        let over = self.1.clone().drop_guard();
+        let finished = self.1.clone().drop_guard();
         let trailers = async move {
-            let _over = over;
+            let _finished = finished;
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", 7.into());
             trailers.insert("grpc-message", "not%20today".parse().unwrap());
@@ -80,13 +87,13 @@ impl Service<Request<Body>> for Echo {
 
 /// Takes no stream of ADS.
 #[derive(Clone)]
-struct Refusing;
+struct UnavailableAds;
 
-impl NamedService for Refusing {
+impl NamedService for UnavailableAds {
     const NAME: &'static str = "envoy.service.discovery.v3.AggregatedDiscoveryService";
 }
 
-impl Service<Request<Body>> for Refusing {
+impl Service<Request<Body>> for UnavailableAds {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Ready<Result<Response<Body>, Infallible>>;
@@ -110,11 +117,11 @@ struct Call {
 }
 
 impl Call {
-    async fn open(world: &World, path: &str) -> Self {
-        let stream = UnixStream::connect(&world.path).await.unwrap();
+    async fn open(agent: &TestAgent, path: &str) -> Self {
+        let stream = UnixStream::connect(&agent.path).await.unwrap();
         let opened = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-        let (mut sender, driving) = opened.unwrap();
-        tokio::spawn(driving);
+        let (mut sender, connection) = opened.unwrap();
+        tokio::spawn(connection);
         let (frames, outgoing) = mpsc::channel(4);
         let request = Request::post(format!("http://agent{path}"))
             .header("content-type", "application/grpc")
@@ -149,20 +156,20 @@ impl Call {
     }
 }
 
-async fn echoing() -> (World, Echo, Controller) {
-    let authority = Authority::new();
+async fn with_echo_controller() -> (TestAgent, Echo, FakeController) {
+    let authority = TestCa::new();
     let echo = Echo::default();
-    let routes = Routes::new(echo.clone()).add_service(Refusing);
+    let routes = Routes::new(echo.clone()).add_service(UnavailableAds);
     let controller = serve(authority.controller(), routes).await;
-    let world = World::new(authority, vec![controller.host_port()]);
-    world.certify();
-    (world, echo, controller)
+    let agent = TestAgent::new(authority, vec![controller.host_port()]);
+    agent.issue_certificate();
+    (agent, echo, controller)
 }
 
 #[tokio::test]
-async fn bytes_go_both_ways_untouched_and_trailers_come_back() {
-    let (world, echo, _controller) = echoing().await;
-    let mut call = Call::open(&world, LOADS).await;
+async fn bytes_and_trailers_are_relayed_unmodified() {
+    let (agent, echo, _controller) = with_echo_controller().await;
+    let mut call = Call::open(&agent, LRS_PATH).await;
     // Neither is a message of gRPC: nobody on the way looks.
     for bytes in [&b"\x07not a message"[..], b"\0\0\0"] {
         call.send(bytes).await;
@@ -184,27 +191,27 @@ async fn bytes_go_both_ways_untouched_and_trailers_come_back() {
 }
 
 #[tokio::test]
-async fn a_call_ends_with_unavailable_when_its_controller_goes() {
-    let authority = Authority::new();
+async fn call_ends_with_unavailable_when_its_controller_stops() {
+    let authority = TestCa::new();
     let server = FakeServer::start().await.unwrap();
-    let controller = front(authority.controller(), server.address()).await;
-    let world = World::new(authority, vec![controller.host_port()]);
-    world.certify();
-    let mut call = Call::open(&world, DELTAS).await;
+    let controller = tls_front(authority.controller(), server.address()).await;
+    let agent = TestAgent::new(authority, vec![controller.host_port()]);
+    agent.issue_certificate();
+    let mut call = Call::open(&agent, ADS_PATH).await;
     assert!(!call.response.headers().contains_key("grpc-status"));
     controller.stop().await;
     let status = call.status().await;
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("was closed"), "{status}");
     // Nobody else is there.
-    let status = Call::open(&world, DELTAS).await.status().await;
+    let status = Call::open(&agent, ADS_PATH).await.status().await;
     assert_eq!(status.code(), Code::Unavailable);
     let expected = "no controller is reachable";
     assert!(status.message().contains(expected), "{status}");
 }
 
 /// A mesh with one listener.
-async fn serving() -> FakeServer {
+async fn server_with_listener() -> FakeServer {
     let server = FakeServer::start().await.unwrap();
     let listener = Listener {
         name: "out/a:80".into(),
@@ -215,48 +222,48 @@ async fn serving() -> FakeServer {
 }
 
 #[tokio::test]
-async fn a_stream_whose_controller_dies_before_it_answers_goes_on_at_another() {
-    let authority = Authority::new();
-    let server = serving().await;
+async fn stream_fails_over_if_controller_dies_before_responding() {
+    let authority = TestCa::new();
+    let server = server_with_listener().await;
     // Whoever is behind the first takes requests and says nothing.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let first = front(authority.controller(), silent.local_addr().unwrap()).await;
-    let second = front(authority.controller(), server.address()).await;
+    let first = tls_front(authority.controller(), silent.local_addr().unwrap()).await;
+    let second = tls_front(authority.controller(), server.address()).await;
     let addresses = vec![first.host_port(), second.host_port()];
     let second = second.stop().await;
-    let world = World::new(authority, addresses);
-    world.certify();
+    let agent = TestAgent::new(authority, addresses);
+    agent.issue_certificate();
     let mut client = client();
     client
         .subscribe(TypeUrl::Listener, &["out/a:80"])
         .await
         .unwrap();
-    let channel = world.channel().await;
-    let dies = async {
+    let channel = agent.channel().await;
+    let kill_first = async {
         let (mut stream, _) = silent.accept().await.unwrap();
-        let mut heard = Vec::new();
-        while !heard.windows(8).any(|bytes| bytes == b"out/a:80") {
-            assert_ne!(stream.read_buf(&mut heard).await.unwrap(), 0);
+        let mut received = Vec::new();
+        while !received.windows(8).any(|bytes| bytes == b"out/a:80") {
+            assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
         }
-        let second = front_on(second, world.authority.controller(), server.address()).await;
+        let second = tls_front_on(second, agent.authority.controller(), server.address()).await;
         first.stop().await;
         second
     };
-    let (opened, _second) = tokio::join!(client.reconnect(channel), dies);
+    let (opened, _second) = tokio::join!(client.reconnect(channel), kill_first);
     opened.unwrap();
     assert_eq!(client.take().await.unwrap().resources.len(), 1);
 }
 
 #[tokio::test]
-async fn what_a_controller_has_heard_in_part_another_one_hears_whole() {
-    let authority = Authority::new();
-    let server = serving().await;
-    let first = front(authority.controller(), server.address()).await;
-    let second = front(authority.controller(), server.address()).await;
+async fn partial_request_is_replayed_in_full_on_failover() {
+    let authority = TestCa::new();
+    let server = server_with_listener().await;
+    let first = tls_front(authority.controller(), server.address()).await;
+    let second = tls_front(authority.controller(), server.address()).await;
     let addresses = vec![first.host_port(), second.host_port()];
     let second = second.stop().await;
-    let world = World::new(authority, addresses);
-    world.certify();
+    let agent = TestAgent::new(authority, addresses);
+    agent.issue_certificate();
     let request = DeltaDiscoveryRequest {
         node: Some(Node::default()),
         type_url: TypeUrl::Listener.to_string(),
@@ -267,28 +274,28 @@ async fn what_a_controller_has_heard_in_part_another_one_hears_whole() {
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let mut bytes = Bytes::from([&[0_u8][..], &length, &message].concat());
     let rest = bytes.split_off(9);
-    let mut call = Call::open(&world, DELTAS).await;
+    let mut call = Call::open(&agent, ADS_PATH).await;
     call.frames.send(Ok(Frame::data(bytes))).await.unwrap();
-    let _second = front_on(second, world.authority.controller(), server.address()).await;
+    let _second = tls_front_on(second, agent.authority.controller(), server.address()).await;
     first.stop().await;
     call.frames.send(Ok(Frame::data(rest))).await.unwrap();
-    let answer = call.next().await.unwrap().into_data().unwrap();
-    assert!(answer.windows(8).any(|bytes| bytes == b"out/a:80"));
+    let response = call.next().await.unwrap().into_data().unwrap();
+    assert!(response.windows(8).any(|bytes| bytes == b"out/a:80"));
 }
 
 #[tokio::test]
-async fn without_a_certificate_nothing_is_passed_on() {
-    let world = World::new(Authority::new(), Vec::new());
-    let status = Call::open(&world, LOADS).await.status().await;
+async fn nothing_is_relayed_without_a_certificate() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
+    let status = Call::open(&agent, LRS_PATH).await.status().await;
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("no certificate yet"), "{status}");
 }
 
 #[tokio::test]
-async fn another_service_is_not_passed_on() {
-    let (world, echo, _controller) = echoing().await;
+async fn other_services_are_not_relayed() {
+    let (agent, echo, _controller) = with_echo_controller().await;
     for path in ["/maille.v1.Identity/Certify", "/x", "/"] {
-        let status = Call::open(&world, path).await.status().await;
+        let status = Call::open(&agent, path).await.status().await;
         assert_eq!(status.code(), Code::Unimplemented, "{path}");
         // In the agent's own words, not in the controller's.
         assert!(status.message().contains("the agent serves"), "{status}");
@@ -297,86 +304,90 @@ async fn another_service_is_not_passed_on() {
 }
 
 #[tokio::test]
-async fn a_renewal_ends_what_the_old_certificate_has_opened() {
-    let (world, echo, _controller) = echoing().await;
-    let mut call = Call::open(&world, LOADS).await;
+async fn renewal_closes_calls_opened_with_the_old_certificate() {
+    let (agent, echo, _controller) = with_echo_controller().await;
+    let mut call = Call::open(&agent, LRS_PATH).await;
     call.send(b"x").await;
     assert!(call.next().await.unwrap().is_data());
-    world.certify();
+    agent.issue_certificate();
     assert_eq!(call.status().await.code(), Code::Unavailable);
-    let again = Call::open(&world, LOADS).await;
+    let again = Call::open(&agent, LRS_PATH).await;
     again.send(b"x").await;
     assert_eq!(echo.0.lock().unwrap().len(), 2);
 }
 
 #[tokio::test]
-async fn a_renewal_does_not_end_what_nobody_has_answered() {
-    let (world, echo, _controller) = echoing().await;
-    let mut call = Call::open(&world, LOADS).await;
-    world.certify();
+async fn renewal_replays_calls_that_have_no_response_yet() {
+    let (agent, echo, _controller) = with_echo_controller().await;
+    let mut call = Call::open(&agent, LRS_PATH).await;
+    agent.issue_certificate();
     let again = || (echo.0.lock().unwrap().len() == 2).then_some(());
     eventually("a second call", again).await;
     call.send(b"x").await;
     assert!(call.next().await.unwrap().is_data());
-    let over = tokio::time::timeout(Duration::from_secs(10), echo.1.cancelled());
-    over.await.expect("the first call never ends");
+    let finished = tokio::time::timeout(Duration::from_secs(10), echo.1.cancelled());
+    finished.await.expect("the first call never ends");
 }
 
 #[tokio::test]
-async fn a_call_that_is_refused_leaves_those_beside_it_alone() {
-    let (world, _echo, _controller) = echoing().await;
-    let mut call = Call::open(&world, LOADS).await;
+async fn rejected_call_does_not_affect_other_calls() {
+    let (agent, _echo, _controller) = with_echo_controller().await;
+    let mut call = Call::open(&agent, LRS_PATH).await;
     call.send(b"x").await;
     assert!(call.next().await.unwrap().is_data());
-    let status = Call::open(&world, DELTAS).await.status().await;
+    let status = Call::open(&agent, ADS_PATH).await.status().await;
     assert_eq!(status.message(), "not here");
     call.send(b"y").await;
     assert!(call.next().await.unwrap().is_data());
 }
 
 #[tokio::test]
-async fn a_program_hears_nothing_more_once_its_workload_is_withdrawn() {
-    let (world, _echo, _controller) = echoing().await;
-    let mut call = Call::open(&world, LOADS).await;
+async fn relaying_stops_once_the_workload_is_withdrawn() {
+    let (agent, _echo, _controller) = with_echo_controller().await;
+    let mut call = Call::open(&agent, LRS_PATH).await;
     call.send(b"x").await;
     assert!(call.next().await.unwrap().is_data());
-    world.standing.send_replace(Standing::Withdrawn);
+    agent
+        .registration
+        .send_replace(RegistrationState::Withdrawn);
     assert_eq!(call.status().await.code(), Code::Unavailable);
-    let status = Call::open(&world, LOADS).await.status().await;
+    let status = Call::open(&agent, LRS_PATH).await.status().await;
     assert!(status.message().contains("is withdrawn"), "{status}");
 }
 
 #[tokio::test]
-async fn nobody_is_asked_before_the_workload_is_registered() {
-    let (world, _echo, _controller) = echoing().await;
-    world.standing.send_replace(Standing::Unsure);
+async fn relaying_waits_for_the_workload_to_register() {
+    let (agent, _echo, _controller) = with_echo_controller().await;
+    agent.registration.send_replace(RegistrationState::Unknown);
     let limit = Duration::from_millis(300);
-    let early = tokio::time::timeout(limit, Call::open(&world, LOADS)).await;
+    let early = tokio::time::timeout(limit, Call::open(&agent, LRS_PATH)).await;
     assert!(early.is_err(), "it was passed on");
-    world.standing.send_replace(Standing::Registered);
-    let call = Call::open(&world, LOADS).await;
+    agent
+        .registration
+        .send_replace(RegistrationState::Registered);
+    let call = Call::open(&agent, LRS_PATH).await;
     assert!(!call.response.headers().contains_key("grpc-status"));
 }
 
 #[tokio::test]
-async fn there_is_a_limit_of_calls() {
-    let (world, _echo, _controller) = echoing().await;
+async fn concurrent_calls_are_limited() {
+    let (agent, _echo, _controller) = with_echo_controller().await;
     let mut calls = Vec::new();
-    let refused = loop {
-        let mut call = Call::open(&world, LOADS).await;
+    let rejection = loop {
+        let mut call = Call::open(&agent, LRS_PATH).await;
         if call.response.headers().contains_key("grpc-status") {
             break call.status().await;
         }
         calls.push(call);
     };
     assert_eq!(
-        (refused.code(), calls.len()),
-        (Code::ResourceExhausted, CALLS)
+        (rejection.code(), calls.len()),
+        (Code::ResourceExhausted, MAX_CALLS)
     );
-    let counted = world.metrics.encode().unwrap();
-    assert!(counted.contains("agent_calls_total{outcome=\"Refused\"} 1"));
-    let relayed = format!("agent_calls_total{{outcome=\"Relayed\"}} {CALLS}");
-    assert!(counted.contains(&relayed));
+    let metrics = agent.metrics.encode().unwrap();
+    assert!(metrics.contains("agent_calls_total{outcome=\"Refused\"} 1"));
+    let relayed = format!("agent_calls_total{{outcome=\"Relayed\"}} {MAX_CALLS}");
+    assert!(metrics.contains(&relayed));
 }
 
 fn client() -> FakeClient {
@@ -390,15 +401,15 @@ fn client() -> FakeClient {
 }
 
 #[tokio::test]
-async fn a_client_of_ads_comes_to_another_controller_when_its_own_goes() {
-    let authority = Authority::new();
+async fn ads_client_reconnects_to_another_controller() {
+    let authority = TestCa::new();
     let server = FakeServer::start().await.unwrap();
-    let first = front(authority.controller(), server.address()).await;
-    let second = front(authority.controller(), server.address()).await;
+    let first = tls_front(authority.controller(), server.address()).await;
+    let second = tls_front(authority.controller(), server.address()).await;
     let second_address = second.address;
     let addresses = vec![first.host_port(), second.host_port()];
-    let world = World::new(authority, addresses);
-    world.certify();
+    let agent = TestAgent::new(authority, addresses);
+    agent.issue_certificate();
     // Only the first is there.
     second.stop().await;
     let listener = Listener {
@@ -411,19 +422,19 @@ async fn a_client_of_ads_comes_to_another_controller_when_its_own_goes() {
         .subscribe(TypeUrl::Listener, &["out/a:80"])
         .await
         .unwrap();
-    client.reconnect(world.channel().await).await.unwrap();
+    client.reconnect(agent.channel().await).await.unwrap();
     assert_eq!(client.take().await.unwrap().resources.len(), 1);
 
-    let _second = front_on(
+    let _second = tls_front_on(
         second_address,
-        world.authority.controller(),
+        agent.authority.controller(),
         server.address(),
     )
     .await;
     first.stop().await;
     let end = client.take().await.unwrap_err();
     assert_eq!(end.code(), Code::Unavailable);
-    client.reconnect(world.channel().await).await.unwrap();
+    client.reconnect(agent.channel().await).await.unwrap();
     let renamed = Listener {
         name: "changed".into(),
         ..Listener::default()
@@ -434,13 +445,13 @@ async fn a_client_of_ads_comes_to_another_controller_when_its_own_goes() {
 }
 
 #[tokio::test]
-async fn a_client_that_was_answered_is_kept_until_a_controller_is_there_again() {
-    let authority = Authority::new();
-    let server = serving().await;
-    let controller = front(authority.controller(), server.address()).await;
-    let world = World::new(authority, vec![controller.host_port()]);
-    world.certify();
-    let channel = world.channel().await;
+async fn established_client_waits_out_a_control_plane_outage() {
+    let authority = TestCa::new();
+    let server = server_with_listener().await;
+    let controller = tls_front(authority.controller(), server.address()).await;
+    let agent = TestAgent::new(authority, vec![controller.host_port()]);
+    agent.issue_certificate();
+    let channel = agent.channel().await;
     let mut client = client();
     client
         .subscribe(TypeUrl::Listener, &["out/a:80"])
@@ -454,10 +465,10 @@ async fn a_client_that_was_answered_is_kept_until_a_controller_is_there_again() 
 
     let mut again = pin!(client.reconnect(channel));
     // By then one that is new would have been told.
-    let longer = PATIENCE + Duration::from_secs(2);
+    let longer = FAILOVER_TIMEOUT + Duration::from_secs(2);
     let early = tokio::time::timeout(longer, again.as_mut()).await;
     assert!(early.is_err(), "it was sent away: {early:?}");
-    let _controller = front_on(address, world.authority.controller(), server.address()).await;
+    let _controller = tls_front_on(address, agent.authority.controller(), server.address()).await;
     let opened = tokio::time::timeout(Duration::from_secs(10), again).await;
     opened.expect("nobody was asked").unwrap();
 }

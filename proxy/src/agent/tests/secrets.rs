@@ -1,8 +1,8 @@
 //! SDS: what is asked, what comes, and when.
 
-use super::World;
+use super::TestAgent;
 use crate::agent::certificate;
-use crate::fakes::Authority;
+use crate::fakes::TestCa;
 use prost::Message;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -19,7 +19,7 @@ use xds_api::google::protobuf::Any;
 use xds_api::type_url::TypeUrl;
 
 /// Chain and key of a secret, as PEM.
-fn read(any: &Any) -> (String, String) {
+fn decode_secret(any: &Any) -> (String, String) {
     assert_eq!(any.type_url, TypeUrl::Secret.as_str());
     let secret = Secret::decode(any.value.clone()).unwrap();
     assert_eq!(secret.name, "own");
@@ -40,19 +40,19 @@ fn read(any: &Any) -> (String, String) {
 }
 
 /// The next response.
-async fn soon<T>(responses: &mut Streaming<T>) -> T {
+async fn next_response<T>(responses: &mut Streaming<T>) -> T {
     let message = tokio::time::timeout(Duration::from_secs(10), responses.message());
     message.await.expect("nothing came").unwrap().unwrap()
 }
 
 /// A client of the delta form, which acknowledges what it takes.
-struct Delta {
+struct DeltaClient {
     requests: mpsc::Sender<DeltaDiscoveryRequest>,
     responses: Streaming<DeltaDiscoveryResponse>,
 }
 
-impl Delta {
-    async fn open(world: &World, names: &[&str]) -> Self {
+impl DeltaClient {
+    async fn open(agent: &TestAgent, names: &[&str]) -> Self {
         let (requests, outgoing) = mpsc::channel(4);
         let first = DeltaDiscoveryRequest {
             node: Some(Node::default()),
@@ -61,7 +61,7 @@ impl Delta {
             ..DeltaDiscoveryRequest::default()
         };
         requests.send(first).await.unwrap();
-        let mut client = SecretDiscoveryServiceClient::new(world.channel().await);
+        let mut client = SecretDiscoveryServiceClient::new(agent.channel().await);
         let responses = client.delta_secrets(ReceiverStream::new(outgoing)).await;
         let responses = responses.unwrap().into_inner();
         Self {
@@ -70,31 +70,31 @@ impl Delta {
         }
     }
 
-    async fn take(&mut self) -> DeltaDiscoveryResponse {
-        let response = soon(&mut self.responses).await;
-        let acknowledgement = DeltaDiscoveryRequest {
+    async fn recv_and_ack(&mut self) -> DeltaDiscoveryResponse {
+        let response = next_response(&mut self.responses).await;
+        let ack = DeltaDiscoveryRequest {
             type_url: TypeUrl::Secret.to_string(),
             response_nonce: response.nonce.clone(),
             ..DeltaDiscoveryRequest::default()
         };
-        self.requests.send(acknowledgement).await.unwrap();
+        self.requests.send(ack).await.unwrap();
         response
     }
 }
 
 #[tokio::test]
-async fn the_own_certificate_comes_and_again_after_a_renewal() {
-    let world = World::new(Authority::new(), Vec::new());
+async fn certificate_is_sent_initially_and_after_renewal() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
     // The stream is there before the certificate.
-    let mut client = Delta::open(&world, &["own"]).await;
+    let mut client = DeltaClient::open(&agent, &["own"]).await;
     let mut before = None;
     for _ in 0..2 {
-        let credentials = world.certify();
-        let response = client.take().await;
+        let credentials = agent.issue_certificate();
+        let response = client.recv_and_ack().await;
         let [resource] = response.resources.as_slice() else {
             panic!("{response:?}")
         };
-        let found = read(resource.resource.as_ref().unwrap());
+        let found = decode_secret(resource.resource.as_ref().unwrap());
         let key = certificate::key(&credentials).to_string();
         assert_eq!(found, (certificate::chain(&credentials), key));
         let expected = certificate::resource(&credentials).version().to_string();
@@ -105,27 +105,27 @@ async fn the_own_certificate_comes_and_again_after_a_renewal() {
 }
 
 #[tokio::test]
-async fn another_name_is_told_not_to_be_there() {
-    let world = World::new(Authority::new(), Vec::new());
-    world.certify();
-    let mut client = Delta::open(&world, &["own", "peers/shop/api"]).await;
-    let response = client.take().await;
+async fn unknown_secret_is_reported_as_removed() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
+    agent.issue_certificate();
+    let mut client = DeltaClient::open(&agent, &["own", "peers/shop/api"]).await;
+    let response = client.recv_and_ack().await;
     assert_eq!(response.resources.len(), 1);
     assert_eq!(response.removed_resources, ["peers/shop/api"]);
 }
 
 #[tokio::test]
-async fn nobody_gets_the_key_by_asking_for_everything() {
-    let world = World::new(Authority::new(), Vec::new());
-    world.certify();
-    let mut client = Delta::open(&world, &["*"]).await;
-    let response = client.take().await;
+async fn wildcard_subscription_does_not_receive_the_key() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
+    agent.issue_certificate();
+    let mut client = DeltaClient::open(&agent, &["*"]).await;
+    let response = client.recv_and_ack().await;
     assert!(response.resources.is_empty());
 }
 
 #[tokio::test]
-async fn a_client_of_whole_states_is_served_too() {
-    let world = World::new(Authority::new(), Vec::new());
+async fn state_of_the_world_client_is_served() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
     let (requests, outgoing) = mpsc::channel(4);
     let request = |nonce: String, version: String| DiscoveryRequest {
         resource_names: vec!["own".into()],
@@ -136,27 +136,27 @@ async fn a_client_of_whole_states_is_served_too() {
     };
     let first = request(String::new(), String::new());
     requests.send(first).await.unwrap();
-    let mut client = SecretDiscoveryServiceClient::new(world.channel().await);
+    let mut client = SecretDiscoveryServiceClient::new(agent.channel().await);
     let responses = client.stream_secrets(ReceiverStream::new(outgoing)).await;
     let mut responses = responses.unwrap().into_inner();
     for _ in 0..2 {
-        let credentials = world.certify();
-        let response = soon(&mut responses).await;
+        let credentials = agent.issue_certificate();
+        let response = next_response(&mut responses).await;
         assert_eq!(
-            read(&response.resources[0]).0,
+            decode_secret(&response.resources[0]).0,
             certificate::chain(&credentials)
         );
-        let acknowledgement = request(response.nonce, response.version_info);
-        requests.send(acknowledgement).await.unwrap();
+        let ack = request(response.nonce, response.version_info);
+        requests.send(ack).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_first_request_without_a_node_is_refused() {
-    let world = World::new(Authority::new(), Vec::new());
-    let mut client = SecretDiscoveryServiceClient::new(world.channel().await);
-    let nobody = tokio_stream::once(DeltaDiscoveryRequest::default());
-    let responses = client.delta_secrets(nobody).await.unwrap();
-    let refused = responses.into_inner().message().await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
+async fn first_request_without_a_node_is_rejected() {
+    let agent = TestAgent::new(TestCa::new(), Vec::new());
+    let mut client = SecretDiscoveryServiceClient::new(agent.channel().await);
+    let without_node = tokio_stream::once(DeltaDiscoveryRequest::default());
+    let responses = client.delta_secrets(without_node).await.unwrap();
+    let status = responses.into_inner().message().await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument);
 }

@@ -1,8 +1,8 @@
 //! Several workloads in one file.
 
-use super::{Config, Hosted, WORKLOAD};
+use super::{Config, ProxyConfig, WORKLOAD};
 
-const SEVERAL: &str = "
+const MULTIPLE: &str = "
 controllers: [c1:4700]
 trustDomain: mesh.local
 workloads:
@@ -28,49 +28,51 @@ workers: 2
 ";
 
 #[test]
-fn several_workloads_come_to_a_whole_configuration_each() {
-    let hosted: Hosted = SEVERAL.parse().unwrap();
-    let places: Vec<_> = hosted
+fn each_workload_gets_a_complete_config() {
+    let parsed: ProxyConfig = MULTIPLE.parse().unwrap();
+    let directories: Vec<_> = parsed
         .workloads()
         .iter()
-        .map(|one| (one.workload.node(), one.data_directory.to_str().unwrap()))
+        .map(|entry| {
+            (
+                entry.workload.node(),
+                entry.data_directory.to_str().unwrap(),
+            )
+        })
         .collect();
     let node = str::to_owned;
     assert_eq!(
-        places,
+        directories,
         [
             (node("shop/web-1"), "/var/lib/maille-proxy/shop.web-1"),
             (node("bank/web-1"), "/data/bank"),
             (node("shop/cron"), "/var/lib/maille-proxy/shop.cron"),
         ]
     );
-    for one in hosted.workloads() {
-        assert_eq!((one.workers, one.advertise.mesh_port), (2, 14743));
-        assert_eq!(one.trust_domain.as_deref(), Some("mesh.local"));
+    for entry in parsed.workloads() {
+        assert_eq!((entry.workers, entry.advertise.mesh_port), (2, 14743));
+        assert_eq!(entry.trust_domain.as_deref(), Some("mesh.local"));
     }
-    let shown = hosted.resolved();
-    assert!(!shown.contains("c2VjcmV0"), "{shown}");
-    insta::assert_snapshot!(shown);
+    let yaml = parsed.to_yaml();
+    assert!(!yaml.contains("c2VjcmV0"), "{yaml}");
+    insta::assert_snapshot!(yaml);
 }
 
 #[test]
-fn several_workloads_read_as_themselves() {
-    let text = SEVERAL.replace("joinToken: maille1.c2VjcmV0", "joinTokenFile: /t");
-    let hosted: Hosted = text.parse().unwrap();
-    let again: Hosted = hosted.resolved().parse().unwrap();
-    assert_eq!(hosted.resolved(), again.resolved());
-    let users = |hosted: &Hosted| hosted.workloads()[0].workload.users.clone();
-    assert_eq!(users(&hosted), users(&again));
+fn multiple_workloads_round_trip() {
+    let text = MULTIPLE.replace("joinToken: maille1.c2VjcmV0", "joinTokenFile: /t");
+    let parsed: ProxyConfig = text.parse().unwrap();
+    let reparsed: ProxyConfig = parsed.to_yaml().parse().unwrap();
+    assert_eq!(parsed.to_yaml(), reparsed.to_yaml());
+    let users = |parsed: &ProxyConfig| parsed.workloads()[0].workload.users.clone();
+    assert_eq!(users(&parsed), users(&reparsed));
 }
 
 #[test]
-fn only_a_sidecar_stands_beside_several() {
-    let refused = SEVERAL.parse::<Config>().unwrap_err().to_string();
-    assert!(
-        refused.starts_with("workloads: only a sidecar"),
-        "{refused}"
-    );
-    let agent = format!("{SEVERAL}agent: {{kind: grpc}}");
+fn only_a_sidecar_serves_multiple_workloads() {
+    let error = MULTIPLE.parse::<Config>().unwrap_err().to_string();
+    assert!(error.starts_with("workloads: only a sidecar"), "{error}");
+    let agent = format!("{MULTIPLE}agent: {{kind: grpc}}");
     check(
         &agent,
         &["agent: requires a single workload; remove agent, or use workload instead of workloads"],
@@ -79,16 +81,16 @@ fn only_a_sidecar_stands_beside_several() {
 
 /// The text must be refused with exactly these lines.
 fn check(text: &str, expected: &[&str]) {
-    let refused = text.parse::<Hosted>().unwrap_err();
-    let lines: Vec<String> = refused.problems.iter().map(ToString::to_string).collect();
+    let error = text.parse::<ProxyConfig>().unwrap_err();
+    let lines: Vec<String> = error.errors.iter().map(ToString::to_string).collect();
     assert_eq!(lines, expected, "for {text}");
 }
 
 #[test]
-fn a_file_has_one_form_and_each_workload_its_own_token() {
-    let one = "{namespace: shop, name: a, addresses: [10.0.0.1]}";
+fn workloads_list_and_per_workload_fields_are_validated() {
+    let entry = "{namespace: shop, name: a, addresses: [10.0.0.1]}";
     check(
-        &format!("controllers: [c1:4700]\n{WORKLOAD}\nworkloads: [{one}]"),
+        &format!("controllers: [c1:4700]\n{WORKLOAD}\nworkloads: [{entry}]"),
         &["workloads: cannot be combined with workload; remove one of them"],
     );
     check(
@@ -96,7 +98,7 @@ fn a_file_has_one_form_and_each_workload_its_own_token() {
         &["workloads: must contain at least one workload"],
     );
     check(
-        &format!("joinTokenFile: /t\nworkloads: [{one}]"),
+        &format!("joinTokenFile: /t\nworkloads: [{entry}]"),
         &[
             "controllers: is missing; it is required with workloads",
             "joinTokenFile: must be set per workload",
@@ -120,13 +122,13 @@ fn a_file_has_one_form_and_each_workload_its_own_token() {
 }
 
 #[test]
-fn what_two_workloads_must_not_share_is_named_with_both() {
-    let text = |one: &str, two: &str| {
+fn conflict_errors_name_both_workloads() {
+    let text = |first: &str, second: &str| {
         format!(
-            "controllers: [c1:4700]\nworkloads:\n- {{namespace: shop, name: a, addresses: [10.0.0.1], {one}}}\n- {{namespace: shop, name: b, addresses: [10.0.0.1], {two}}}"
+            "controllers: [c1:4700]\nworkloads:\n- {{namespace: shop, name: a, addresses: [10.0.0.1], {first}}}\n- {{namespace: shop, name: b, addresses: [10.0.0.1], {second}}}"
         )
     };
-    for (one, two, expected) in [
+    for (first, second, expected) in [
         (
             "ports: [{port: 80}]",
             "ports: [{port: 81}, {port: 80, application: '127.0.0.1:9000'}]",
@@ -149,17 +151,17 @@ fn what_two_workloads_must_not_share_is_named_with_both() {
         ),
         ("users: [1]", "name: a", "shop/a is listed twice"),
     ] {
-        let text = match two {
-            "name: a" => text(one, "locality: x").replace("name: b", "name: a"),
-            _ => text(one, two),
+        let text = match second {
+            "name: a" => text(first, "locality: x").replace("name: b", "name: a"),
+            _ => text(first, second),
         };
         check(&text, &[&format!("workloads: {expected}")]);
     }
-    let own = text(
+    let looping = text(
         "ports: [{port: 80, application: '0.0.0.0:4743'}]",
         "users: [1]",
     );
-    let text = format!("{own}\nlisten: {{mesh: '0.0.0.0:4743'}}");
+    let text = format!("{looping}\nlisten: {{mesh: '0.0.0.0:4743'}}");
     check(
         &text,
         &["workloads[0].ports: application 0.0.0.0:4743 is the proxy's own listen address"],

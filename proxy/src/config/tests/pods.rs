@@ -19,26 +19,26 @@ probes:
 ";
 
 #[test]
-fn a_pods_configuration_is_read_and_reads_as_itself() {
+fn pod_config_round_trips() {
     let config: Config = POD.parse().unwrap();
-    insta::assert_snapshot!(config.resolved());
-    let again: Config = config.resolved().parse().unwrap();
-    assert_eq!(config.resolved(), again.resolved());
-    assert_eq!(config.pod, again.pod);
-    assert_eq!(config.probes, again.probes);
+    insta::assert_snapshot!(config.to_yaml());
+    let reparsed: Config = config.to_yaml().parse().unwrap();
+    assert_eq!(config.to_yaml(), reparsed.to_yaml());
+    assert_eq!(config.pod, reparsed.pod);
+    assert_eq!(config.probes, reparsed.probes);
 }
 
 #[test]
-fn a_pod_is_told_its_addresses() {
-    let unplaced = POD.replace("addresses: [10.0.0.7,fd00::7], ", "");
+fn pod_requires_addresses() {
+    let without_addresses = POD.replace("addresses: [10.0.0.7,fd00::7], ", "");
     check(
-        &unplaced,
+        &without_addresses,
         &["workload.addresses: is missing; set it to the pod's IP addresses (status.podIPs)"],
     );
 }
 
 #[test]
-fn a_pod_says_what_a_join_token_would() {
+fn pod_requires_the_values_that_a_join_token_would_supply() {
     check(
         "
 joinToken: x
@@ -77,7 +77,7 @@ workload: {namespace: shop, name: web.1, addresses: [10.0.0.7]}
 }
 
 #[test]
-fn a_probe_is_one_question_of_one_container() {
+fn container_probes_are_validated() {
     let probes =
         |probes: &str| format!("{}probes:\n{probes}", &POD[..POD.find("probes:").unwrap()]);
     check(

@@ -2,39 +2,39 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::config::{HttpQuestion, ProbeKind, Scheme};
+use crate::config::{HttpGetAction, ProbeKind, ProbeScheme};
 use std::io::{Read, Seek};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 const READINESS: &str = "/probe/app/readiness";
-const LONG: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Represents the pod's address. A server that is bound to 127.0.0.1 is not reachable at it.
 const POD: [u8; 4] = [127, 0, 0, 7];
 
-fn probes(question: Question, timeout: Duration) -> Probes {
+fn probes(action: ProbeAction, timeout: Duration) -> ContainerProbes {
     let probe = ContainerProbe {
         container: "app".parse().unwrap(),
         kind: ProbeKind::Readiness,
         timeout,
-        question,
+        question: action,
     };
-    Probes::with_targets(ProbeTargets::new(vec![POD.into()], Vec::new()), &[probe])
+    ContainerProbes::with_targets(ProbeTargets::new(vec![POD.into()], Vec::new()), &[probe])
 }
 
-fn http(port: u16) -> Question {
-    Question::Http(HttpQuestion {
+fn http(port: u16) -> ProbeAction {
+    ProbeAction::Http(HttpGetAction {
         port,
         path: "/".into(),
-        scheme: Scheme::Http,
+        scheme: ProbeScheme::Http,
         host: String::new(),
         headers: Vec::new(),
     })
 }
 
-fn grpc(port: u16) -> Question {
+fn grpc(port: u16) -> ProbeAction {
     let service = String::new();
-    Question::Grpc { port, service }
+    ProbeAction::Grpc { port, service }
 }
 
 async fn listen(ip: [u8; 4]) -> (TcpListener, u16) {
@@ -45,37 +45,37 @@ async fn listen(ip: [u8; 4]) -> (TcpListener, u16) {
 }
 
 /// Runs the probe once against an application that responds with `status`.
-async fn respond(probes: &Probes, listener: &TcpListener, status: u16) -> ProbeResult {
+async fn respond(probes: &ContainerProbes, listener: &TcpListener, status: u16) -> ProbeResult {
     let application = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         assert_ne!(stream.read(&mut [0; 1_024]).await.unwrap(), 0);
         let response = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
         stream.write_all(response.as_bytes()).await.unwrap();
     };
-    tokio::join!(probes.ask(READINESS).unwrap(), application).0
+    tokio::join!(probes.run(READINESS).unwrap(), application).0
 }
 
 #[tokio::test]
 async fn only_configured_probes_run() {
     let (_listener, port) = listen(POD).await;
-    let probes = probes(Question::Tcp { port }, LONG);
+    let probes = probes(ProbeAction::Tcp { port }, TIMEOUT);
     for path in [
         "/probe/app/liveness",
         "/probe/app",
         "/probe/",
         "/app/readiness",
     ] {
-        assert!(probes.ask(path).is_none(), "{path}");
+        assert!(probes.run(path).is_none(), "{path}");
     }
-    assert_eq!(probes.ask(READINESS).unwrap().await, Ok(()));
+    assert_eq!(probes.run(READINESS).unwrap().await, Ok(()));
 }
 
 #[tokio::test]
 async fn concurrent_callers_share_one_probe_that_ends_before_the_timeout() {
     let (listener, port) = listen(POD).await;
     let probes = probes(grpc(port), Duration::from_millis(220));
-    let ask = || probes.ask(READINESS).unwrap();
-    for result in futures_util::future::join_all([ask(), ask(), ask()]).await {
+    let run = || probes.run(READINESS).unwrap();
+    for result in futures_util::future::join_all([run(), run(), run()]).await {
         assert_eq!(&*result.unwrap_err().reason, "timed out after 200ms");
     }
     drop(listener.accept().await.unwrap());
@@ -86,9 +86,9 @@ async fn concurrent_callers_share_one_probe_that_ends_before_the_timeout() {
 #[tokio::test]
 async fn an_application_that_listens_only_on_localhost_fails_every_kind_of_probe() {
     let (_listener, port) = listen([127, 0, 0, 1]).await;
-    for question in [Question::Tcp { port }, http(port), grpc(port)] {
-        let probes = probes(question, Duration::from_secs(5));
-        let failure = probes.ask(READINESS).unwrap().await.unwrap_err();
+    for action in [ProbeAction::Tcp { port }, http(port), grpc(port)] {
+        let probes = probes(action, Duration::from_secs(5));
+        let failure = probes.run(READINESS).unwrap().await.unwrap_err();
         assert_eq!(failure.status, 503);
         assert!(failure.reason.contains("refused"), "{failure:?}");
     }
@@ -97,7 +97,7 @@ async fn an_application_that_listens_only_on_localhost_fails_every_kind_of_probe
 #[tokio::test]
 async fn a_failure_has_the_status_of_the_application() {
     let (listener, port) = listen(POD).await;
-    let probes = probes(http(port), LONG);
+    let probes = probes(http(port), TIMEOUT);
     for (status, reported) in [(401, 401), (500, 500), (999, 999), (101, 503)] {
         let failure = respond(&probes, &listener, status).await.unwrap_err();
         assert_eq!(failure.status, reported);
@@ -113,7 +113,7 @@ async fn each_change_of_the_result_is_logged_once() {
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let _log = tracing::subscriber::set_default(log.finish());
     let (listener, port) = listen(POD).await;
-    let probes = probes(http(port), LONG);
+    let probes = probes(http(port), TIMEOUT);
     for status in [200, 401, 401, 500, 200, 200] {
         let result = respond(&probes, &listener, status).await;
         assert_eq!(result.is_ok(), status == 200);

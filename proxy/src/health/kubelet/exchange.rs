@@ -1,6 +1,6 @@
 //! One request of an HTTP probe and its response, on a connection of their own.
 
-use crate::health::probe::Failure;
+use crate::health::probe::HealthCheckError;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Empty};
@@ -12,13 +12,13 @@ use std::pin::pin;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// How much of a body is read, as by the kubelet. A body that breaks off earlier fails the probe.
-const BODY: usize = 10 * 1_024;
+const MAX_BODY: usize = 10 * 1_024;
 
 /// Sends `request` over HTTP/1.1 and returns the response's head.
 pub(super) async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut request: Request<()>,
-) -> Result<Response<()>, Failure> {
+) -> Result<Response<()>, HealthCheckError> {
     let close = HeaderValue::from_static("close");
     request.headers_mut().insert(CONNECTION, close);
     let request = request.map(|()| Empty::<Bytes>::new());
@@ -29,7 +29,7 @@ pub(super) async fn http1(
         let framing = [CONTENT_LENGTH, TRANSFER_ENCODING];
         let ends_at_close = !framing.iter().any(|name| head.headers.contains_key(name));
         let mut length = 0;
-        while length <= BODY {
+        while length <= MAX_BODY {
             match body.frame().await {
                 None => break,
                 // Many servers close without TLS's close_notify, and the kubelet accepts that.
@@ -46,7 +46,7 @@ pub(super) async fn http1(
 pub(super) async fn http2(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     mut request: Request<()>,
-) -> Result<Response<()>, Failure> {
+) -> Result<Response<()>, HealthCheckError> {
     let host = request.headers_mut().remove(HOST);
     let authority = host.as_ref().map_or(&[][..], HeaderValue::as_bytes);
     let uri = Uri::builder().scheme("https").authority(authority);
@@ -60,7 +60,7 @@ pub(super) async fn http2(
         let (head, mut body) = response.await?.into_parts();
         // `BODY` is less than the initial flow-control window, so no capacity needs releasing.
         let mut length = 0;
-        while length <= BODY
+        while length <= MAX_BODY
             && let Some(data) = body.data().await
         {
             length += data?.len();
@@ -91,10 +91,10 @@ fn is_unexpected_eof(error: &hyper::Error) -> bool {
     cause.is_some_and(|cause: &io::Error| cause.kind() == io::ErrorKind::UnexpectedEof)
 }
 
-fn http1_failure(error: hyper::Error) -> Failure {
+fn http1_failure(error: hyper::Error) -> HealthCheckError {
     if error.is_parse() || error.is_incomplete_message() {
-        Failure::NotHttp
+        HealthCheckError::NotHttp
     } else {
-        Failure::Io(io::Error::other(error))
+        HealthCheckError::Io(io::Error::other(error))
     }
 }

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::fakes::Authority;
+use crate::fakes::TestCa;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -13,58 +13,58 @@ fn targets(address: SocketAddr) -> ProbeTargets {
     ProbeTargets::new(vec![address.ip()], Vec::new())
 }
 
-fn question(address: SocketAddr) -> HttpQuestion {
-    HttpQuestion {
+fn http_probe(address: SocketAddr) -> HttpGetAction {
+    HttpGetAction {
         port: address.port(),
         path: "/up?x=1".into(),
-        scheme: Scheme::Http,
+        scheme: ProbeScheme::Http,
         host: String::new(),
         headers: Vec::new(),
     }
 }
 
 /// An application that answers one request after the other with these, and what it was asked.
-async fn application(
+async fn spawn_server(
     tls: Option<TlsAcceptor>,
-    answers: Vec<String>,
+    responses: Vec<String>,
 ) -> (SocketAddr, tokio::task::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let serving = tokio::spawn(async move {
-        let mut asked = Vec::new();
-        for answer in answers {
+    let server = tokio::spawn(async move {
+        let mut requests = Vec::new();
+        for response in responses {
             let (stream, _) = listener.accept().await.unwrap();
-            asked.push(match &tls {
-                None => talk(stream, &answer).await,
-                Some(tls) => talk(tls.accept(stream).await.unwrap(), &answer).await,
+            requests.push(match &tls {
+                None => exchange(stream, &response).await,
+                Some(tls) => exchange(tls.accept(stream).await.unwrap(), &response).await,
             });
         }
-        asked
+        requests
     });
-    (address, serving)
+    (address, server)
 }
 
-async fn talk(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) -> String {
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) -> String {
     let mut request = vec![0; 4_096];
     let length = stream.read(&mut request).await.unwrap();
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    stream.write_all(response.as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
     String::from_utf8_lossy(&request[..length]).into_owned()
 }
 
-async fn check(answers: &[&str], expected: &str) -> Vec<String> {
-    let answers = answers.iter().map(ToString::to_string).collect();
-    let (address, serving) = application(None, answers).await;
-    let outcome = match http(&question(address), &targets(address)).await {
+async fn check(responses: &[&str], expected: &str) -> Vec<String> {
+    let responses = responses.iter().map(ToString::to_string).collect();
+    let (address, server) = spawn_server(None, responses).await;
+    let outcome = match http(&http_probe(address), &targets(address)).await {
         Ok(()) => "healthy".to_owned(),
         Err(failure) => failure.to_string(),
     };
     assert_eq!(outcome, expected);
-    serving.await.unwrap()
+    server.await.unwrap()
 }
 
 #[tokio::test]
-async fn the_status_decides() {
+async fn status_code_determines_health() {
     check(
         &["HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"],
         "healthy",
@@ -78,45 +78,46 @@ async fn the_status_decides() {
     .await;
     check(&["SSH-2.0-x\r\n\r\n"], "the response is not HTTP").await;
     // Half a body is no answer.
-    let half = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nok";
-    let broken = "cannot reach the application: error reading a body from connection";
-    check(&[half], broken).await;
+    let truncated = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nok";
+    let expected = "cannot reach the application: error reading a body from connection";
+    check(&[truncated], expected).await;
 }
 
 #[tokio::test]
 async fn redirects_are_followed_within_the_pod_only() {
-    let there = "HTTP/1.1 302 Found\r\nlocation: health\r\n\r\n";
-    let asked = check(
-        &[there, "HTTP/1.1 500 No\r\n\r\n"],
+    let redirect = "HTTP/1.1 302 Found\r\nlocation: health\r\n\r\n";
+    let requests = check(
+        &[redirect, "HTTP/1.1 500 No\r\n\r\n"],
         "the application returned status 500",
     )
     .await;
     assert!(
-        asked[1].starts_with("GET /health HTTP/1.1\r\n"),
+        requests[1].starts_with("GET /health HTTP/1.1\r\n"),
         "{}",
-        asked[1]
+        requests[1]
     );
     check(
         &["HTTP/1.1 302 Found\r\nlocation: https://example.com/\r\n\r\n"],
         "healthy",
     )
     .await;
-    let again = "HTTP/1.1 307 Again\r\nlocation: /\r\n\r\n";
-    check(&[again; 11], "more than 10 redirects").await;
+    let redirect_loop = "HTTP/1.1 307 Again\r\nlocation: /\r\n\r\n";
+    check(&[redirect_loop; 11], "more than 10 redirects").await;
 }
 
 #[test]
-fn a_location_is_read_as_a_browser_does() {
-    let here = Place {
-        scheme: Scheme::Http,
+fn location_is_resolved_as_in_a_browser() {
+    let base = ProbeUrl {
+        scheme: ProbeScheme::Http,
         host: "10.0.0.7".into(),
         port: 8080,
         path: "/a/b?c".into(),
     };
     let check = |location: &str, expected: Option<&str>| {
-        let found = here.redirected(location);
-        let shown = found.map(|to| format!("{}://{}{}", to.scheme.name(), to.authority(), to.path));
-        assert_eq!(shown.as_deref(), expected, "{location}");
+        let target = base.redirect_target(location);
+        let actual =
+            target.map(|url| format!("{}://{}{}", url.scheme.name(), url.authority(), url.path));
+        assert_eq!(actual.as_deref(), expected, "{location}");
     };
     check("/x", Some("http://10.0.0.7:8080/x"));
     check("x?y#z", Some("http://10.0.0.7:8080/a/x?y"));
@@ -128,30 +129,34 @@ fn a_location_is_read_as_a_browser_does() {
 }
 
 #[tokio::test]
-async fn it_asks_as_the_kubelet_does() {
-    let answers = vec!["HTTP/1.1 200 OK\r\n\r\n".to_owned(); 2];
-    let (address, serving) = application(None, answers).await;
-    http(&question(address), &targets(address)).await.unwrap();
-    let named = HttpQuestion {
+async fn request_matches_the_kubelets() {
+    let responses = vec!["HTTP/1.1 200 OK\r\n\r\n".to_owned(); 2];
+    let (address, server) = spawn_server(None, responses).await;
+    http(&http_probe(address), &targets(address)).await.unwrap();
+    let with_headers = HttpGetAction {
         headers: vec![
             ("host".parse().unwrap(), "shop.test".parse().unwrap()),
             ("x-a".parse().unwrap(), "b".parse().unwrap()),
         ],
-        ..question(address)
+        ..http_probe(address)
     };
-    http(&named, &targets(address)).await.unwrap();
-    let asked = serving.await.unwrap();
+    http(&with_headers, &targets(address)).await.unwrap();
+    let requests = server.await.unwrap();
     let expected = format!(
         "GET /up?x=1 HTTP/1.1\r\nhost: {address}\r\naccept: */*\r\nuser-agent: kube-probe/1 (maille-proxy)\r\nconnection: close\r\n\r\n"
     );
-    assert_eq!(asked[0], expected);
-    assert!(asked[1].contains("\r\nhost: shop.test\r\n"), "{}", asked[1]);
-    assert!(asked[1].contains("\r\nx-a: b\r\n"), "{}", asked[1]);
+    assert_eq!(requests[0], expected);
+    assert!(
+        requests[1].contains("\r\nhost: shop.test\r\n"),
+        "{}",
+        requests[1]
+    );
+    assert!(requests[1].contains("\r\nx-a: b\r\n"), "{}", requests[1]);
 }
 
 #[tokio::test]
-async fn over_tls_whoever_answers_is_the_application() {
-    let (leaf, key) = Authority::new().issue("spiffe://else.test/x");
+async fn https_probe_does_not_verify_the_server() {
+    let (leaf, key) = TestCa::new().issue("spiffe://else.test/x");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         let config = rustls::ServerConfig::builder_with_provider(provider.clone())
@@ -161,13 +166,13 @@ async fn over_tls_whoever_answers_is_the_application() {
             .with_single_cert(vec![leaf.clone()], key.clone_key())
             .unwrap();
         let tls = TlsAcceptor::from(Arc::new(config));
-        let answers = vec!["HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".to_owned()];
-        let (address, serving) = application(Some(tls), answers).await;
-        let question = HttpQuestion {
-            scheme: Scheme::Https,
-            ..question(address)
+        let responses = vec!["HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".to_owned()];
+        let (address, server) = spawn_server(Some(tls), responses).await;
+        let http_probe = HttpGetAction {
+            scheme: ProbeScheme::Https,
+            ..http_probe(address)
         };
-        http(&question, &targets(address)).await.unwrap();
-        assert!(serving.await.unwrap()[0].starts_with("GET /up?x=1 "));
+        http(&http_probe, &targets(address)).await.unwrap();
+        assert!(server.await.unwrap()[0].starts_with("GET /up?x=1 "));
     }
 }

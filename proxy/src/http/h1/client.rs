@@ -62,7 +62,7 @@ pub(in crate::http) async fn send(
     } = response.await?;
     let upload = sending.map(|sending| continue_upload(connection.clone(), sending));
     let body = match upgrade {
-        Some((upgrade, bytes)) if upgrade.begins(parts.status) => {
+        Some((upgrade, bytes)) if upgrade.is_accepted_by(parts.status) => {
             // It means nothing here (RFC 9110 §9.3.6), but HTTP/2 would enforce it.
             parts.headers.remove(CONTENT_LENGTH);
             if let Some(offered) = upgrade.0 {
@@ -107,10 +107,10 @@ fn poll_response(
 ) -> Poll<Result<Head<response::Parts>, Failure>> {
     let mut state = connection.lock();
     loop {
-        let section = ready!(state.poll_head(context, reader)).map_err(failure)?;
+        let section = ready!(state.poll_head(context, reader)).map_err(classify_read_error)?;
         let section = section.ok_or(Failure::Reset)?;
         let head = parse_response(&section, method, &state.limits);
-        let head = head.map_err(|error| failure(error.into()))?;
+        let head = head.map_err(|error| classify_read_error(error.into()))?;
         let status = head.parts.status;
         if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
             return Poll::Ready(Ok(head));
@@ -121,7 +121,7 @@ fn poll_response(
     }
 }
 
-fn failure(error: ReadError) -> Failure {
+fn classify_read_error(error: ReadError) -> Failure {
     tracing::debug!(%error, "cannot read the HTTP/1 response");
     match error {
         ReadError::Io(error) if tls::is_rejection(&error) => Failure::Tls,

@@ -22,11 +22,11 @@ pub enum ReadError {
 
 /// A handle of a connection. The connection closes when its last handle is dropped.
 #[derive(Debug, Clone)]
-pub(in crate::http) struct Connection(Arc<Mutex<State>>);
+pub(in crate::http) struct Connection(Arc<Mutex<ConnectionState>>);
 
 /// How far the body of the last received message has been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum BodyProgress {
     /// An [`super::Incoming`] reads it, and nothing else may read the stream.
     Reading,
     Complete,
@@ -36,11 +36,11 @@ pub(super) enum Progress {
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct ConnectionState {
     pub(super) stream: Stream,
     pub(super) limits: HttpLimits,
     pub(super) decoder: BodyDecoder,
-    progress: Progress,
+    progress: BodyProgress,
     /// The task that waits until the body is no longer being read.
     waiter: Option<Waker>,
     /// Whether a part of the current message has arrived since the last forced ACK.
@@ -57,11 +57,11 @@ pub(super) struct State {
 
 impl Connection {
     pub(in crate::http) fn new(stream: Stream, limits: HttpLimits) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(ConnectionState {
             stream,
             limits,
             decoder: BodyDecoder::new(Framing::EMPTY),
-            progress: Progress::Complete,
+            progress: BodyProgress::Complete,
             waiter: None,
             needs_ack: false,
             is_upgraded: false,
@@ -71,14 +71,14 @@ impl Connection {
         })))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Completes if the current body is abandoned or fails, and never if it is read to its end.
-    pub(super) async fn reader_stopped(&self) -> Progress {
+    pub(super) async fn reader_stopped(&self) -> BodyProgress {
         let released = poll_fn(|context| self.lock().poll_released(context)).await;
-        if released == Progress::Complete {
+        if released == BodyProgress::Complete {
             return pending().await;
         }
         released
@@ -96,7 +96,7 @@ impl Connection {
     }
 }
 
-impl State {
+impl ConnectionState {
     /// Waits for the first byte of a message, and skips the empty lines before it (RFC 9112 §2.2).
     /// Returns false if the peer closes the connection instead.
     pub(super) fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
@@ -135,9 +135,9 @@ impl State {
     /// Prepares for the body that follows a head.
     pub(super) fn begin_body(&mut self, framing: Framing) {
         self.decoder = BodyDecoder::new(framing);
-        self.progress = Progress::Reading;
+        self.progress = BodyProgress::Reading;
         if framing == Framing::EMPTY {
-            self.set_progress(Progress::Complete);
+            self.set_progress(BodyProgress::Complete);
         }
     }
 
@@ -148,9 +148,9 @@ impl State {
     ) -> Poll<Result<Option<Decoded>, ReadError>> {
         let part = ready!(self.poll_decoded(context));
         if part.is_err() {
-            self.set_progress(Progress::Failed);
+            self.set_progress(BodyProgress::Failed);
         } else if self.decoder.remaining() == Some(0) {
-            self.set_progress(Progress::Complete);
+            self.set_progress(BodyProgress::Complete);
         }
         Poll::Ready(part)
     }
@@ -182,21 +182,21 @@ impl State {
         read
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(super) fn progress(&self) -> BodyProgress {
         self.progress
     }
 
-    pub(super) fn set_progress(&mut self, progress: Progress) {
+    pub(super) fn set_progress(&mut self, progress: BodyProgress) {
         self.progress = progress;
-        self.needs_ack &= progress != Progress::Complete;
+        self.needs_ack &= progress != BodyProgress::Complete;
         if let Some(waiter) = self.waiter.take() {
             waiter.wake();
         }
     }
 
     /// Waits until no [`super::Incoming`] reads the body.
-    pub(super) fn poll_released(&mut self, context: &Context<'_>) -> Poll<Progress> {
-        if self.progress != Progress::Reading {
+    pub(super) fn poll_released(&mut self, context: &Context<'_>) -> Poll<BodyProgress> {
+        if self.progress != BodyProgress::Reading {
             return Poll::Ready(self.progress);
         }
         self.waiter = Some(context.waker().clone());
@@ -206,11 +206,11 @@ impl State {
     /// Waits for the end of the body, and discards what its reader has left. Returns whether the
     /// body was complete.
     pub(super) fn poll_body_end(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        while ready!(self.poll_released(context)) == Progress::Abandoned {
+        while ready!(self.poll_released(context)) == BodyProgress::Abandoned {
             // An error changes the progress.
             ready!(self.poll_body(context)).ok();
         }
-        Poll::Ready(self.progress == Progress::Complete)
+        Poll::Ready(self.progress == BodyProgress::Complete)
     }
 }
 
@@ -229,9 +229,9 @@ mod tests {
             std::future::pending().await
         });
         let socket = tokio::net::TcpStream::connect(server).await.unwrap();
-        let same = SockRef::from(&socket).try_clone().unwrap();
+        let probe = SockRef::from(&socket).try_clone().unwrap();
         // As on a connection that has carried a few requests.
-        same.set_tcp_quickack(false).unwrap();
+        probe.set_tcp_quickack(false).unwrap();
         let connection = Connection::new(Stream::new(socket), HttpLimits::default());
         let mut reader = SectionReader::default();
         eventually("the first line", || {
@@ -245,6 +245,6 @@ mod tests {
             reader.buffered() > 0
         })
         .await;
-        assert!(same.tcp_quickack().unwrap());
+        assert!(probe.tcp_quickack().unwrap());
     }
 }

@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 /// Every response begins with this, so it can be sent before the response is known.
 const RESPONSE_START: &[u8] = b"H";
 /// A client that closes this soon after its request never meant to wait for the response.
-const FIRE_AND_FORGET: Duration = Duration::from_millis(100);
+const FIRE_AND_FORGET_WINDOW: Duration = Duration::from_millis(100);
 /// The time that such a request gets to reach the server, as it would without the mesh.
-const DELIVERY: Duration = Duration::from_secs(1);
+const DELIVERY_GRACE: Duration = Duration::from_secs(1);
 /// How long a response may pause after the client has closed its half in the middle of it. Usually
 /// that client has left a stream of events.
-const PAUSE: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Completes when the client is gone. Meanwhile it discards a request body that was abandoned,
 /// because some clients read the response only after they have sent everything.
@@ -37,15 +37,15 @@ pub(super) async fn client_gone(connection: &Connection, is_responding: &AtomicB
     // Boxed, because few requests get here.
     Box::pin(async {
         let was_responding = is_responding.load(Ordering::Relaxed);
-        if !was_responding && received.elapsed() < FIRE_AND_FORGET {
-            sleep(DELIVERY).await;
+        if !was_responding && received.elapsed() < FIRE_AND_FORGET_WINDOW {
+            sleep(DELIVERY_GRACE).await;
         }
         if is_half_closed && probe(connection, is_responding).await {
             let broken = connection.lock().stream.broken();
             tokio::select! {
                 () = broken => {}
                 _ = poll_fn(|context| connection.lock().stream.poll_reset(context)) => {}
-                () = paused(connection), if was_responding => {}
+                () = write_idle(connection), if was_responding => {}
             }
         }
     })
@@ -65,10 +65,10 @@ async fn probe(connection: &Connection, is_responding: &AtomicBool) -> bool {
 }
 
 /// Completes when there has been nothing to write for [`PAUSE`].
-async fn paused(connection: &Connection) {
+async fn write_idle(connection: &Connection) {
     loop {
         let before = connection.lock().written;
-        sleep(PAUSE).await;
+        sleep(IDLE_TIMEOUT).await;
         let state = connection.lock();
         if state.written == before && !state.is_blocked {
             return;

@@ -1,9 +1,9 @@
 //! The body of a message that is received over HTTP/1.
 
-use super::connection::{Connection, Progress, ReadError};
+use super::connection::{BodyProgress, Connection, ReadError};
 use crate::http::body::Body;
 use crate::http::client::CheckIn;
-use crate::http::headers::forget_hops;
+use crate::http::headers::strip_hop_by_hop;
 use crate::http1::{Decoded, Framing};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -56,11 +56,11 @@ impl Incoming {
         self.remaining = state.decoder.remaining();
         let (progress, is_sent) = (state.progress(), state.is_sent);
         drop(state);
-        if progress == Progress::Complete {
+        if progress == BodyProgress::Complete {
             let released = self.check_in.take().zip(self.connection.take());
             // After an early response, the connection may still be busy with the request.
             if let Some((check_in, connection)) = released.filter(|_| is_sent) {
-                check_in.done(connection);
+                check_in.release(connection);
             }
         }
         Poll::Ready(part.transpose().map(|part| part.map(frame)))
@@ -79,7 +79,7 @@ fn frame(part: Decoded) -> Frame<Bytes> {
     match part {
         Decoded::Data(data) => Frame::data(data),
         Decoded::Trailers(mut trailers) => {
-            forget_hops(&mut trailers);
+            strip_hop_by_hop(&mut trailers);
             Frame::trailers(trailers)
         }
     }
@@ -89,8 +89,8 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         if let Some(connection) = &self.connection {
             let mut state = connection.lock();
-            if state.progress() == Progress::Reading {
-                state.set_progress(Progress::Abandoned);
+            if state.progress() == BodyProgress::Reading {
+                state.set_progress(BodyProgress::Abandoned);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Writes a message to an HTTP/1 connection.
 
-use super::connection::{Connection, Progress};
+use super::connection::{BodyProgress, Connection};
 use crate::http::body::{Body, BodyError};
 use crate::http1::{BodyEncoder, Framing, LengthMismatch};
 use crate::tcp::LINGER;
@@ -36,7 +36,7 @@ pub(super) struct Outgoing {
     body: Body,
     encoder: BodyEncoder,
     /// How the body ended, once it has.
-    ended: Option<Result<(), WriteError>>,
+    result: Option<Result<(), WriteError>>,
 }
 
 impl Outgoing {
@@ -49,18 +49,18 @@ impl Outgoing {
             queue,
             body,
             encoder: BodyEncoder::new(framing),
-            ended: None,
+            result: None,
         }
     }
 
     /// Queues the frames that are ready, so that a small message takes one write.
     fn fill(&mut self, context: &mut Context<'_>) {
-        while self.ended.is_none()
+        while self.result.is_none()
             && self.queue.len() + 3 <= BATCH_PARTS
             && self.queue.iter().map(Bytes::len).sum::<usize>() < BATCH_BYTES
             && let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context)
         {
-            self.ended = self.encode(frame).transpose();
+            self.result = self.encode(frame).transpose();
         }
     }
 
@@ -100,7 +100,7 @@ impl Outgoing {
         }
         ready!(state.stream.poll_flush(context))?;
         state.is_blocked = false;
-        state.is_sent = matches!(self.ended, Some(Ok(())));
+        state.is_sent = matches!(self.result, Some(Ok(())));
         Poll::Ready(Ok(()))
     }
 }
@@ -113,8 +113,8 @@ impl Future for Outgoing {
             self.fill(context);
             let is_waiting_for_body = self.queue.is_empty();
             ready!(self.poll_write(context))?;
-            if let Some(ended) = self.ended.take() {
-                return Poll::Ready(ended);
+            if let Some(result) = self.result.take() {
+                return Poll::Ready(result);
             }
             if is_waiting_for_body {
                 return Poll::Pending;
@@ -151,7 +151,7 @@ pub(super) fn upgrade(
 
 /// Completes when reading has failed, or when nothing reads any more and the peer does not either.
 async fn peer_lost(connection: &Connection) {
-    if connection.reader_stopped().await == Progress::Failed {
+    if connection.reader_stopped().await == BodyProgress::Failed {
         return;
     }
     loop {

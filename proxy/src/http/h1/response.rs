@@ -1,10 +1,10 @@
 //! Writes a response to an HTTP/1 client, and then reuses or closes the connection.
 
-use super::connection::{Connection, Progress};
+use super::connection::{BodyProgress, Connection};
 use super::outgoing::{self, Outgoing, WriteError};
 use crate::config::HttpLimits;
 use crate::http::body::Body;
-use crate::http::failure::{Asked, Failure};
+use crate::http::failure::{Failure, ResponseStyle};
 use crate::http::upgrade::Upgrade;
 use crate::http1::{Framing, Head, encode_response};
 use crate::tcp::Stream;
@@ -19,10 +19,10 @@ use tokio::sync::oneshot;
 
 /// How long unwanted input is read after a response. Closing a socket with unread input resets it,
 /// and a client that is still sending would then miss the response.
-const DISCARD: Duration = Duration::from_secs(5);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the response to a request depends on.
-pub(super) struct Exchange {
+pub(super) struct RequestContext {
     pub(super) method: Method,
     pub(super) version: Version,
     pub(super) keep_alive: bool,
@@ -48,7 +48,7 @@ pub(super) enum Reuse {
 pub(super) fn respond(
     connection: &Connection,
     response: Response<Body>,
-    exchange: &Exchange,
+    exchange: &RequestContext,
 ) -> impl Future<Output = Option<Reuse>> {
     let (head, body) = encode(response, exchange);
     let (framing, keep_alive) = (head.framing, head.keep_alive);
@@ -76,7 +76,7 @@ pub(super) fn respond(
     }
 }
 
-fn encode(mut response: Response<Body>, exchange: &Exchange) -> (Head<Bytes>, Body) {
+fn encode(mut response: Response<Body>, exchange: &RequestContext) -> (Head<Bytes>, Body) {
     let request = (&exchange.method, exchange.version);
     loop {
         let (parts, body) = response.into_parts();
@@ -88,7 +88,7 @@ fn encode(mut response: Response<Body>, exchange: &Exchange) -> (Head<Bytes>, Bo
         ) {
             Ok(head) => return (head, body),
             // The proxy's own response can always be encoded.
-            Err(_) => response = Failure::BadResponse.response(Asked::default()),
+            Err(_) => response = Failure::BadResponse.response(ResponseStyle::default()),
         }
     }
 }
@@ -96,7 +96,7 @@ fn encode(mut response: Response<Body>, exchange: &Exchange) -> (Head<Bytes>, Bo
 pub(super) async fn switch_protocols(
     connection: &Connection,
     mut response: Response<Body>,
-    exchange: &Exchange,
+    exchange: &RequestContext,
     client_bytes: oneshot::Sender<Body>,
 ) {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -116,12 +116,12 @@ pub(super) async fn finish(connection: &Connection, reuse: Reuse) -> Reuse {
         outgoing::shut_down(connection).await;
     }
     let progress = poll_fn(|context| connection.lock().poll_released(context)).await;
-    if progress == Progress::Complete {
+    if progress == BodyProgress::Complete {
         return reuse;
     }
     if reuse == Reuse::Yes {
         let discarding = poll_fn(|context| connection.lock().poll_body_end(context));
-        match tokio::time::timeout(DISCARD, discarding).await {
+        match tokio::time::timeout(DISCARD_TIMEOUT, discarding).await {
             Ok(true) => return Reuse::Yes,
             Ok(false) => outgoing::shut_down(connection).await,
             Err(_) => return Reuse::No,
@@ -132,14 +132,14 @@ pub(super) async fn finish(connection: &Connection, reuse: Reuse) -> Reuse {
 }
 
 pub(super) async fn reject(connection: &Connection, failure: Failure) -> Reuse {
-    let exchange = Exchange {
+    let exchange = RequestContext {
         method: Method::GET,
         version: Version::HTTP_11,
         keep_alive: false,
         awaits_continue: false,
         upgrade: None,
     };
-    let response = failure.response(Asked::default());
+    let response = failure.response(ResponseStyle::default());
     if respond(connection, response, &exchange).await.is_some() {
         outgoing::shut_down(connection).await;
         discard_input(connection).await;
@@ -152,5 +152,5 @@ async fn discard_input(connection: &Connection) {
         while let Ok(Some(_)) = ready!(connection.lock().stream.poll_read(context)) {}
         Poll::Ready(())
     });
-    tokio::time::timeout(DISCARD, discarding).await.ok();
+    tokio::time::timeout(DISCARD_TIMEOUT, discarding).await.ok();
 }

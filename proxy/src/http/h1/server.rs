@@ -1,17 +1,17 @@
 //! Serves the requests of one HTTP/1 client, one after the other.
 
-use super::connection::{Connection, Progress, ReadError};
+use super::connection::{BodyProgress, Connection, ReadError};
 use super::disconnect::client_gone;
 use super::incoming::Incoming;
 use super::outgoing;
-use super::response::{Exchange, Reuse, finish, reject, respond, switch_protocols};
+use super::response::{RequestContext, Reuse, finish, reject, respond, switch_protocols};
 use crate::config::HttpLimits;
-use crate::drain::Work;
+use crate::drain::DrainGuard;
 use crate::http::body::Body;
-use crate::http::connection_auth::Login;
+use crate::http::connection_auth::ConnectionAuth;
 use crate::http::failure::Failure;
 use crate::http::handler::Handler;
-use crate::http::interim::{Interim, Next, expects_continue};
+use crate::http::interim::{Interim, NextResponse, expects_continue};
 use crate::http::large_heads::HeadReservation;
 use crate::http::upgrade::Upgrade;
 use crate::http1::{Framing, Head, SectionReader, has_token, parse_request};
@@ -30,37 +30,37 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 /// How long an incomplete head may hold a share of the budget for large heads.
-const LARGE_HEAD_TIME: Duration = Duration::from_secs(10);
+const LARGE_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a connection until either side closes it. After a drain has begun or `ending` has
 /// completed, the current request is the last.
 pub async fn serve_http1(
     stream: Stream,
     limits: HttpLimits,
-    mut work: Work,
-    ending: impl Future<Output = ()>,
+    mut work: DrainGuard,
+    shutdown: impl Future<Output = ()>,
     handler: impl Handler,
 ) {
-    let server = Server {
+    let server = Http1Server {
         connection: Connection::new(stream, limits),
         handler,
         interim: Interim::default(),
-        login: OnceLock::new(),
+        auth: OnceLock::new(),
     };
     let mut closing = pin!(maybe_done(async {
         tokio::select! {
-            () = work.drained() => {}
-            () = ending => {}
+            () = work.signalled() => {}
+            () = shutdown => {}
         }
     }));
     loop {
-        let begun = poll_fn(
+        let has_request = poll_fn(
             |context| match server.connection.lock().poll_message(context) {
                 Poll::Pending => closing.as_mut().poll(context).map(|()| false),
-                Poll::Ready(begun) => Poll::Ready(begun.unwrap_or(false)),
+                Poll::Ready(has_request) => Poll::Ready(has_request.unwrap_or(false)),
             },
         );
-        if !begun.await {
+        if !has_request.await {
             return outgoing::shut_down(&server.connection).await;
         }
         // Boxed, so that the task of an idle connection stays small.
@@ -70,20 +70,20 @@ pub async fn serve_http1(
     }
 }
 
-struct Server<H> {
+struct Http1Server<H> {
     connection: Connection,
     handler: H,
     interim: Interim,
     /// Empty until the client authenticates the connection.
-    login: OnceLock<Login>,
+    auth: OnceLock<ConnectionAuth>,
 }
 
-impl<H: Handler> Server<H> {
+impl<H: Handler> Http1Server<H> {
     async fn exchange(&self, mut closing: Pin<&mut impl Future<Output = ()>>) -> Reuse {
         let connection = &self.connection;
         let mut reservation = HeadReservation::default();
         let (request, mut exchange) = match self.read_head(&mut reservation).await {
-            Ok(Some(head)) => self.request(head),
+            Ok(Some(head)) => self.build_request(head),
             Ok(None) => return Reuse::No,
             Err(failure) => {
                 self.handler.count_rejection(failure);
@@ -91,15 +91,18 @@ impl<H: Handler> Server<H> {
             }
         };
         let is_responding = AtomicBool::new(false);
-        let mut gone = pin!(client_gone(connection, &is_responding));
-        let Some(mut response) = self.handle(request, &mut exchange, gone.as_mut()).await else {
+        let mut disconnected = pin!(client_gone(connection, &is_responding));
+        let Some(mut response) = self
+            .handle(request, &mut exchange, disconnected.as_mut())
+            .await
+        else {
             return Reuse::No;
         };
         drop(reservation);
         is_responding.store(true, Ordering::Relaxed);
 
         if let Some((upgrade, client_bytes)) = exchange.upgrade.take()
-            && upgrade.begins(response.status())
+            && upgrade.is_accepted_by(response.status())
         {
             switch_protocols(connection, response, &exchange, client_bytes).await;
             return Reuse::No;
@@ -107,15 +110,15 @@ impl<H: Handler> Server<H> {
         let is_closing = poll_fn(|context| Poll::Ready(closing.as_mut().poll(context))).await;
         let progress = connection.lock().progress();
         // A client without its `100 Continue` may or may not send the body.
-        let is_in_sync = progress == Progress::Complete
-            || (progress != Progress::Failed && !exchange.awaits_continue);
+        let is_in_sync = progress == BodyProgress::Complete
+            || (progress != BodyProgress::Failed && !exchange.awaits_continue);
         let is_last = has_token(response.headers(), CONNECTION, "close");
         response.headers_mut().remove(CONNECTION);
         exchange.keep_alive &= is_in_sync && !is_last && is_closing.is_pending();
         let reuse = tokio::select! {
             biased;
             reuse = respond(connection, response, &exchange) => reuse,
-            () = gone => {
+            () = disconnected => {
                 // A client that has only closed its half must not take the response for complete.
                 connection.lock().stream.reset();
                 None
@@ -139,7 +142,7 @@ impl<H: Handler> Server<H> {
             let section = state.poll_head(context, &mut reader);
             reservation.grow_to(reader.buffered(), 0)?;
             if section.is_pending() && !reservation.is_empty() {
-                let deadline = deadline.get_or_insert_with(|| Box::pin(sleep(LARGE_HEAD_TIME)));
+                let deadline = deadline.get_or_insert_with(|| Box::pin(sleep(LARGE_HEAD_TIMEOUT)));
                 return deadline.as_mut().poll(context).map(|()| Ok(None));
             }
             let section = match ready!(section) {
@@ -157,9 +160,9 @@ impl<H: Handler> Server<H> {
         .await
     }
 
-    fn request(&self, head: Head<Parts>) -> (Request<Body>, Exchange) {
+    fn build_request(&self, head: Head<Parts>) -> (Request<Body>, RequestContext) {
         let (mut parts, has_body) = (head.parts, head.framing != Framing::EMPTY);
-        let mut exchange = Exchange {
+        let mut exchange = RequestContext {
             method: parts.method.clone(),
             version: parts.version,
             keep_alive: head.keep_alive,
@@ -182,7 +185,7 @@ impl<H: Handler> Server<H> {
             parts.extensions.insert(self.interim.clone());
         }
         let mut request = Request::from_parts(parts, body);
-        Login::mark(&mut request, &self.login);
+        ConnectionAuth::mark(&mut request, &self.auth);
         (request, exchange)
     }
 
@@ -191,19 +194,19 @@ impl<H: Handler> Server<H> {
     async fn handle(
         &self,
         request: Request<Body>,
-        exchange: &mut Exchange,
-        mut gone: Pin<&mut impl Future<Output = ()>>,
+        exchange: &mut RequestContext,
+        mut disconnected: Pin<&mut impl Future<Output = ()>>,
     ) -> Option<Response<Body>> {
         let mut handling = pin!(maybe_done(self.handler.handle(request)));
         loop {
             let next = tokio::select! {
                 biased;
                 next = poll_fn(|it| self.interim.poll_next(handling.as_mut(), it)) => next,
-                () = gone.as_mut() => return None,
+                () = disconnected.as_mut() => return None,
             };
             let interim = match next {
-                Next::Final(response) => return response.ok(),
-                Next::Interim(interim) => interim.map(|()| Body::empty()),
+                NextResponse::Final(response) => return response.ok(),
+                NextResponse::Interim(interim) => interim.map(|()| Body::empty()),
             };
             exchange.awaits_continue &= interim.status() != StatusCode::CONTINUE;
             Box::pin(respond(&self.connection, interim, exchange)).await?;

@@ -3,18 +3,18 @@
 use super::Direction;
 
 /// What the name of a cluster ends in that carries opaque connections.
-const OPAQUE: &str = "/tcp";
+const OPAQUE_SUFFIX: &str = "/tcp";
 const PASSTHROUGH: &str = "passthrough";
 
 /// Whether each connection of this cluster is one that somebody has opened.
 pub(super) fn is_opaque(cluster: &str) -> bool {
-    cluster.ends_with(OPAQUE) || cluster == PASSTHROUGH
+    cluster.ends_with(OPAQUE_SUFFIX) || cluster == PASSTHROUGH
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum About {
+pub(super) enum StatScope {
     /// A port of the workload.
-    Own {
+    Inbound {
         /// `<namespace>/<workload>:<port>`.
         service: String,
         port: u16,
@@ -22,26 +22,26 @@ pub(super) enum About {
     /// A port of a service, `<namespace>/<service>:<port>`.
     Service(String),
     /// What leaves the mesh.
-    Outside,
+    Passthrough,
     /// Connections to addresses that exist only in the mesh, and there not.
-    Nowhere,
+    Blackhole,
     /// Opaque connections in clear that are denied, for they have no name.
-    Nameless,
+    PlaintextDenied,
 }
 
-impl About {
+impl StatScope {
     /// Envoy writes some colons as underscores, which no name of ours has.
     pub(super) fn parse(name: &str) -> Option<Self> {
         match name {
-            PASSTHROUGH => return Some(Self::Outside),
-            "nowhere" => return Some(Self::Nowhere),
-            "denied" => return Some(Self::Nameless),
+            PASSTHROUGH => return Some(Self::Passthrough),
+            "nowhere" => return Some(Self::Blackhole),
+            "denied" => return Some(Self::PlaintextDenied),
             _ => {}
         }
-        let name = name.strip_suffix(OPAQUE).unwrap_or(name);
+        let name = name.strip_suffix(OPAQUE_SUFFIX).unwrap_or(name);
         let (rest, port) = name.rsplit_once([':', '_'])?;
         let port: u16 = port.parse().ok()?;
-        let (application, rest) = match rest.strip_prefix("app/") {
+        let (is_inbound, rest) = match rest.strip_prefix("app/") {
             // A namespace may have that name, too: then there is no third part.
             Some(workload) if workload.contains('/') => (true, workload),
             _ => (false, rest),
@@ -50,24 +50,24 @@ impl About {
             return None;
         }
         let service = format!("{rest}:{port}");
-        Some(match application {
-            true => Self::Own { service, port },
+        Some(match is_inbound {
+            true => Self::Inbound { service, port },
             false => Self::Service(service),
         })
     }
 
     pub(super) fn direction(&self) -> Direction {
         match self {
-            Self::Own { .. } | Self::Nameless => Direction::Inbound,
-            Self::Service(_) | Self::Outside | Self::Nowhere => Direction::Outbound,
+            Self::Inbound { .. } | Self::PlaintextDenied => Direction::Inbound,
+            Self::Service(_) | Self::Passthrough | Self::Blackhole => Direction::Outbound,
         }
     }
 
     /// As the label `service` says it.
     pub(super) fn service(&self) -> &str {
         match self {
-            Self::Own { service, .. } | Self::Service(service) => service,
-            Self::Outside | Self::Nowhere | Self::Nameless => "",
+            Self::Inbound { service, .. } | Self::Service(service) => service,
+            Self::Passthrough | Self::Blackhole | Self::PlaintextDenied => "",
         }
     }
 }
@@ -77,29 +77,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_which_way_and_which_port() {
-        let service = |text: &str| Some(About::Service(text.to_owned()));
-        let own = |text: &str, port| {
+    fn name_determines_direction_and_port() {
+        let service = |text: &str| Some(StatScope::Service(text.to_owned()));
+        let inbound = |text: &str, port| {
             let service = text.to_owned();
-            Some(About::Own { service, port })
+            Some(StatScope::Inbound { service, port })
         };
         for (name, expected) in [
             ("shop/web_80", service("shop/web:80")),
             ("shop/web:80", service("shop/web:80")),
             ("shop/web_80/tcp", service("shop/web:80")),
             ("app/web_80", service("app/web:80")),
-            ("app/shop/web-1_80", own("shop/web-1:80", 80)),
-            ("app/shop/web.1:80", own("shop/web.1:80", 80)),
-            ("passthrough", Some(About::Outside)),
-            ("nowhere", Some(About::Nowhere)),
-            ("denied", Some(About::Nameless)),
+            ("app/shop/web-1_80", inbound("shop/web-1:80", 80)),
+            ("app/shop/web.1:80", inbound("shop/web.1:80", 80)),
+            ("passthrough", Some(StatScope::Passthrough)),
+            ("nowhere", Some(StatScope::Blackhole)),
+            ("denied", Some(StatScope::PlaintextDenied)),
             ("agent", None),
             ("admin", None),
             ("web_80", None),
             ("shop/web_http", None),
             ("", None),
         ] {
-            assert_eq!(About::parse(name), expected, "{name}");
+            assert_eq!(StatScope::parse(name), expected, "{name}");
         }
     }
 }

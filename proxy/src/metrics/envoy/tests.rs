@@ -4,37 +4,37 @@
 use super::*;
 
 /// The series that are not zero.
-fn counted(text: &str) -> String {
-    let translated = counted_by_envoy(text).encode().unwrap();
-    let counted = |line: &&str| !line.starts_with('#') && !line.ends_with(" 0");
-    let mut series: Vec<&str> = translated.lines().filter(counted).collect();
+fn nonzero_series(text: &str) -> String {
+    let translated = parse_envoy_stats(text).encode().unwrap();
+    let is_nonzero = |line: &&str| !line.starts_with('#') && !line.ends_with(" 0");
+    let mut series: Vec<&str> = translated.lines().filter(is_nonzero).collect();
     // Within a family their order is the hash table's.
     series.sort_unstable();
     series.join("\n")
 }
 
 #[test]
-fn requests_that_go_out() {
-    insta::assert_snapshot!(counted(include_str!("recorded/caller.txt")));
+fn outbound_requests() {
+    insta::assert_snapshot!(nonzero_series(include_str!("recorded/caller.txt")));
 }
 
 #[test]
-fn requests_that_come_in() {
-    insta::assert_snapshot!(counted(include_str!("recorded/server.txt")));
+fn inbound_requests() {
+    insta::assert_snapshot!(nonzero_series(include_str!("recorded/server.txt")));
 }
 
 #[test]
 fn opaque_connections() {
-    insta::assert_snapshot!(counted(include_str!("recorded/opaque.txt")));
+    insta::assert_snapshot!(nonzero_series(include_str!("recorded/opaque.txt")));
 }
 
 #[test]
-fn times_from_less_than_a_millisecond_to_a_second() {
-    insta::assert_snapshot!(counted(include_str!("recorded/times.txt")));
+fn durations_from_under_a_millisecond_to_a_second() {
+    insta::assert_snapshot!(nonzero_series(include_str!("recorded/times.txt")));
 }
 
 #[test]
-fn what_a_rehearsal_would_refuse() {
+fn shadow_denials_count_as_audit_decisions() {
     let text = "authz.rbac.shadow_denied: 2\nhttp.app/shop/one:80.rbac.shadow_denied: 3\n";
     let series = |port: u16, count: u64| {
         format!(
@@ -42,19 +42,19 @@ fn what_a_rehearsal_would_refuse() {
         )
     };
     assert_eq!(
-        counted(text),
+        nonzero_series(text),
         format!("{}\n{}", series(0, 2), series(80, 3))
     );
 }
 
 #[test]
-fn what_is_no_statistic_says_nothing() {
+fn malformed_stats_are_ignored() {
     for text in [
         "",
         "<html>",
         "http.shop/web_80.downstream_rq_2xx: many",
         "a: 1\n  totals=1,1:1",
     ] {
-        assert_eq!(counted(text), "", "{text}");
+        assert_eq!(nonzero_series(text), "", "{text}");
     }
 }

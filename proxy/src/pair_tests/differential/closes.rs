@@ -4,7 +4,7 @@ use super::reader::{Message, Reader};
 use super::{Paths, bytes, cases, seeded};
 use crate::net;
 use crate::snapshot::Protocol;
-use crate::testing::apps::{self, LIMIT};
+use crate::testing::apps::{self, TEST_TIMEOUT};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::io::ErrorKind;
@@ -34,18 +34,18 @@ struct Script {
     close: Close,
     /// What the other side sends first.
     greeting: Vec<u8>,
-    last_words: Vec<u8>,
+    final_bytes: Vec<u8>,
 }
 
 /// What one side has read, and the error that ended it.
-type Seen = (Vec<u8>, Option<ErrorKind>);
+type Received = (Vec<u8>, Option<ErrorKind>);
 
 fn generate(rng: &mut StdRng, is_upgraded: bool) -> Script {
     let close = [Close::Half, Close::Full, Close::Unread, Close::Reset][rng.random_range(0..4)];
     let client_closes: bool = rng.random();
     // A reset discards what does not fit the recipient's window, on a direct connection too.
     let is_orderly = matches!(close, Close::Half | Close::Full);
-    let last_words = bytes(rng, if is_orderly { 3_000_000 } else { 20_000 });
+    let final_bytes = bytes(rng, if is_orderly { 3_000_000 } else { 20_000 });
     // A client cannot tell a server that resets at once from one that refuses.
     let needs_greeting = close == Close::Unread || (close == Close::Reset && !client_closes);
     let has_greeting = needs_greeting || rng.random();
@@ -58,17 +58,17 @@ fn generate(rng: &mut StdRng, is_upgraded: bool) -> Script {
         } else {
             vec![]
         },
-        last_words,
+        final_bytes,
     }
 }
 
-async fn read_rest(stream: &mut TcpStream) -> Seen {
+async fn read_rest(stream: &mut TcpStream) -> Received {
     let mut bytes = Vec::new();
-    let ended = stream.read_to_end(&mut bytes).await;
-    (bytes, ended.err().map(|error| error.kind()))
+    let result = stream.read_to_end(&mut bytes).await;
+    (bytes, result.err().map(|error| error.kind()))
 }
 
-async fn play(mut stream: TcpStream, script: &Script, is_client: bool) -> Seen {
+async fn play(mut stream: TcpStream, script: &Script, is_client: bool) -> Received {
     if script.is_upgraded {
         // Without a buffer to speak of, so that no later byte is read here.
         let mut reader = Reader::with_capacity(1, stream);
@@ -84,11 +84,11 @@ async fn play(mut stream: TcpStream, script: &Script, is_client: bool) -> Seen {
     }
     if is_client != script.client_closes {
         stream.write_all(&script.greeting).await.unwrap();
-        let seen = read_rest(&mut stream).await;
+        let received = read_rest(&mut stream).await;
         if script.close == Close::Half {
-            stream.write_all(&script.last_words).await.unwrap();
+            stream.write_all(&script.final_bytes).await.unwrap();
         }
-        return seen;
+        return received;
     }
     let mut greeting = vec![0; script.greeting.len()];
     if script.close == Close::Unread {
@@ -97,7 +97,7 @@ async fn play(mut stream: TcpStream, script: &Script, is_client: bool) -> Seen {
         stream.read_exact(&mut greeting).await.unwrap();
         assert_eq!(greeting, script.greeting);
     }
-    stream.write_all(&script.last_words).await.unwrap();
+    stream.write_all(&script.final_bytes).await.unwrap();
     match script.close {
         Close::Half => {
             stream.shutdown().await.unwrap();
@@ -106,49 +106,50 @@ async fn play(mut stream: TcpStream, script: &Script, is_client: bool) -> Seen {
         Close::Reset => net::reset(stream),
         Close::Full | Close::Unread => {}
     }
-    Seen::default()
+    Received::default()
 }
 
 async fn compare(declared: Protocol) {
     let mut rng = seeded();
     let (current, script) = watch::channel(Arc::<Script>::default());
-    let (seen, mut servers) = mpsc::unbounded_channel();
+    let (received, mut servers) = mpsc::unbounded_channel();
     let application = apps::raw(move |stream| {
-        let (script, seen) = (script.borrow().clone(), seen.clone());
+        let (script, received) = (script.borrow().clone(), received.clone());
         stream.set_nodelay(true).unwrap();
         async move {
             // A tentative connection of protocol detection carries no request.
             if !script.is_upgraded || stream.peek(&mut [0]).await.is_ok_and(|count| count > 0) {
-                seen.send(play(stream, &script, false).await).unwrap();
+                received.send(play(stream, &script, false).await).unwrap();
             }
         }
     });
-    let paths = Paths::to(application, declared).await;
+    let paths = Paths::new(application, declared).await;
     for number in 0..cases(60) {
         let script = Arc::new(generate(&mut rng, declared.is_http()));
         current.send_replace(script.clone());
         let mut observe = async |address| {
-            let stream = net::connect(address, LIMIT).await.unwrap();
+            let stream = net::connect(address, TEST_TIMEOUT).await.unwrap();
             let both = async {
                 [
                     play(stream, &script, true).await,
                     servers.recv().await.unwrap(),
                 ]
             };
-            tokio::time::timeout(LIMIT, both).await.ok()
+            tokio::time::timeout(TEST_TIMEOUT, both).await.ok()
         };
         let direct = observe(application).await;
         let receiver = &direct.as_ref().unwrap()[usize::from(script.client_closes)];
-        assert!(receiver.0 == script.last_words);
+        assert!(receiver.0 == script.final_bytes);
         for (name, address) in &paths.addresses {
             let meshed = observe(*address).await;
-            let sizes =
-                |seen: &Option<[Seen; 2]>| seen.clone().map(|it| it.map(|(a, b)| (a.len(), b)));
+            let sizes = |received: &Option<[Received; 2]>| {
+                received.clone().map(|it| it.map(|(a, b)| (a.len(), b)))
+            };
             let (left, right) = (sizes(&direct), sizes(&meshed));
-            let how = (script.close, script.client_closes, script.greeting.len());
+            let case = (script.close, script.client_closes, script.greeting.len());
             assert!(
                 meshed == direct,
-                "case {number}, {how:?}: direct {left:?}; {name} {right:?}"
+                "case {number}, {case:?}: direct {left:?}; {name} {right:?}"
             );
         }
     }

@@ -3,7 +3,7 @@
 use super::reader::{Message, Reader};
 use super::{Paths, bytes, cases, pick, seeded};
 use crate::snapshot::Protocol;
-use crate::testing::apps::{self, LIMIT};
+use crate::testing::apps::{self, TEST_TIMEOUT};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::net::SocketAddr;
@@ -197,7 +197,7 @@ async fn write(stream: &mut Reader, bytes: &[u8], size: usize) {
 async fn serve(
     stream: TcpStream,
     script: watch::Receiver<Arc<Script>>,
-    seen: mpsc::UnboundedSender<Message>,
+    received: mpsc::UnboundedSender<Message>,
 ) {
     let mut stream = Reader::new(stream);
     while let Some(mut request) = Message::read_head(&mut stream).await {
@@ -206,7 +206,7 @@ async fn serve(
             write(&mut stream, &script.interim, script.write_size).await;
         }
         request.read_body(&mut stream).await;
-        seen.send(request).unwrap();
+        received.send(request).unwrap();
         if !script.expects_continue {
             write(&mut stream, &script.interim, script.write_size).await;
         }
@@ -218,10 +218,14 @@ async fn serve(
 }
 
 /// Runs one exchange, on the connection of the last one if that is still open.
-async fn call(address: SocketAddr, kept: &mut Option<Reader>, script: &Script) -> Vec<Message> {
-    let mut stream = match kept.take() {
+async fn run_exchange(
+    address: SocketAddr,
+    connection: &mut Option<Reader>,
+    script: &Script,
+) -> Vec<Message> {
+    let mut stream = match connection.take() {
         Some(stream) => stream,
-        None => Reader::new(crate::net::connect(address, LIMIT).await.unwrap()),
+        None => Reader::new(crate::net::connect(address, TEST_TIMEOUT).await.unwrap()),
     };
     let mut responses = Vec::new();
     write(&mut stream, &script.request_head, script.write_size).await;
@@ -238,7 +242,7 @@ async fn call(address: SocketAddr, kept: &mut Option<Reader>, script: &Script) -
     if !script.is_bodiless {
         last.read_body(&mut stream).await;
     }
-    *kept = (!last.is_last.0 && (script.is_bodiless || last.is_complete)).then_some(stream);
+    *connection = (!last.is_last.0 && (script.is_bodiless || last.is_complete)).then_some(stream);
     responses.push(last);
     responses
 }
@@ -263,16 +267,19 @@ fn describe(messages: &[Message]) -> String {
 async fn http1_exchanges_are_the_same_as_on_a_direct_connection() {
     let mut rng = seeded();
     let (current, script) = watch::channel(Arc::default());
-    let (seen, mut requests) = mpsc::unbounded_channel();
-    let application = apps::raw(move |stream| serve(stream, script.clone(), seen.clone()));
-    let paths = Paths::to(application, Protocol::Http1).await;
-    let mut kept: Vec<_> = (0..=paths.addresses.len()).map(|_| None).collect();
+    let (received, mut requests) = mpsc::unbounded_channel();
+    let application = apps::raw(move |stream| serve(stream, script.clone(), received.clone()));
+    let paths = Paths::new(application, Protocol::Http1).await;
+    let mut connections: Vec<_> = (0..=paths.addresses.len()).map(|_| None).collect();
     for number in 0..cases(150) {
         let script = Arc::new(generate(&mut rng));
         current.send_replace(script.clone());
         let mut observe = async |path: usize, address| {
-            let calling = tokio::time::timeout(LIMIT, call(address, &mut kept[path], &script));
-            let mut messages = calling.await.unwrap_or_default();
+            let exchange = tokio::time::timeout(
+                TEST_TIMEOUT,
+                run_exchange(address, &mut connections[path], &script),
+            );
+            let mut messages = exchange.await.unwrap_or_default();
             messages.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             messages
         };

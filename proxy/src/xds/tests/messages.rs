@@ -133,7 +133,7 @@ pub(crate) fn prefix(prefix: &str) -> rds::RouteMatch {
     }
 }
 
-pub(crate) fn to(cluster: &str) -> rds::RouteAction {
+pub(crate) fn to_cluster(cluster: &str) -> rds::RouteAction {
     rds::RouteAction {
         cluster_specifier: Some(rds::route_action::ClusterSpecifier::Cluster(cluster.into())),
         ..Default::default()
@@ -161,7 +161,7 @@ pub(crate) fn table(name: &str, routes: Vec<rds::Route>) -> RouteConfiguration {
 
 /// Everything to one cluster.
 pub(crate) fn routes(name: &str, cluster: &str) -> RouteConfiguration {
-    let action = rds::route::Action::Route(to(cluster));
+    let action = rds::route::Action::Route(to_cluster(cluster));
     table(name, vec![route(prefix("/"), action)])
 }
 
@@ -222,7 +222,7 @@ pub(crate) fn native() -> v1::EndpointExtra {
 }
 
 pub(crate) fn endpoints(name: &str, addresses: &[&str]) -> ClusterLoadAssignment {
-    let one = |address: &&str| endpoint(address, &native());
+    let to_endpoint = |address: &&str| endpoint(address, &native());
     ClusterLoadAssignment {
         cluster_name: name.into(),
         endpoints: vec![eds::LocalityLbEndpoints {
@@ -231,7 +231,7 @@ pub(crate) fn endpoints(name: &str, addresses: &[&str]) -> ClusterLoadAssignment
                 zone: "a".into(),
                 ..Default::default()
             }),
-            lb_endpoints: addresses.iter().map(one).collect(),
+            lb_endpoints: addresses.iter().map(to_endpoint).collect(),
             ..Default::default()
         }],
     }

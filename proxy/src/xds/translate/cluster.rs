@@ -1,11 +1,11 @@
 //! How one port of a service is reached.
 
 use super::strict::{
-    Invalid, Within, check_ads, check_name, decode, duration, invalid, metadata, not_empty,
-    optional_duration, port, present,
+    FieldContext, ValidationError, check_ads, check_name, decode, duration, invalid, metadata,
+    not_empty, optional_duration, port, required,
 };
 use super::unsupported;
-use crate::snapshot::{Balancing, Cluster, HashKey, Limits, Outlier, RetryBudget};
+use crate::snapshot::{Balancing, Cluster, ClusterLimits, HashKey, OutlierConfig, RetryBudget};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use xds_api::google::protobuf::UInt32Value;
 use xds_api::maille::v1;
 
 /// Where an outlier detection leaves something out: Envoy's own defaults.
-const INTERVAL: Duration = Duration::from_secs(10);
-const EJECTION: Duration = Duration::from_secs(30);
-const LONGEST_EJECTION: Duration = Duration::from_secs(300);
-const EJECTED_PERCENT: u32 = 10;
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
+const DEFAULT_BASE_EJECTION: Duration = Duration::from_secs(30);
+const DEFAULT_MAX_EJECTION: Duration = Duration::from_secs(300);
+const DEFAULT_EJECTION_PERCENT: u32 = 10;
 
-pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid> {
+pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, ValidationError> {
     let cluster: envoy::Cluster = decode(body)?;
     unsupported::check(&cluster)?;
     check_name("name", &cluster.name, name)?;
@@ -28,7 +28,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid
     let destination: v1::Destination = metadata(cluster.metadata)?;
     not_empty("namespace", &destination.namespace)?;
     not_empty("service", &destination.service)?;
-    let timeout = present("connect_timeout", cluster.connect_timeout)?;
+    let timeout = required("connect_timeout", cluster.connect_timeout)?;
     let connect_timeout = duration("connect_timeout", &timeout)?;
     if connect_timeout.is_zero() {
         return invalid("connect_timeout", "must be greater than zero");
@@ -43,8 +43,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid
         .thresholds
         .into_iter();
     let limits = match (thresholds.next(), thresholds.next()) {
-        (None, _) => Limits::default(),
-        (Some(one), None) => limits(&one).within("circuit_breakers.thresholds[0]")?,
+        (None, _) => ClusterLimits::default(),
+        (Some(entry), None) => limits(&entry).within("circuit_breakers.thresholds[0]")?,
         _ => return invalid("circuit_breakers.thresholds", "must have at most one entry"),
     };
     Ok(Cluster {
@@ -59,13 +59,13 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid
     })
 }
 
-fn check_discovery(cluster: &envoy::Cluster, name: &str) -> Result<(), Invalid> {
+fn check_discovery(cluster: &envoy::Cluster, name: &str) -> Result<(), ValidationError> {
     use envoy::cluster::{ClusterDiscoveryType, DiscoveryType};
     let eds = ClusterDiscoveryType::Type(DiscoveryType::Eds.into());
     if cluster.cluster_discovery_type != Some(eds) {
         return invalid("type", "must be EDS");
     }
-    let config = present("eds_cluster_config", cluster.eds_cluster_config.as_ref())?;
+    let config = required("eds_cluster_config", cluster.eds_cluster_config.as_ref())?;
     check_ads("eds_cluster_config.eds_config", config.eds_config.as_ref())?;
     match config.service_name.as_str() {
         "" => Ok(()),
@@ -73,7 +73,7 @@ fn check_discovery(cluster: &envoy::Cluster, name: &str) -> Result<(), Invalid> 
     }
 }
 
-fn balancing(destination: &v1::Destination) -> Result<Balancing, Invalid> {
+fn balancing(destination: &v1::Destination) -> Result<Balancing, ValidationError> {
     let key = || match destination.hash_header.as_str() {
         "" => Ok(HashKey::Client),
         header => match header.parse() {
@@ -101,40 +101,41 @@ fn number(value: Option<&UInt32Value>) -> Option<u32> {
     value.map(|value| value.value)
 }
 
-fn outlier(told: &envoy::OutlierDetection) -> Result<Outlier, Invalid> {
-    unsupported::check(told)?;
-    let time = |field, value: Option<&_>, default| {
+fn outlier(proto: &envoy::OutlierDetection) -> Result<OutlierConfig, ValidationError> {
+    unsupported::check(proto)?;
+    let duration_or = |field, value: Option<&_>, default| {
         optional_duration(field, value).map(|found| found.unwrap_or(default))
     };
-    let percent = number(told.max_ejection_percent.as_ref()).unwrap_or(EJECTED_PERCENT);
+    let percent = number(proto.max_ejection_percent.as_ref()).unwrap_or(DEFAULT_EJECTION_PERCENT);
     if percent > 100 {
         return invalid(
             "max_ejection_percent",
             format!("{percent} is greater than 100"),
         );
     }
-    let interval = time("interval", told.interval.as_ref(), INTERVAL)?;
+    let interval = duration_or("interval", proto.interval.as_ref(), DEFAULT_INTERVAL)?;
     if interval.is_zero() {
         return invalid("interval", "must be greater than zero");
     }
-    let base = time(
+    let base = duration_or(
         "base_ejection_time",
-        told.base_ejection_time.as_ref(),
-        EJECTION,
+        proto.base_ejection_time.as_ref(),
+        DEFAULT_BASE_EJECTION,
     )?;
-    let longest = told.max_ejection_time.as_ref();
-    Ok(Outlier {
-        consecutive_5xx: number(told.consecutive_5xx.as_ref()).unwrap_or(0),
-        consecutive_gateway_failure: number(told.consecutive_gateway_failure.as_ref()).unwrap_or(0),
+    let max = proto.max_ejection_time.as_ref();
+    Ok(OutlierConfig {
+        consecutive_5xx: number(proto.consecutive_5xx.as_ref()).unwrap_or(0),
+        consecutive_gateway_failure: number(proto.consecutive_gateway_failure.as_ref())
+            .unwrap_or(0),
         interval,
         base_ejection_time: base,
-        max_ejection_time: time("max_ejection_time", longest, LONGEST_EJECTION)?.max(base),
+        max_ejection_time: duration_or("max_ejection_time", max, DEFAULT_MAX_EJECTION)?.max(base),
         max_ejection_percent: percent,
     })
 }
 
-fn limits(told: &Thresholds) -> Result<Limits, Invalid> {
-    let retry_budget = match &told.retry_budget {
+fn limits(proto: &Thresholds) -> Result<ClusterLimits, ValidationError> {
+    let retry_budget = match &proto.retry_budget {
         None => RetryBudget::default(),
         Some(budget) => {
             let default = RetryBudget::default();
@@ -144,17 +145,17 @@ fn limits(told: &Thresholds) -> Result<Limits, Invalid> {
                 let text = format!("{percent} is not between 0 and 100");
                 return invalid("retry_budget.budget_percent", text);
             }
-            let least = number(budget.min_retry_concurrency.as_ref());
+            let min = number(budget.min_retry_concurrency.as_ref());
             RetryBudget {
                 percent,
-                min_concurrency: least.unwrap_or(default.min_concurrency),
+                min_concurrency: min.unwrap_or(default.min_concurrency),
             }
         }
     };
-    Ok(Limits {
-        max_connections: number(told.max_connections.as_ref()),
-        max_pending_requests: number(told.max_pending_requests.as_ref()),
-        max_requests: number(told.max_requests.as_ref()),
+    Ok(ClusterLimits {
+        max_connections: number(proto.max_connections.as_ref()),
+        max_pending_requests: number(proto.max_pending_requests.as_ref()),
+        max_requests: number(proto.max_requests.as_ref()),
         retry_budget,
     })
 }

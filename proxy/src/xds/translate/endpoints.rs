@@ -1,10 +1,10 @@
 //! Who serves one port of a service.
 
 use super::strict::{
-    Invalid, Within, check_name, decode, invalid, metadata, not_empty, port, present,
+    FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, port, required,
 };
 use super::unsupported;
-use crate::snapshot::{Endpoint, Endpoints, Health, Locality, MeshAddress, MeshForm};
+use crate::snapshot::{Endpoint, EndpointHealth, Endpoints, Locality, MeshAddress, MeshProtocol};
 use bytes::Bytes;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use xds_api::envoy::config::endpoint::v3::{ClusterLoadAssignment, LbEndpoint};
 use xds_api::maille::v1;
 
-pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Endpoints, Invalid> {
+pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Endpoints, ValidationError> {
     let assignment: ClusterLoadAssignment = decode(body)?;
     check_name("cluster_name", &assignment.cluster_name, name)?;
     let mut endpoints = Vec::new();
@@ -23,8 +23,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Endpoints, Inval
         unsupported::check(&group).within_item("endpoints", index)?;
         let locality = locality(group.locality.unwrap_or_default());
         let priority = group.priority;
-        for (inner, one) in group.lb_endpoints.into_iter().enumerate() {
-            let endpoint = endpoint(one, &locality, priority)
+        for (inner, proto) in group.lb_endpoints.into_iter().enumerate() {
+            let endpoint = endpoint(proto, &locality, priority)
                 .within_item("lb_endpoints", inner)
                 .within_item("endpoints", index)?;
             endpoints.push(endpoint);
@@ -36,30 +36,34 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Endpoints, Inval
     })
 }
 
-fn locality(told: core::Locality) -> Locality {
+fn locality(proto: core::Locality) -> Locality {
     Locality {
-        region: told.region.into(),
-        zone: told.zone.into(),
+        region: proto.region.into(),
+        zone: proto.zone.into(),
     }
 }
 
-fn endpoint(one: LbEndpoint, locality: &Locality, priority: u32) -> Result<Endpoint, Invalid> {
-    let HostIdentifier::Endpoint(host) = present("endpoint", one.host_identifier)?;
+fn endpoint(
+    proto: LbEndpoint,
+    locality: &Locality,
+    priority: u32,
+) -> Result<Endpoint, ValidationError> {
+    let HostIdentifier::Endpoint(host) = required("endpoint", proto.host_identifier)?;
     unsupported::check(&host).within("endpoint")?;
     let address = socket_address(host.address).within("endpoint.address")?;
-    let health = match HealthStatus::try_from(one.health_status) {
-        Ok(HealthStatus::Healthy) => Health::Healthy,
-        Ok(HealthStatus::Unhealthy) => Health::Unhealthy,
+    let health = match HealthStatus::try_from(proto.health_status) {
+        Ok(HealthStatus::Healthy) => EndpointHealth::Healthy,
+        Ok(HealthStatus::Unhealthy) => EndpointHealth::Unhealthy,
         _ => {
-            let text = format!("{} is neither HEALTHY nor UNHEALTHY", one.health_status);
+            let text = format!("{} is neither HEALTHY nor UNHEALTHY", proto.health_status);
             return invalid("health_status", text);
         }
     };
-    let weight = one.load_balancing_weight.map_or(1, |weight| weight.value);
+    let weight = proto.load_balancing_weight.map_or(1, |weight| weight.value);
     if weight == 0 {
         return invalid("load_balancing_weight", "must be greater than zero");
     }
-    let extra: v1::EndpointExtra = metadata(one.metadata)?;
+    let extra: v1::EndpointExtra = metadata(proto.metadata)?;
     let mesh = mesh(&extra, address.port())?;
     Ok(Endpoint {
         address,
@@ -73,14 +77,14 @@ fn endpoint(one: LbEndpoint, locality: &Locality, priority: u32) -> Result<Endpo
     })
 }
 
-fn socket_address(address: Option<core::Address>) -> Result<SocketAddr, Invalid> {
+fn socket_address(address: Option<core::Address>) -> Result<SocketAddr, ValidationError> {
     let address = address.and_then(|address| address.address);
-    let Address::SocketAddress(told) = present("socket_address", address)?;
-    let ip: Result<IpAddr, _> = told.address.parse();
-    let text = || format!("{:?} is not a valid IP address", told.address);
+    let Address::SocketAddress(proto) = required("socket_address", address)?;
+    let ip: Result<IpAddr, _> = proto.address.parse();
+    let text = || format!("{:?} is not a valid IP address", proto.address);
     let ip = ip.or_else(|_| invalid("socket_address.address", text()))?;
     let PortSpecifier::PortValue(number) =
-        present("socket_address.port_value", told.port_specifier)?;
+        required("socket_address.port_value", proto.port_specifier)?;
     Ok(SocketAddr::new(
         ip,
         port("socket_address.port_value", number)?,
@@ -88,19 +92,19 @@ fn socket_address(address: Option<core::Address>) -> Result<SocketAddr, Invalid>
 }
 
 /// `own`: the endpoint's own port, which a gRPC program keeps.
-fn mesh(extra: &v1::EndpointExtra, own: u16) -> Result<Option<MeshAddress>, Invalid> {
+fn mesh(extra: &v1::EndpointExtra, app_port: u16) -> Result<Option<MeshAddress>, ValidationError> {
     let mesh_port = || port("mesh_port", extra.mesh_port);
     let (form, port) = match v1::Mesh::try_from(extra.mesh) {
         Ok(v1::Mesh::None) => return Ok(None),
-        Ok(v1::Mesh::Native) => (MeshForm::Native, mesh_port()?),
-        Ok(v1::Mesh::Envoy) => (MeshForm::Plain, mesh_port()?),
-        Ok(v1::Mesh::Grpc) => (MeshForm::Plain, own),
+        Ok(v1::Mesh::Native) => (MeshProtocol::Native, mesh_port()?),
+        Ok(v1::Mesh::Envoy) => (MeshProtocol::Plain, mesh_port()?),
+        Ok(v1::Mesh::Grpc) => (MeshProtocol::Plain, app_port),
         Err(_) => return invalid("mesh", format!("unknown value {}", extra.mesh)),
     };
     not_empty("identity", &extra.identity)?;
     Ok(Some(MeshAddress {
         port,
-        form,
+        protocol: form,
         identity: extra.identity.as_str().into(),
     }))
 }

@@ -1,10 +1,13 @@
 //! The listener `in/<namespace>/<workload>`: who may call, and the explicit upstreams.
 
 use super::listener::{check_no_chains, protocol};
-use super::strict::{Invalid, Within, check_name, decode, invalid, metadata, not_empty, port};
+use super::strict::{
+    FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, port,
+};
 use super::unsupported;
 use crate::snapshot::{
-    Action, Inbound, InboundPort, LogForm, Mtls, Pattern, Protocol, Rule, Upstream,
+    AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Protocol,
+    Rule, RuleAction,
 };
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -12,7 +15,7 @@ use std::sync::Arc;
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1;
 
-pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Inbound, Invalid> {
+pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource, ValidationError> {
     let listener: Listener = decode(body)?;
     unsupported::check(&listener)?;
     check_name("name", &listener.name, name)?;
@@ -33,15 +36,15 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Inbound, Invalid
         audited_by: audited_by(&inbound.default_audited_by),
     };
     let mut ports = HashMap::new();
-    for (index, one) in inbound.ports.iter().enumerate() {
-        let (number, port) = inbound_port(one).within_item("ports", index)?;
+    for (index, proto) in inbound.ports.iter().enumerate() {
+        let (number, port) = inbound_port(proto).within_item("ports", index)?;
         if ports.insert(number, Arc::new(port)).is_some() {
             return invalid("ports", format!("{number} is listed twice"));
         }
     }
     let upstreams = inbound.upstreams.iter().enumerate();
-    let upstreams = upstreams.map(|(index, one)| upstream(one).within_item("upstreams", index));
-    Ok(Inbound {
+    let upstreams = upstreams.map(|(index, proto)| upstream(proto).within_item("upstreams", index));
+    Ok(InboundResource {
         namespace: namespace.as_str().into(),
         workload: workload.as_str().into(),
         identity: inbound.identity.as_str().into(),
@@ -52,14 +55,14 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Inbound, Invalid
     })
 }
 
-fn inbound_port(one: &v1::InboundPort) -> Result<(u16, InboundPort), Invalid> {
-    let number = port("port", one.port)?;
+fn inbound_port(proto: &v1::InboundPort) -> Result<(u16, InboundPort), ValidationError> {
+    let number = port("port", proto.port)?;
     let port = InboundPort {
-        protocol: protocol("protocol", one.protocol)?,
-        mtls: mtls("mtls", one.mtls)?,
-        rules: rules(&one.rules).within("rules")?,
-        default_deny: one.default_deny,
-        audited_by: audited_by(&one.audited_by),
+        protocol: protocol("protocol", proto.protocol)?,
+        mtls: mtls("mtls", proto.mtls)?,
+        rules: rules(&proto.rules).within("rules")?,
+        default_deny: proto.default_deny,
+        audited_by: audited_by(&proto.audited_by),
     };
     Ok((number, port))
 }
@@ -68,72 +71,77 @@ fn audited_by(policy: &str) -> Option<Arc<str>> {
     (!policy.is_empty()).then(|| policy.into())
 }
 
-fn access_log(number: i32) -> Result<Option<LogForm>, Invalid> {
+fn access_log(number: i32) -> Result<Option<AccessLogFormat>, ValidationError> {
     match v1::AccessLog::try_from(number) {
         Ok(v1::AccessLog::None) => Ok(None),
-        Ok(v1::AccessLog::Apache) => Ok(Some(LogForm::Apache)),
-        Ok(v1::AccessLog::Json) => Ok(Some(LogForm::Json)),
+        Ok(v1::AccessLog::Apache) => Ok(Some(AccessLogFormat::Apache)),
+        Ok(v1::AccessLog::Json) => Ok(Some(AccessLogFormat::Json)),
         Err(_) => invalid("access_log", format!("unknown value {number}")),
     }
 }
 
-fn mtls(field: &str, number: i32) -> Result<Mtls, Invalid> {
+fn mtls(field: &str, number: i32) -> Result<MtlsMode, ValidationError> {
     match v1::Mtls::try_from(number) {
-        Ok(v1::Mtls::Permissive) => Ok(Mtls::Permissive),
-        Ok(v1::Mtls::Strict) => Ok(Mtls::Strict),
+        Ok(v1::Mtls::Permissive) => Ok(MtlsMode::Permissive),
+        Ok(v1::Mtls::Strict) => Ok(MtlsMode::Strict),
         Ok(v1::Mtls::Unspecified) => invalid(field, "is not set"),
         Err(_) => invalid(field, format!("unknown value {number}")),
     }
 }
 
-fn rules(list: &[v1::AuthorizationRule]) -> Result<Vec<Rule>, Invalid> {
-    let rule =
-        |(index, one)| rule(one).map_err(|error: Invalid| error.within(&format!("[{index}]")));
+fn rules(list: &[v1::AuthorizationRule]) -> Result<Vec<Rule>, ValidationError> {
+    let rule = |(index, proto)| {
+        rule(proto).map_err(|error: ValidationError| error.within(&format!("[{index}]")))
+    };
     list.iter().enumerate().map(rule).collect()
 }
 
-fn rule(one: &v1::AuthorizationRule) -> Result<Rule, Invalid> {
-    use v1::authorization_rule::Action as Told;
-    let action = match Told::try_from(one.action) {
-        Ok(Told::Allow) => Action::Allow,
-        Ok(Told::Deny) => Action::Deny,
-        Ok(Told::WouldAllow) => Action::WouldAllow,
-        Ok(Told::WouldDeny) => Action::WouldDeny,
-        Ok(Told::Unspecified) => return invalid("action", "is not set"),
-        Err(_) => return invalid("action", format!("unknown value {}", one.action)),
+fn rule(proto: &v1::AuthorizationRule) -> Result<Rule, ValidationError> {
+    use v1::authorization_rule::Action as ProtoAction;
+    let action = match ProtoAction::try_from(proto.action) {
+        Ok(ProtoAction::Allow) => RuleAction::Allow,
+        Ok(ProtoAction::Deny) => RuleAction::Deny,
+        Ok(ProtoAction::WouldAllow) => RuleAction::WouldAllow,
+        Ok(ProtoAction::WouldDeny) => RuleAction::WouldDeny,
+        Ok(ProtoAction::Unspecified) => return invalid("action", "is not set"),
+        Err(_) => return invalid("action", format!("unknown value {}", proto.action)),
     };
-    let texts = |list: &[String]| list.iter().map(|text| text.as_str().into()).collect();
+    let strings = |list: &[String]| list.iter().map(|text| text.as_str().into()).collect();
     Ok(Rule {
         action,
-        policy: one.policy.as_str().into(),
-        identities: patterns("identities", &one.identities)?,
-        namespaces: texts(&one.namespaces),
-        methods: texts(&one.methods),
-        paths: patterns("paths", &one.paths)?,
+        policy: proto.policy.as_str().into(),
+        identities: patterns("identities", &proto.identities)?,
+        namespaces: strings(&proto.namespaces),
+        methods: strings(&proto.methods),
+        paths: patterns("paths", &proto.paths)?,
     })
 }
 
-fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, Invalid> {
+fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, ValidationError> {
     let pattern = |(index, text): (usize, &String)| {
         let inner = text.strip_suffix('*').unwrap_or(text);
         if inner.contains('*') {
             let message = format!("{text:?} may contain * only at the end");
-            return Err(Invalid::new(message)).within_item(field, index);
+            return Err(ValidationError::new(message)).within_item(field, index);
         }
         Ok(Pattern::new(text))
     };
     list.iter().enumerate().map(pattern).collect()
 }
 
-fn upstream(one: &v1::Upstream) -> Result<Upstream, Invalid> {
-    let listen = one.listen.parse();
-    let listen = listen
-        .or_else(|_| invalid("listen", format!("{:?} is not a valid ip:port", one.listen)))?;
-    not_empty("namespace", &one.namespace)?;
-    not_empty("service", &one.service)?;
-    let port = port("port", one.port)?;
-    Ok(Upstream {
+fn upstream(proto: &v1::Upstream) -> Result<ExplicitListener, ValidationError> {
+    let listen = proto.listen.parse();
+    let listen = listen.or_else(|_| {
+        invalid(
+            "listen",
+            format!("{:?} is not a valid ip:port", proto.listen),
+        )
+    })?;
+    not_empty("namespace", &proto.namespace)?;
+    not_empty("service", &proto.service)?;
+    let port = port("port", proto.port)?;
+    Ok(ExplicitListener {
         listen,
-        target: format!("out/{}.{}:{port}", one.service, one.namespace).into(),
+        target: format!("out/{}.{}:{port}", proto.service, proto.namespace).into(),
     })
 }

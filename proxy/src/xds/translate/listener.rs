@@ -1,11 +1,11 @@
 //! Listeners `out/…` and `host/…`.
 
 use super::strict::{
-    Invalid, Within, check_ads, check_name, decode, invalid, metadata, not_empty, port, present,
-    unpack,
+    FieldContext, ValidationError, check_ads, check_name, decode, invalid, metadata, not_empty,
+    port, required, unpack,
 };
 use super::unsupported;
-use crate::snapshot::{Backend, Backends, HeaderChanges, Host, Listener, Protocol, Servers};
+use crate::snapshot::{Backend, Backends, HeaderChanges, Host, Listener, Protocol, SniRoute};
 use bytes::Bytes;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3 as tcp;
 use xds_api::maille::v1;
 
 /// The protocol of a port.
-pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, Invalid> {
+pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, ValidationError> {
     Ok(match v1::Protocol::try_from(number) {
         Ok(v1::Protocol::Detect) => Protocol::Detect,
         Ok(v1::Protocol::Http1) => Protocol::Http1,
@@ -29,7 +29,7 @@ pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, Invalid> {
 }
 
 /// What DNS answers.
-pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, Invalid> {
+pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, ValidationError> {
     let listener: envoy::Listener = decode(body)?;
     unsupported::check(&listener)?;
     check_name("name", &listener.name, name)?;
@@ -37,9 +37,9 @@ pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, Invalid> {
     let host: v1::Host = metadata(listener.metadata)?;
     not_empty("namespace", &host.namespace)?;
     not_empty("service", &host.service)?;
-    let address = |(index, text): (usize, &String)| -> Result<IpAddr, Invalid> {
+    let address = |(index, text): (usize, &String)| -> Result<IpAddr, ValidationError> {
         text.parse()
-            .map_err(|_| Invalid::new(format!("{text:?} is not a valid IP address")))
+            .map_err(|_| ValidationError::new(format!("{text:?} is not a valid IP address")))
             .within_item("addresses", index)
     };
     let addresses: Result<_, _> = host.addresses.iter().enumerate().map(address).collect();
@@ -52,7 +52,7 @@ pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, Invalid> {
 }
 
 /// A listener whose metadata says everything.
-pub(super) fn check_no_chains(listener: &envoy::Listener) -> Result<(), Invalid> {
+pub(super) fn check_no_chains(listener: &envoy::Listener) -> Result<(), ValidationError> {
     if !listener.filter_chains.is_empty() {
         return invalid("filter_chains", "must be empty");
     }
@@ -63,7 +63,7 @@ pub(super) fn check_no_chains(listener: &envoy::Listener) -> Result<(), Invalid>
 }
 
 /// One port of a service, as a client calls it.
-pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Invalid> {
+pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, ValidationError> {
     let listener: envoy::Listener = decode(body)?;
     unsupported::check(&listener)?;
     check_name("name", &listener.name, name)?;
@@ -71,22 +71,23 @@ pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Invalid
     not_empty("namespace", &outbound.namespace)?;
     not_empty("service", &outbound.service)?;
     let protocol = protocol("protocol", outbound.protocol)?;
-    let (named, chains) = listener
+    let (sni_routes, chains) = listener
         .filter_chains
         .into_iter()
         .partition::<Vec<_>, _>(|chain| chain.filter_chain_match.is_some());
-    let named = named.into_iter().enumerate();
-    let named = named.map(|(index, chain)| servers(chain).within_item("filter_chains", index));
-    let named = named.collect::<Result<Vec<_>, _>>()?;
+    let sni_routes = sni_routes.into_iter().enumerate();
+    let sni_routes =
+        sni_routes.map(|(index, chain)| sni_route(chain).within_item("filter_chains", index));
+    let sni_routes = sni_routes.collect::<Result<Vec<_>, _>>()?;
     let mut chains = chains.into_iter();
     let routes = match (chains.next(), chains.next()) {
         (None, _) => None,
-        (Some(chain), None) => Some(routes_of(chain).within("filter_chains[0]")?),
+        (Some(chain), None) => Some(route_table_name(chain).within("filter_chains[0]")?),
         _ => return invalid("filter_chains", "must have at most one entry"),
     };
-    let opaque = listener.default_filter_chain.map(backends_of);
+    let opaque = listener.default_filter_chain.map(tcp_backends);
     let opaque = opaque.transpose().within("default_filter_chain")?;
-    match named.is_empty() {
+    match sni_routes.is_empty() {
         true => check_protocol(protocol, routes.is_some(), opaque.is_some())?,
         false if protocol == Protocol::Tls && routes.is_none() && opaque.is_none() => {}
         false => {
@@ -104,25 +105,25 @@ pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Invalid
         protocol,
         routes,
         opaque: opaque.map(Arc::new),
-        named,
+        sni_routes,
     })
 }
 
 /// Servers by their names.
-fn servers(mut chain: envoy::FilterChain) -> Result<Servers, Invalid> {
+fn sni_route(mut chain: envoy::FilterChain) -> Result<SniRoute, ValidationError> {
     let condition = chain.filter_chain_match.take().unwrap_or_default();
     unsupported::check(&condition).within("filter_chain_match")?;
     if condition.server_names.is_empty() {
         return invalid("filter_chain_match.server_names", "is empty");
     }
     let names = condition.server_names.into_iter().map(Arc::from);
-    Ok(Servers {
+    Ok(SniRoute {
         names: names.collect(),
-        backends: backends_of(chain)?,
+        backends: tcp_backends(chain)?,
     })
 }
 
-fn check_protocol(protocol: Protocol, routes: bool, opaque: bool) -> Result<(), Invalid> {
+fn check_protocol(protocol: Protocol, routes: bool, opaque: bool) -> Result<(), ValidationError> {
     let (http, other) = match protocol {
         Protocol::Detect => (true, true),
         Protocol::Http | Protocol::Http1 | Protocol::Http2 | Protocol::Grpc => (true, false),
@@ -139,7 +140,9 @@ fn check_protocol(protocol: Protocol, routes: bool, opaque: bool) -> Result<(), 
     Ok(())
 }
 
-fn only_filter(chain: envoy::FilterChain) -> Result<xds_api::google::protobuf::Any, Invalid> {
+fn only_filter(
+    chain: envoy::FilterChain,
+) -> Result<xds_api::google::protobuf::Any, ValidationError> {
     unsupported::check(&chain)?;
     let mut filters = chain.filters.into_iter();
     let (Some(filter), None) = (filters.next(), filters.next()) else {
@@ -153,11 +156,11 @@ fn only_filter(chain: envoy::FilterChain) -> Result<xds_api::google::protobuf::A
     }
 }
 
-fn routes_of(chain: envoy::FilterChain) -> Result<Arc<str>, Invalid> {
+fn route_table_name(chain: envoy::FilterChain) -> Result<Arc<str>, ValidationError> {
     let filter = only_filter(chain)?;
     let manager: http::HttpConnectionManager = unpack(filter).within("filters[0].typed_config")?;
     unsupported::check(&manager).within("filters[0].typed_config")?;
-    let specifier = present("route_specifier", manager.route_specifier)?;
+    let specifier = required("route_specifier", manager.route_specifier)?;
     let http::http_connection_manager::RouteSpecifier::Rds(rds) = specifier else {
         return invalid("route_config", "inline routes are not supported; use `rds`");
     };
@@ -166,20 +169,20 @@ fn routes_of(chain: envoy::FilterChain) -> Result<Arc<str>, Invalid> {
     Ok(rds.route_config_name.into())
 }
 
-fn backends_of(chain: envoy::FilterChain) -> Result<Backends, Invalid> {
+fn tcp_backends(chain: envoy::FilterChain) -> Result<Backends, ValidationError> {
     use tcp::tcp_proxy::ClusterSpecifier;
     let filter = only_filter(chain)?;
     let proxy: tcp::TcpProxy = unpack(filter).within("filters[0].typed_config")?;
-    let weighted = match present("cluster_specifier", proxy.cluster_specifier)? {
+    let weighted = match required("cluster_specifier", proxy.cluster_specifier)? {
         ClusterSpecifier::Cluster(cluster) => {
             not_empty("cluster", &cluster)?;
             return Ok(Backends::single(cluster));
         }
         ClusterSpecifier::WeightedClusters(weighted) => weighted.clusters,
     };
-    let backends = weighted.into_iter().map(|one| Backend {
-        cluster: one.name.into(),
-        weight: one.weight,
+    let backends = weighted.into_iter().map(|entry| Backend {
+        cluster: entry.name.into(),
+        weight: entry.weight,
         request_headers: HeaderChanges::default(),
         response_headers: HeaderChanges::default(),
     });
@@ -187,11 +190,11 @@ fn backends_of(chain: envoy::FilterChain) -> Result<Backends, Invalid> {
 }
 
 /// There must be something to choose from.
-pub(super) fn check_weights(backends: Backends) -> Result<Backends, Invalid> {
+pub(super) fn check_weights(backends: Backends) -> Result<Backends, ValidationError> {
     for (index, backend) in backends.backends.iter().enumerate() {
         not_empty("name", &backend.cluster).within_item("clusters", index)?;
     }
-    if backends.total == 0 {
+    if backends.total_weight == 0 {
         return invalid("clusters", "must have a weight greater than zero");
     }
     Ok(backends)

@@ -4,7 +4,7 @@ mod action;
 mod cors;
 mod matching;
 
-use super::strict::{Invalid, Within, check_name, decode, invalid, present};
+use super::strict::{FieldContext, ValidationError, check_name, decode, invalid, required};
 use crate::snapshot::{HeaderChange, HeaderChanges, Route, RouteAction, Routes};
 use action::{forward, redirect, respond};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use xds_api::envoy::config::route::v3 as envoy;
 use xds_api::envoy::config::route::v3::RouteConfiguration;
 use xds_api::envoy::config::route::v3::route::Action;
 
-pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Invalid> {
+pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, ValidationError> {
     let configuration: RouteConfiguration = decode(body)?;
     check_name("name", &configuration.name, name)?;
     let mut hosts = configuration.virtual_hosts.into_iter();
@@ -28,40 +28,45 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Invalid>
     if host.domains != ["*"] {
         return invalid("virtual_hosts[0].domains", "must be [\"*\"]");
     }
-    let one = |(index, told)| route(told).within_item("routes", index);
-    let routes: Result<_, _> = host.routes.into_iter().enumerate().map(one).collect();
+    let translate_route = |(index, proto)| route(proto).within_item("routes", index);
+    let routes: Result<_, _> = host
+        .routes
+        .into_iter()
+        .enumerate()
+        .map(translate_route)
+        .collect();
     Ok(Routes {
         name: Arc::clone(name),
         routes: routes.within("virtual_hosts[0]")?,
     })
 }
 
-fn route(told: envoy::Route) -> Result<Route, Invalid> {
-    let action = match present("action", told.action)? {
+fn route(proto: envoy::Route) -> Result<Route, ValidationError> {
+    let action = match required("action", proto.action)? {
         Action::Route(route) => RouteAction::Forward(forward(route).within("route")?),
         Action::Redirect(to) => RouteAction::Redirect(redirect(to).within("redirect")?),
-        Action::DirectResponse(answer) => {
-            RouteAction::Respond(respond(&answer).within("direct_response")?)
+        Action::DirectResponse(response) => {
+            RouteAction::Respond(respond(&response).within("direct_response")?)
         }
         Action::NonForwardingAction(_) => {
             return invalid("action", "is only supported by gRPC servers");
         }
     };
     Ok(Route {
-        name: told.name.into(),
-        matches: matches(present("match", told.r#match)?).within("match")?,
+        name: proto.name.into(),
+        matches: matches(required("match", proto.r#match)?).within("match")?,
         action,
         request_headers: header_changes(
             "request_headers",
-            &told.request_headers_to_add,
-            &told.request_headers_to_remove,
+            &proto.request_headers_to_add,
+            &proto.request_headers_to_remove,
         )?,
         response_headers: header_changes(
             "response_headers",
-            &told.response_headers_to_add,
-            &told.response_headers_to_remove,
+            &proto.response_headers_to_add,
+            &proto.response_headers_to_remove,
         )?,
-        cors: cors(told.typed_per_filter_config).within("typed_per_filter_config")?,
+        cors: cors(proto.typed_per_filter_config).within("typed_per_filter_config")?,
     })
 }
 
@@ -70,25 +75,26 @@ fn header_changes(
     field: &str,
     add: &[HeaderValueOption],
     remove: &[String],
-) -> Result<HeaderChanges, Invalid> {
+) -> Result<HeaderChanges, ValidationError> {
     let (added, removed) = (format!("{field}_to_add"), format!("{field}_to_remove"));
-    let change = |(index, one)| header_change(one).within_item(&added, index);
-    let drop = |(index, one): (usize, &String)| header_name(one).within_item(&removed, index);
+    let change = |(index, entry)| header_change(entry).within_item(&added, index);
+    let removal =
+        |(index, entry): (usize, &String)| header_name(entry).within_item(&removed, index);
     let set: Result<_, _> = add.iter().enumerate().map(change).collect();
-    let remove: Result<_, _> = remove.iter().enumerate().map(drop).collect();
+    let remove: Result<_, _> = remove.iter().enumerate().map(removal).collect();
     Ok(HeaderChanges {
         set: set?,
         remove: remove?,
     })
 }
 
-fn header_change(told: &HeaderValueOption) -> Result<HeaderChange, Invalid> {
-    let header = present("header", told.header.as_ref())?;
-    let append = match HeaderAppendAction::try_from(told.append_action) {
+fn header_change(proto: &HeaderValueOption) -> Result<HeaderChange, ValidationError> {
+    let header = required("header", proto.header.as_ref())?;
+    let append = match HeaderAppendAction::try_from(proto.append_action) {
         Ok(HeaderAppendAction::AppendIfExistsOrAdd) => true,
         Ok(HeaderAppendAction::OverwriteIfExistsOrAdd) => false,
         _ => {
-            let text = format!("unknown value {}", told.append_action);
+            let text = format!("unknown value {}", proto.append_action);
             return invalid("append_action", text);
         }
     };
@@ -99,12 +105,12 @@ fn header_change(told: &HeaderValueOption) -> Result<HeaderChange, Invalid> {
     })
 }
 
-fn header_name(text: &str) -> Result<HeaderName, Invalid> {
+fn header_name(text: &str) -> Result<HeaderName, ValidationError> {
     text.parse()
-        .map_err(|_| Invalid::new(format!("{text:?} is not a valid header name")))
+        .map_err(|_| ValidationError::new(format!("{text:?} is not a valid header name")))
 }
 
-fn header_value(text: &str) -> Result<HeaderValue, Invalid> {
+fn header_value(text: &str) -> Result<HeaderValue, ValidationError> {
     text.parse()
-        .map_err(|_| Invalid::new(format!("{text:?} is not a valid header value")))
+        .map_err(|_| ValidationError::new(format!("{text:?} is not a valid header value")))
 }

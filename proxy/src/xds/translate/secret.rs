@@ -1,8 +1,10 @@
 //! Trust roots, and whom to refuse all the same.
 
-use super::strict::{Invalid, METADATA, Within, check_name, decode, invalid, present, unpack};
+use super::strict::{
+    FieldContext, METADATA, ValidationError, check_name, decode, invalid, required, unpack,
+};
 use super::unsupported;
-use crate::snapshot::{Revoked, Roots};
+use crate::snapshot::{Revocations, Roots};
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -12,13 +14,13 @@ use xds_api::envoy::config::core::v3::data_source::Specifier;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 use xds_api::maille::v1;
 
-pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Invalid> {
+pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, ValidationError> {
     let message: Secret = decode(body)?;
     check_name("name", &message.name, name)?;
     let Some(trust_domain) = name.strip_prefix("roots/") else {
         return invalid("name", "a secret name must be `roots/<trust domain>`");
     };
-    let secret::Type::ValidationContext(context) = present("validation_context", message.r#type)?
+    let secret::Type::ValidationContext(context) = required("validation_context", message.r#type)?
     else {
         return invalid(
             "tls_certificate",
@@ -30,7 +32,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Invalid> 
     let revoked = revoked.within("validation_context.custom_validator_config")?;
     let field = "validation_context.trusted_ca.inline_bytes";
     let source = context.trusted_ca.and_then(|source| source.specifier);
-    let Specifier::InlineBytes(pem) = present(field, source)?;
+    let Specifier::InlineBytes(pem) = required(field, source)?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem)
         .map(|certificate| certificate.map(|der| der.to_vec()))
         .collect();
@@ -45,19 +47,19 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Invalid> 
     }
 }
 
-fn revoked(config: TypedExtensionConfig) -> Result<Revoked, Invalid> {
+fn revoked(config: TypedExtensionConfig) -> Result<Revocations, ValidationError> {
     if config.name != METADATA {
         return invalid("name", format!("is {:?}, expected {METADATA}", config.name));
     }
-    let message: v1::Revoked = unpack(present("typed_config", config.typed_config)?)?;
+    let message: v1::Revoked = unpack(required("typed_config", config.typed_config)?)?;
     let digest = |(index, bytes): (usize, &Bytes)| {
         let digest = bytes[..].try_into();
         digest
-            .map_err(|_| Invalid::new("is not a SHA-256 hash"))
+            .map_err(|_| ValidationError::new("is not a SHA-256 hash"))
             .within_item("certificates", index)
     };
     let certificates = message.certificates.iter().enumerate().map(digest);
-    Ok(Revoked {
+    Ok(Revocations {
         certificates: certificates.collect::<Result<_, _>>()?,
         identities: message.identities.into_iter().map(Arc::from).collect(),
     })

@@ -13,18 +13,18 @@ use xds_api::re2;
 pub(super) const METADATA: &str = "maille.v1";
 /// Bytes of a compiled pattern. Controllers accept a quarter of this, and join two patterns for a
 /// gRPC method match.
-const REGEX_SIZE: usize = 2 << 20;
+const MAX_REGEX_SIZE: usize = 2 << 20;
 /// The longest duration that protobuf knows, in seconds: 10,000 years. Clocks can add it, and ten times as much.
-const LONGEST: u64 = 315_576_000_000;
+const MAX_DURATION_SECS: u64 = 315_576_000_000;
 
 /// Why a resource is refused: the field, and what is wrong with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Invalid {
+pub(crate) struct ValidationError {
     path: String,
     message: String,
 }
 
-impl Invalid {
+impl ValidationError {
     pub(crate) fn new(message: impl Into<String>) -> Self {
         Self {
             path: String::new(),
@@ -43,7 +43,7 @@ impl Invalid {
     }
 }
 
-impl fmt::Display for Invalid {
+impl fmt::Display for ValidationError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.path.as_str() {
             "" => out.write_str(&self.message),
@@ -53,12 +53,12 @@ impl fmt::Display for Invalid {
 }
 
 /// Names the field in which a step fails.
-pub(super) trait Within<T> {
-    fn within(self, field: &str) -> Result<T, Invalid>;
-    fn within_item(self, field: &str, index: usize) -> Result<T, Invalid>;
+pub(super) trait FieldContext<T> {
+    fn within(self, field: &str) -> Result<T, ValidationError>;
+    fn within_item(self, field: &str, index: usize) -> Result<T, ValidationError>;
 }
 
-impl<T> Within<T> for Result<T, Invalid> {
+impl<T> FieldContext<T> for Result<T, ValidationError> {
     fn within(self, field: &str) -> Self {
         self.map_err(|error| error.within(field))
     }
@@ -68,35 +68,37 @@ impl<T> Within<T> for Result<T, Invalid> {
     }
 }
 
-pub(super) fn invalid<T>(field: &str, message: impl Into<String>) -> Result<T, Invalid> {
-    Err(Invalid::new(message).within(field))
+pub(super) fn invalid<T>(field: &str, message: impl Into<String>) -> Result<T, ValidationError> {
+    Err(ValidationError::new(message).within(field))
 }
 
 /// Decodes a message that holds nothing which this version does not know. An encoder that leaves defaults out, as all do,
 /// writes exactly as many bytes as we would.
-pub(super) fn decode<M: Message + Name + Default>(body: Bytes) -> Result<M, Invalid> {
+pub(super) fn decode<M: Message + Name + Default>(body: Bytes) -> Result<M, ValidationError> {
     let length = body.len();
     let kind = M::NAME;
-    let message =
-        M::decode(body).map_err(|error| Invalid::new(format!("cannot decode {kind}: {error}")))?;
+    let message = M::decode(body)
+        .map_err(|error| ValidationError::new(format!("cannot decode {kind}: {error}")))?;
     let known = message.encoded_len();
     if known == length {
         return Ok(message);
     }
     let unknown = length.saturating_sub(known);
-    Err(Invalid::new(format!(
+    Err(ValidationError::new(format!(
         "{kind} has fields that are unknown to this version ({unknown} bytes); upgrade the proxy"
     )))
 }
 
 /// Decodes an `Any` that must hold an `M`.
-pub(super) fn unpack<M: Message + Name + Default>(any: protobuf::Any) -> Result<M, Invalid> {
+pub(super) fn unpack<M: Message + Name + Default>(
+    any: protobuf::Any,
+) -> Result<M, ValidationError> {
     if any.type_url == M::type_url() {
         return decode(any.value);
     }
-    let wanted = M::NAME;
-    Err(Invalid::new(format!(
-        "has type {:?}, expected {wanted}",
+    let expected = M::NAME;
+    Err(ValidationError::new(format!(
+        "has type {:?}, expected {expected}",
         any.type_url
     )))
 }
@@ -104,14 +106,14 @@ pub(super) fn unpack<M: Message + Name + Default>(any: protobuf::Any) -> Result<
 /// The dialect's own message in a resource's metadata; nothing else may stand there.
 pub(super) fn metadata<M: Message + Name + Default>(
     metadata: Option<Metadata>,
-) -> Result<M, Invalid> {
+) -> Result<M, ValidationError> {
     let metadata = metadata.unwrap_or_default();
     if let Some(other) = metadata.filter_metadata.keys().next() {
         return invalid(other, "is not supported").within("metadata.filter_metadata");
     }
-    let mut all = metadata.typed_filter_metadata;
-    let own = all.remove(METADATA);
-    let result = match (own, all.keys().next()) {
+    let mut entries = metadata.typed_filter_metadata;
+    let entry = entries.remove(METADATA);
+    let result = match (entry, entries.keys().next()) {
         (_, Some(other)) => invalid(other, "is not supported"),
         (None, None) => invalid(METADATA, "is missing"),
         (Some(any), None) => unpack(any).within(METADATA),
@@ -120,7 +122,7 @@ pub(super) fn metadata<M: Message + Name + Default>(
 }
 
 /// The message must carry the name that the resource has.
-pub(super) fn check_name(field: &str, found: &str, name: &str) -> Result<(), Invalid> {
+pub(super) fn check_name(field: &str, found: &str, name: &str) -> Result<(), ValidationError> {
     if found == name {
         return Ok(());
     }
@@ -130,11 +132,11 @@ pub(super) fn check_name(field: &str, found: &str, name: &str) -> Result<(), Inv
     )
 }
 
-pub(super) fn present<T>(field: &str, value: Option<T>) -> Result<T, Invalid> {
-    value.ok_or_else(|| Invalid::new("is missing").within(field))
+pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, ValidationError> {
+    value.ok_or_else(|| ValidationError::new("is missing").within(field))
 }
 
-pub(super) fn not_empty(field: &str, text: &str) -> Result<(), Invalid> {
+pub(super) fn not_empty(field: &str, text: &str) -> Result<(), ValidationError> {
     if text.is_empty() {
         return invalid(field, "is empty");
     }
@@ -142,7 +144,7 @@ pub(super) fn not_empty(field: &str, text: &str) -> Result<(), Invalid> {
 }
 
 /// The same stream is the only source there is.
-pub(super) fn check_ads(field: &str, source: Option<&ConfigSource>) -> Result<(), Invalid> {
+pub(super) fn check_ads(field: &str, source: Option<&ConfigSource>) -> Result<(), ValidationError> {
     let specifier = source.and_then(|source| source.config_source_specifier.as_ref());
     match specifier {
         Some(config_source::ConfigSourceSpecifier::Ads(_)) => Ok(()),
@@ -150,7 +152,7 @@ pub(super) fn check_ads(field: &str, source: Option<&ConfigSource>) -> Result<()
     }
 }
 
-pub(super) fn port(field: &str, port: u32) -> Result<u16, Invalid> {
+pub(super) fn port(field: &str, port: u32) -> Result<u16, ValidationError> {
     match u16::try_from(port) {
         Ok(port) if port > 0 => Ok(port),
         _ => invalid(field, format!("{port} is not a valid port")),
@@ -158,10 +160,13 @@ pub(super) fn port(field: &str, port: u32) -> Result<u16, Invalid> {
 }
 
 /// A duration that is there and not negative.
-pub(super) fn duration(field: &str, value: &protobuf::Duration) -> Result<Duration, Invalid> {
+pub(super) fn duration(
+    field: &str,
+    value: &protobuf::Duration,
+) -> Result<Duration, ValidationError> {
     let seconds = u64::try_from(value.seconds)
         .ok()
-        .filter(|seconds| *seconds <= LONGEST);
+        .filter(|seconds| *seconds <= MAX_DURATION_SECS);
     let nanos = u32::try_from(value.nanos)
         .ok()
         .filter(|nanos| *nanos < 1_000_000_000);
@@ -174,25 +179,27 @@ pub(super) fn duration(field: &str, value: &protobuf::Duration) -> Result<Durati
 pub(super) fn optional_duration(
     field: &str,
     value: Option<&protobuf::Duration>,
-) -> Result<Option<Duration>, Invalid> {
+) -> Result<Option<Duration>, ValidationError> {
     value.map(|value| duration(field, value)).transpose()
 }
 
 /// Compiles an RE2 pattern.
-pub(super) fn regex(field: &str, pattern: &str) -> Result<Regex, Invalid> {
+pub(super) fn regex(field: &str, pattern: &str) -> Result<Regex, ValidationError> {
     compile(field, pattern, &re2::translate(pattern))
 }
 
 /// Compiles an RE2 pattern that must match the whole text, as in Envoy's matchers.
-pub(super) fn whole_regex(field: &str, pattern: &str) -> Result<Regex, Invalid> {
+pub(super) fn anchored_regex(field: &str, pattern: &str) -> Result<Regex, ValidationError> {
     let translated = re2::translate(pattern);
     // Check the pattern alone first: the group around it could balance its parentheses.
     compile(field, pattern, &translated)?;
     compile(field, pattern, &format!("^(?:{translated})$"))
 }
 
-fn compile(field: &str, pattern: &str, translated: &str) -> Result<Regex, Invalid> {
-    let compiled = RegexBuilder::new(translated).size_limit(REGEX_SIZE).build();
+fn compile(field: &str, pattern: &str, translated: &str) -> Result<Regex, ValidationError> {
+    let compiled = RegexBuilder::new(translated)
+        .size_limit(MAX_REGEX_SIZE)
+        .build();
     compiled.or_else(|error| {
         invalid(
             field,

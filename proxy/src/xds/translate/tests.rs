@@ -8,10 +8,10 @@ mod policies;
 mod regular_expressions;
 mod route_tables;
 
-use super::{Value, translate};
+use super::{ResourceValue, translate};
 use crate::snapshot::{
-    Action, Balancing, HashKey, Health, Mtls, PathMatch, PathRewrite, Pattern, Protocol,
-    RedirectPath, RouteAction, TextTest,
+    Balancing, EndpointHealth, HashKey, MtlsMode, PathMatch, PathRewrite, Pattern, Protocol,
+    RedirectPath, RouteAction, RuleAction, StringMatch,
 };
 use crate::xds::tests::*;
 use bytes::Bytes;
@@ -32,46 +32,46 @@ use xds_api::type_url::Served;
 
 const PORT: &str = "shop/api:80";
 
-fn read<M: Served>(name: &str, message: &M) -> Result<Value, String> {
+fn read<M: Served>(name: &str, message: &M) -> Result<ResourceValue, String> {
     let body = Bytes::from(message.encode_to_vec());
     translate(M::TYPE, &Arc::from(name), &body).map_err(|invalid| invalid.to_string())
 }
 
 /// The message must be refused with this text.
-fn refuse<M: Served>(name: &str, message: &M, expected: &str) {
+fn assert_rejected<M: Served>(name: &str, message: &M, expected: &str) {
     assert_eq!(read(name, message).unwrap_err(), expected);
 }
 
 #[test]
-fn what_a_later_version_would_say_is_refused_and_not_dropped() {
+fn unknown_fields_are_rejected() {
     let mut body = cluster(PORT).encode_to_vec();
     // Field 500, the number 1.
     body.extend_from_slice(&[0xa0, 0x1f, 0x01]);
     let name: Arc<str> = PORT.into();
     let kind = xds_api::type_url::TypeUrl::Cluster;
-    let refused = translate(kind, &name, &body.into())
+    let error = translate(kind, &name, &body.into())
         .unwrap_err()
         .to_string();
     let expected =
         "Cluster has fields that are unknown to this version (3 bytes); upgrade the proxy";
-    assert_eq!(refused, expected);
-    let refused = translate(kind, &name, &Bytes::from_static(&[0xff])).unwrap_err();
-    assert!(refused.to_string().starts_with("cannot decode Cluster"));
+    assert_eq!(error, expected);
+    let error = translate(kind, &name, &Bytes::from_static(&[0xff])).unwrap_err();
+    assert!(error.to_string().starts_with("cannot decode Cluster"));
 }
 
 #[test]
-fn names_must_fit_their_type() {
-    refuse(
+fn names_must_match_their_resource_type() {
+    assert_rejected(
         "x/y",
         &Listener::default(),
         "a listener name must start with `in/`, `host/` or `out/`",
     );
-    refuse(
+    assert_rejected(
         "other",
         &cluster(PORT),
         "name: \"shop/api:80\" differs from the resource's name \"other\"",
     );
-    refuse(
+    assert_rejected(
         "keys",
         &secret("keys", ""),
         "name: a secret name must be `roots/<trust domain>`",
@@ -80,17 +80,18 @@ fn names_must_fit_their_type() {
 
 #[test]
 fn roots_are_read_from_pem() {
-    let root = crate::fakes::Authority::new().root;
+    let root = crate::fakes::TestCa::new().root;
     let pem = xds_api::pem::certificate(&root);
     let twice = format!("{pem}{pem}");
-    let Value::Roots(found) = read("roots/mesh.test", &secret("roots/mesh.test", &twice)).unwrap()
+    let ResourceValue::Roots(found) =
+        read("roots/mesh.test", &secret("roots/mesh.test", &twice)).unwrap()
     else {
         panic!("no roots");
     };
     assert_eq!(&*found.trust_domain, "mesh.test");
     assert_eq!(found.certificates, [root.to_vec(), root.to_vec()]);
     let field = "validation_context.trusted_ca.inline_bytes";
-    refuse(
+    assert_rejected(
         "roots/x",
         &secret("roots/x", ""),
         &format!("{field}: contains no certificate"),
@@ -98,8 +99,8 @@ fn roots_are_read_from_pem() {
 }
 
 #[test]
-fn whom_to_refuse_comes_with_the_roots() {
-    let root = crate::fakes::Authority::new().root;
+fn revocations_are_read_with_the_roots() {
+    let root = crate::fakes::TestCa::new().root;
     let pem = xds_api::pem::certificate(&root);
     let with = |digest: &'static [u8], name: &str| {
         let mut secret = secret("roots/x", &pem);
@@ -116,15 +117,23 @@ fn whom_to_refuse_comes_with_the_roots() {
         });
         secret
     };
-    let Value::Roots(found) = read("roots/x", &with(&[7; 32], "maille.v1")).unwrap() else {
+    let ResourceValue::Roots(found) = read("roots/x", &with(&[7; 32], "maille.v1")).unwrap() else {
         panic!("no roots");
     };
-    assert!(found.revoked.holds(&[7; 32], ""));
-    assert!(found.revoked.holds(&[8; 32], "spiffe://x/ns/shop/sa/web"));
-    assert!(!found.revoked.holds(&[8; 32], "spiffe://x/ns/shop/sa/api"));
+    assert!(found.revoked.contains(&[7; 32], ""));
+    assert!(
+        found
+            .revoked
+            .contains(&[8; 32], "spiffe://x/ns/shop/sa/web")
+    );
+    assert!(
+        !found
+            .revoked
+            .contains(&[8; 32], "spiffe://x/ns/shop/sa/api")
+    );
     let field = "validation_context.custom_validator_config";
     let short = format!("{field}.certificates[0]: is not a SHA-256 hash");
-    refuse("roots/x", &with(&[7; 31], "maille.v1"), &short);
+    assert_rejected("roots/x", &with(&[7; 31], "maille.v1"), &short);
     let other = format!("{field}.name: is \"other\", expected maille.v1");
-    refuse("roots/x", &with(&[7; 32], "other"), &other);
+    assert_rejected("roots/x", &with(&[7; 32], "other"), &other);
 }

@@ -1,7 +1,7 @@
 //! Fields of Envoy's messages that our crate knows, since the control plane writes them for Envoys and gRPC programs, and that have no place in the native dialect: a
 //! resource that holds one is not for this proxy.
 
-use super::strict::{Invalid, invalid};
+use super::strict::{ValidationError, invalid};
 use xds_api::envoy::config::cluster::v3::{Cluster, OutlierDetection};
 use xds_api::envoy::config::endpoint::v3::{Endpoint, LocalityLbEndpoints};
 use xds_api::envoy::config::listener::v3::{FilterChain, FilterChainMatch, Listener};
@@ -12,7 +12,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::CertificateValidatio
 use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 
 /// A message, stripped of the fields of the native dialect.
-trait Rest: Clone + Default + PartialEq {
+trait StripSupported: Clone + Default + PartialEq {
     fn strip(&mut self);
 }
 
@@ -21,7 +21,7 @@ trait Rest: Clone + Default + PartialEq {
     private_bounds,
     reason = "the messages are listed here and nowhere else"
 )]
-pub(super) fn check<M: Rest>(message: &M) -> Result<(), Invalid> {
+pub(super) fn check<M: StripSupported>(message: &M) -> Result<(), ValidationError> {
     let mut rest = message.clone();
     rest.strip();
     if rest == M::default() {
@@ -33,7 +33,7 @@ pub(super) fn check<M: Rest>(message: &M) -> Result<(), Invalid> {
     )
 }
 
-impl Rest for Listener {
+impl StripSupported for Listener {
     fn strip(&mut self) {
         self.name.clear();
         self.filter_chains.clear();
@@ -42,57 +42,57 @@ impl Rest for Listener {
     }
 }
 
-impl Rest for FilterChain {
+impl StripSupported for FilterChain {
     fn strip(&mut self) {
         self.filters.clear();
     }
 }
 
-impl Rest for FilterChainMatch {
+impl StripSupported for FilterChainMatch {
     fn strip(&mut self) {
         self.server_names.clear();
     }
 }
 
-impl Rest for HttpConnectionManager {
+impl StripSupported for HttpConnectionManager {
     fn strip(&mut self) {
         self.stat_prefix.clear();
         self.route_specifier = None;
     }
 }
 
-impl Rest for Cluster {
+impl StripSupported for Cluster {
     fn strip(&mut self) {
-        let kept = std::mem::take(self);
-        self.alt_stat_name = kept.alt_stat_name;
-        self.common_lb_config = kept.common_lb_config;
-        self.transport_socket_matches = kept.transport_socket_matches;
-        self.transport_socket = kept.transport_socket;
-        self.lrs_server = kept.lrs_server;
-        self.load_assignment = kept.load_assignment;
-        self.typed_extension_protocol_options = kept.typed_extension_protocol_options;
+        let original = std::mem::take(self);
+        self.alt_stat_name = original.alt_stat_name;
+        self.common_lb_config = original.common_lb_config;
+        self.transport_socket_matches = original.transport_socket_matches;
+        self.transport_socket = original.transport_socket;
+        self.lrs_server = original.lrs_server;
+        self.load_assignment = original.load_assignment;
+        self.typed_extension_protocol_options = original.typed_extension_protocol_options;
     }
 }
 
-impl Rest for OutlierDetection {
+impl StripSupported for OutlierDetection {
     fn strip(&mut self) {
-        let kept = std::mem::take(self);
-        self.enforcing_consecutive_gateway_failure = kept.enforcing_consecutive_gateway_failure;
-        self.enforcing_success_rate = kept.enforcing_success_rate;
-        self.failure_percentage_threshold = kept.failure_percentage_threshold;
-        self.enforcing_failure_percentage = kept.enforcing_failure_percentage;
-        self.failure_percentage_minimum_hosts = kept.failure_percentage_minimum_hosts;
-        self.failure_percentage_request_volume = kept.failure_percentage_request_volume;
+        let original = std::mem::take(self);
+        self.enforcing_consecutive_gateway_failure = original.enforcing_consecutive_gateway_failure;
+        self.enforcing_success_rate = original.enforcing_success_rate;
+        self.failure_percentage_threshold = original.failure_percentage_threshold;
+        self.enforcing_failure_percentage = original.enforcing_failure_percentage;
+        self.failure_percentage_minimum_hosts = original.failure_percentage_minimum_hosts;
+        self.failure_percentage_request_volume = original.failure_percentage_request_volume;
     }
 }
 
-impl Rest for Endpoint {
+impl StripSupported for Endpoint {
     fn strip(&mut self) {
         self.address = None;
     }
 }
 
-impl Rest for LocalityLbEndpoints {
+impl StripSupported for LocalityLbEndpoints {
     fn strip(&mut self) {
         self.locality = None;
         self.lb_endpoints.clear();
@@ -100,39 +100,39 @@ impl Rest for LocalityLbEndpoints {
     }
 }
 
-impl Rest for RouteAction {
+impl StripSupported for RouteAction {
     fn strip(&mut self) {
-        let kept = std::mem::take(self);
-        self.hash_policy = kept.hash_policy;
-        self.cluster_not_found_response_code = kept.cluster_not_found_response_code;
-        self.max_stream_duration = kept.max_stream_duration;
+        let original = std::mem::take(self);
+        self.hash_policy = original.hash_policy;
+        self.cluster_not_found_response_code = original.cluster_not_found_response_code;
+        self.max_stream_duration = original.max_stream_duration;
     }
 }
 
-impl Rest for RequestMirrorPolicy {
+impl StripSupported for RequestMirrorPolicy {
     fn strip(&mut self) {
         self.cluster.clear();
         self.runtime_fraction = None;
     }
 }
 
-impl Rest for RetryPolicy {
+impl StripSupported for RetryPolicy {
     fn strip(&mut self) {
-        let kept = std::mem::take(self);
-        self.retry_host_predicate = kept.retry_host_predicate;
-        self.retry_priority = kept.retry_priority;
-        self.host_selection_retry_max_attempts = kept.host_selection_retry_max_attempts;
+        let original = std::mem::take(self);
+        self.retry_host_predicate = original.retry_host_predicate;
+        self.retry_priority = original.retry_priority;
+        self.host_selection_retry_max_attempts = original.host_selection_retry_max_attempts;
     }
 }
 
 /// All texts are compared with case.
-impl Rest for StringMatcher {
+impl StripSupported for StringMatcher {
     fn strip(&mut self) {
         self.match_pattern = None;
     }
 }
 
-impl Rest for CertificateValidationContext {
+impl StripSupported for CertificateValidationContext {
     fn strip(&mut self) {
         self.trusted_ca = None;
         self.custom_validator_config = None;
@@ -146,7 +146,7 @@ mod tests {
     use xds_api::google::protobuf::UInt32Value;
 
     #[test]
-    fn what_is_for_others_is_refused() {
+    fn unsupported_fields_are_rejected() {
         let mut listener = Listener {
             name: "out/x".to_owned(),
             ..Listener::default()

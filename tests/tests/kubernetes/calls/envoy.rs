@@ -5,20 +5,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::kubernetes::{Kubernetes, Pods, caller, server};
+use maille_tests::kubernetes::{Kubernetes, PodWatcher, caller, server};
 use maille_tests::wait;
 use serde_json::{Value, json};
 
 const NATIVE: &str = "native";
 const ENVOY: &str = "envoy";
 /// Where a caller is, how it is called, which namespace's server it calls, and how often a second.
-const CALLERS: [(&str, &str, &str, f64); 3] = [
+const CLIENTS: [(&str, &str, &str, f64); 3] = [
     (NATIVE, "to-envoy", ENVOY, 20.0),
     (ENVOY, "to-native", NATIVE, 20.0),
     (ENVOY, "to-envoy", ENVOY, 200.0),
 ];
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1,injector.envoyImage=localhost/envoy:dev";
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The control plane, and a namespace for each kind of sidecar.
 async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
@@ -28,9 +28,9 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
         });
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
     };
-    let both =
+    let namespaces =
         json!({"apiVersion": "v1", "kind": "List", "items": [namespace(NATIVE), namespace(ENVOY)]});
-    cluster.apply(&both.to_string()).await?;
+    cluster.apply(&namespaces.to_string()).await?;
     tokio::try_join!(cluster.load_product(), cluster.load_envoy())?;
     cluster
         .apply(&cluster.maille(&["install", VALUES]).await?)
@@ -44,16 +44,16 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// A server whose one pod has a name of its own, behind a headless service.
-fn stateful(name: &str) -> Vec<Value> {
-    let mut all = server(name, 1);
-    all[1]["kind"] = json!("StatefulSet");
-    all[1]["spec"]["serviceName"] = json!(name);
-    all[2]["spec"]["clusterIP"] = json!("None");
-    all
+fn stateful_server(name: &str) -> Vec<Value> {
+    let mut objects = server(name, 1);
+    objects[1]["kind"] = json!("StatefulSet");
+    objects[1]["spec"]["serviceName"] = json!(name);
+    objects[2]["spec"]["clusterIP"] = json!("None");
+    objects
 }
 
 /// Servers of both kinds, and who calls them.
-async fn furnish(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn deploy_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     for namespace in [NATIVE, ENVOY] {
         // The application ends at once when it is told to. An Envoy that finds nobody behind it says so with a status of its own.
         let on = [
@@ -66,23 +66,23 @@ async fn furnish(cluster: &Kubernetes) -> anyhow::Result<()> {
             "apiVersion": "maille.dev/v1alpha1", "kind": "TrafficPolicy", "metadata": {"name": "api"},
             "spec": {"targetRef": {"name": "api"}, "retries": {"attempts": 2, "on": on}},
         });
-        let mut all = server("api", 2);
-        all.push(policy);
-        all.extend(stateful("db"));
-        cluster.apply_in(namespace, all).await?;
+        let mut objects = server("api", 2);
+        objects.push(policy);
+        objects.extend(stateful_server("db"));
+        cluster.apply_in(namespace, objects).await?;
     }
     for namespace in [NATIVE, ENVOY] {
-        cluster.rolled_out(namespace, "deployment/api").await?;
-        cluster.rolled_out(namespace, "statefulset/db").await?;
+        cluster.await_rollout(namespace, "deployment/api").await?;
+        cluster.await_rollout(namespace, "statefulset/db").await?;
     }
-    for (namespace, name, target, rate) in CALLERS {
+    for (namespace, name, target, rate) in CLIENTS {
         let target = format!("api.{target}:80");
-        let caller = caller(name, &target, rate, false);
-        cluster.apply_in(namespace, caller).await?;
+        let client = caller(name, &target, rate, false);
+        cluster.apply_in(namespace, client).await?;
     }
-    for (namespace, name, ..) in CALLERS {
+    for (namespace, name, ..) in CLIENTS {
         let deployment = format!("deployment/{name}");
-        cluster.rolled_out(namespace, &deployment).await?;
+        cluster.await_rollout(namespace, &deployment).await?;
     }
     Ok(())
 }
@@ -104,39 +104,39 @@ async fn fetch(
 }
 
 /// What is called by a pod's own address is counted under the pod and its service.
-async fn counted_by_pod(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn check_pod_stats(cluster: &Kubernetes) -> anyhow::Result<()> {
     let address = format!("db-0.db.{NATIVE}:8080");
     fetch(cluster, [NATIVE, "to-envoy"], &address).await?;
-    wait::patiently("the call is counted", LIMIT, async || {
-        let ask = ["-o", "json", "stat", "-n", NATIVE, "svc/db-0"];
-        let told: Value = serde_json::from_str(&cluster.maille(&ask).await?)?;
-        let line = &told["loads"][0];
-        let is_named = line["service"] == "native/db" && line["pod"] == "native/db-0";
-        let answered = line["succeeded"].as_u64();
-        ensure!(is_named && answered > Some(0), "{told:#}");
+    wait::until_slow("the call is counted", TIMEOUT, async || {
+        let args = ["-o", "json", "stat", "-n", NATIVE, "svc/db-0"];
+        let stats: Value = serde_json::from_str(&cluster.maille(&args).await?)?;
+        let row = &stats["loads"][0];
+        let is_named = row["service"] == "native/db" && row["pod"] == "native/db-0";
+        let succeeded = row["succeeded"].as_u64();
+        ensure!(is_named && succeeded > Some(0), "{stats:#}");
         Ok::<_, anyhow::Error>(())
     })
     .await
 }
 
 /// Behind an Envoy, servers are called by their headless services' names and by their pods' own; they know who calls.
-async fn by_address(cluster: &Kubernetes) -> anyhow::Result<()> {
-    let caller = format!("spiffe://cluster.local/ns/{ENVOY}/sa/to-native");
+async fn check_headless_services(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let client_id = format!("spiffe://cluster.local/ns/{ENVOY}/sa/to-native");
     for namespace in [NATIVE, ENVOY] {
         for name in ["db", "db-0.db"] {
             // What listens there: DNS answers the pod's address, and the service changes no port.
             let address = format!("{name}.{namespace}:8080");
-            let seen = fetch(cluster, [ENVOY, "to-native"], &address).await?;
-            let answer: Value = serde_json::from_str(&seen)?;
-            let is_known = answer["server"] == "db-0" && seen.contains(&caller);
-            ensure!(is_known, "{name} of {namespace}: {seen}");
+            let body = fetch(cluster, [ENVOY, "to-native"], &address).await?;
+            let response: Value = serde_json::from_str(&body)?;
+            let is_expected = response["server"] == "db-0" && body.contains(&client_id);
+            ensure!(is_expected, "{name} of {namespace}: {body}");
         }
     }
     Ok(())
 }
 
 /// Work that calls the other kind's server, and is done then.
-async fn work(cluster: &Kubernetes, pods: &mut Pods) -> anyhow::Result<()> {
+async fn run_job(cluster: &Kubernetes, pods: &mut PodWatcher) -> anyhow::Result<()> {
     let command = "/usr/bin/maille dev-app fetch --address=api.native:80 --path=/ --limit=60";
     let container = json!({
         "name": "app", "image": "localhost/maille-controller:dev", "imagePullPolicy": "Never",
@@ -150,52 +150,57 @@ async fn work(cluster: &Kubernetes, pods: &mut Pods) -> anyhow::Result<()> {
         "spec": {"backoffLimit": 0, "template": template},
     });
     cluster.apply_in(ENVOY, vec![job]).await?;
-    let done = |pods: &Pods| {
-        let status = pods.of("work").next().map(|pod| &pod.object["status"]);
+    let done = |pods: &PodWatcher| {
+        let status = pods
+            .with_app("work")
+            .next()
+            .map(|pod| &pod.object["status"]);
         let is_done = status.is_some_and(|status| status["phase"] == "Succeeded");
         ensure!(is_done, "{status:?}");
         Ok(())
     };
-    pods.until("the work is done", LIMIT, done).await
+    pods.until("the work is done", TIMEOUT, done).await
 }
 
-fn number(tally: &Value, field: &str) -> anyhow::Result<u64> {
-    tally[field].as_u64().context("it is counted")
+fn counter(counts: &Value, field: &str) -> anyhow::Result<u64> {
+    counts[field].as_u64().context("it is counted")
 }
 
 /// Waits until every caller has got so many more answers, from servers that know who calls, and says what has failed for good so far.
-async fn answered(cluster: &Kubernetes, more: u64) -> anyhow::Result<u64> {
+async fn wait_for_responses(cluster: &Kubernetes, additional: u64) -> anyhow::Result<u64> {
     let mut failed = 0;
-    for (namespace, name, ..) in CALLERS {
+    for (namespace, name, ..) in CLIENTS {
         let identity = format!("spiffe://cluster.local/ns/{namespace}/sa/{name}");
-        let seen = async || {
-            let tally = cluster.counted(namespace, name).await?;
-            let answers = tally["identities"][&identity].as_u64().unwrap_or_default();
-            anyhow::Ok((answers, tally))
+        let sample = async || {
+            let counts = cluster.client_tally(namespace, name).await?;
+            let responses = counts["identities"][&identity].as_u64().unwrap_or_default();
+            anyhow::Ok((responses, counts))
         };
-        let begun = wait::patiently("it has counted", LIMIT, seen).await?.0;
-        let what = format!("{name} of {namespace} is answered");
-        let tally = wait::patiently(&what, LIMIT, async || {
-            let (answers, tally) = seen().await?;
+        let initial = wait::until_slow("it has counted", TIMEOUT, sample).await?.0;
+        let condition = format!("{name} of {namespace} is answered");
+        let counts = wait::until_slow(&condition, TIMEOUT, async || {
+            let (responses, counts) = sample().await?;
             ensure!(
-                answers >= begun + more,
-                "{begun} answers before, now {tally}"
+                responses >= initial + additional,
+                "{initial} answers before, now {counts}"
             );
-            Ok(tally)
+            Ok(counts)
         })
         .await?;
-        let lost = number(&tally, "failed")? + number(&tally, "refused")?;
-        eprintln!("{name} of {namespace}: {lost} of {} failed", tally["sent"]);
+        let lost = counter(&counts, "failed")? + counter(&counts, "refused")?;
+        eprintln!("{name} of {namespace}: {lost} of {} failed", counts["sent"]);
         failed += lost;
     }
     Ok(failed)
 }
 
 /// Kills the Envoy of a pod; the kubelet starts it again.
-async fn kill(cluster: &Kubernetes, pods: &mut Pods, app: &str) -> anyhow::Result<()> {
-    let restarts = |pods: &Pods| {
-        let pod = pods.of(app).find(|one| !one.is_gone)?;
-        let envoy = pod.containers().find(|one| one["name"] == "maille-envoy")?;
+async fn kill_envoy(cluster: &Kubernetes, pods: &mut PodWatcher, app: &str) -> anyhow::Result<()> {
+    let restarts = |pods: &PodWatcher| {
+        let pod = pods.with_app(app).find(|item| !item.is_deleted)?;
+        let envoy = pod
+            .containers()
+            .find(|item| item["name"] == "maille-envoy")?;
         let id = envoy["containerID"].as_str()?.to_owned();
         Some((
             envoy["restartCount"].as_u64()?,
@@ -207,8 +212,8 @@ async fn kill(cluster: &Kubernetes, pods: &mut Pods, app: &str) -> anyhow::Resul
     let id = id.trim_start_matches("containerd://");
     let kill = ["-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", id];
     let killed = cluster.on_node(Path::new("ctr"), &kill).await?;
-    ensure!(killed.code == Some(0), "{}", killed.err);
-    let again = |pods: &Pods| {
+    ensure!(killed.code == Some(0), "{}", killed.stderr);
+    let restarted = |pods: &PodWatcher| {
         let now = restarts(pods);
         let is_back = now
             .as_ref()
@@ -216,29 +221,29 @@ async fn kill(cluster: &Kubernetes, pods: &mut Pods, app: &str) -> anyhow::Resul
         ensure!(is_back, "{now:?}");
         Ok(())
     };
-    pods.until("the Envoy is back", LIMIT, again).await
+    pods.until("the Envoy is back", TIMEOUT, restarted).await
 }
 
 /// So many of the servers' pods have gone for good, and two are there.
-fn check(pods: &Pods, expected: usize) -> anyhow::Result<()> {
-    let gone = pods.of("api").filter(|pod| pod.is_gone).count();
-    let there = pods.of("api").count() - gone;
+fn check_replaced(pods: &PodWatcher, expected: usize) -> anyhow::Result<()> {
+    let gone = pods.with_app("api").filter(|pod| pod.is_deleted).count();
+    let running = pods.with_app("api").count() - gone;
     ensure!(
-        (gone, there) == (expected, 2),
-        "{gone} are gone, {there} there"
+        (gone, running) == (expected, 2),
+        "{gone} are gone, {running} there"
     );
     Ok(())
 }
 
 #[test]
-fn envoys_beside_native_sidecars_lose_nothing_when_pods_are_replaced() -> anyhow::Result<()> {
-    Kubernetes::with(async |cluster| {
+fn envoy_and_native_sidecars_lose_no_request_when_pods_are_replaced() -> anyhow::Result<()> {
+    Kubernetes::exclusive(async |cluster| {
         install(cluster).await?;
-        let mut pods = cluster.pods(ENVOY).await?;
-        furnish(cluster).await?;
-        let before = answered(cluster, 20).await?;
-        counted_by_pod(cluster).await?;
-        by_address(cluster).await?;
+        let mut pods = cluster.watch_pods(ENVOY).await?;
+        deploy_workloads(cluster).await?;
+        let before = wait_for_responses(cluster, 20).await?;
+        check_pod_stats(cluster).await?;
+        check_headless_services(cluster).await?;
 
         for (namespace, workload) in [
             (ENVOY, "deployment/api"),
@@ -248,22 +253,22 @@ fn envoys_beside_native_sidecars_lose_nothing_when_pods_are_replaced() -> anyhow
             let restart = ["-n", namespace, "rollout", "restart", workload];
             cluster.kubectl(&restart).await?;
         }
-        let replaced = |pods: &Pods| check(pods, 2);
-        pods.until("all is replaced", LIMIT, replaced).await?;
-        let after = answered(cluster, 20).await?;
+        let replaced = |pods: &PodWatcher| check_replaced(pods, 2);
+        pods.until("all is replaced", TIMEOUT, replaced).await?;
+        let after = wait_for_responses(cluster, 20).await?;
         ensure!(after == before, "{} calls failed", after - before);
         for namespace in [NATIVE, ENVOY] {
-            cluster.rolled_out(namespace, "statefulset/db").await?;
+            cluster.await_rollout(namespace, "statefulset/db").await?;
         }
-        by_address(cluster).await?;
+        check_headless_services(cluster).await?;
 
-        kill(cluster, &mut pods, "api").await?;
-        let after = answered(cluster, 20).await?;
+        kill_envoy(cluster, &mut pods, "api").await?;
+        let after = wait_for_responses(cluster, 20).await?;
         ensure!(after == before, "{} calls failed", after - before);
 
-        work(cluster, &mut pods).await?;
+        run_job(cluster, &mut pods).await?;
         let delete = ["delete", "namespace", ENVOY, "--wait=false"];
         cluster.kubectl(&delete).await?;
-        pods.end(LIMIT).await
+        pods.await_clean_exit(TIMEOUT).await
     })
 }

@@ -9,18 +9,18 @@ use anyhow::{Context, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{EvictParams, PostParams};
-use maille_tests::kubernetes::{Kubernetes, caller, program, server, server_pod};
+use maille_tests::kubernetes::{Kubernetes, caller, find_process, server, server_pod};
 use maille_tests::{tier, wait};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::install::{SYSTEM, furnish, rolled, values};
+use crate::install::{SYSTEM, prepare_namespace, values, wait_for_rollout};
 
 const SHOP: &str = "shop";
 /// Its pods' sidecars are Envoys.
 const ENVOYS: &str = "envoys";
 /// Where it is, its name, calls a second, and whether each has a connection of its own.
-const CALLERS: [(&str, &str, f64, bool); 6] = [
+const CLIENTS: [(&str, &str, f64, bool); 6] = [
     (SHOP, "busy", 200.0, false),
     (SHOP, "fresh", 10.0, true),
     (SHOP, "rare", 0.1, true),
@@ -30,20 +30,20 @@ const CALLERS: [(&str, &str, f64, bool); 6] = [
 ];
 /// Calls a service each time that it has not called before. Without a controller it could not.
 const EXPLORER: &str = "explorer";
-const EXPLORED_EACH_SECOND: f64 = 0.1;
+const EXPLORER_RATE: f64 = 0.1;
 /// For twenty minutes.
-const UNKNOWN_SERVICES: usize = 120;
+const NEW_SERVICES: usize = 120;
 /// Its sidecar is killed while there is no controller, or no API server.
 const VICTIM: (&str, &str, f64, bool) = (SHOP, "victim", 10.0, true);
 /// A server that becomes the application's while there is no controller.
 const SPARE: &str = "spare";
 /// By then every caller has heard of it, once all controllers are there. How soon it is after the first, `make bench` measures.
-const NEWS_LIMIT: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two new pods, while controllers are replaced.
-const ASKED_EVERY: Duration = Duration::from_millis(100);
+const POD_CREATE_INTERVAL: Duration = Duration::from_millis(100);
 /// For a restarted sidecar to serve again.
-const RESTART_LIMIT: Duration = Duration::from_secs(30);
-const SETTLE_LIMIT: Duration = Duration::from_secs(120);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long controllers are absent or unreachable.
 fn outage() -> Duration {
@@ -57,27 +57,27 @@ enum Fault {
     ControllersReplaced,
     LeaderDeleted,
     ControllersEvicted,
-    ControllerSilent,
+    ControllerPartitioned,
     NoController,
     NoApiServer,
 }
 
 use Fault::{
-    ApplicationReplaced, ControllerSilent, ControllersEvicted, ControllersReplaced, LeaderDeleted,
-    NoApiServer, NoController,
+    ApplicationReplaced, ControllerPartitioned, ControllersEvicted, ControllersReplaced,
+    LeaderDeleted, NoApiServer, NoController,
 };
 
 impl Fault {
     /// Brings it about, and waits until all is as it was.
-    async fn strike(self, cluster: &mut Kubernetes) -> anyhow::Result<()> {
+    async fn inject(self, cluster: &mut Kubernetes) -> anyhow::Result<()> {
         match self {
-            ApplicationReplaced => replace(cluster).await?,
+            ApplicationReplaced => replace_app_pods(cluster).await?,
             ControllersReplaced => {
                 let restart = ["-n", SYSTEM, "rollout", "restart", "statefulset"];
                 cluster.kubectl(&restart).await?;
                 return tokio::select! {
-                    done = rolled(cluster) => done,
-                    refused = make_pods(cluster) => refused,
+                    result = wait_for_rollout(cluster) => result,
+                    rejected = create_pods_until_rejected(cluster) => rejected,
                 };
             }
             LeaderDeleted => {
@@ -88,52 +88,52 @@ impl Fault {
             ControllersEvicted => {
                 for number in 0..3 {
                     evict(cluster, &format!("maille-controller-{number}")).await?;
-                    rolled(cluster).await?;
+                    wait_for_rollout(cluster).await?;
                 }
             }
-            ControllerSilent => silence(cluster).await?,
+            ControllerPartitioned => partition_controller(cluster).await?,
             NoController => return without_controllers(cluster).await,
             NoApiServer => {
-                let before = answered(cluster, VICTIM.1).await?;
-                cluster.end("kube-apiserver").await?;
-                kill_process(program(VICTIM.1, "maille-proxy")?, Signal::KILL)?;
+                let before = response_count(cluster, VICTIM.1).await?;
+                cluster.kill_component("kube-apiserver").await?;
+                kill_process(find_process(VICTIM.1, "maille-proxy")?, Signal::KILL)?;
                 let seconds = tier::short_or_full(50, 120);
                 tokio::time::sleep(Duration::from_secs(seconds)).await;
                 cluster.start_api_server()?;
-                let asked = async || answered(cluster, VICTIM.1).await;
-                let now = wait::patiently("the API server answers", SETTLE_LIMIT, asked).await?;
+                let poll = async || response_count(cluster, VICTIM.1).await;
+                let now = wait::until_slow("the API server answers", SETTLE_TIMEOUT, poll).await?;
                 // Half of the requests sent meanwhile: more than can have come after its return.
                 ensure!(now > before + 5 * seconds, "{now} answers, {before} before");
             }
         }
-        rolled(cluster).await
+        wait_for_rollout(cluster).await
     }
 }
 
 /// New pods of the application; the old ones end at once when they are told to.
-async fn replace(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn replace_app_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     let restart = ["-n", SHOP, "rollout", "restart", "deployment/api"];
     cluster.kubectl(&restart).await?;
-    cluster.rolled_out(SHOP, "deployment/api").await
+    cluster.await_rollout(SHOP, "deployment/api").await
 }
 
 /// Has the API server ask about one new pod after the other. Returns once one is refused.
-async fn make_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn create_pods_until_rejected(cluster: &Kubernetes) -> anyhow::Result<()> {
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SHOP);
     let pod = json!({
         "metadata": {"generateName": "new-"},
         "spec": {"containers": [{"name": "app", "image": "localhost/app:dev"}]},
     });
     let pod: Pod = serde_json::from_value(pod)?;
-    let trial = PostParams {
+    let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
-    let mut pace = tokio::time::interval(ASKED_EVERY);
+    let mut interval = tokio::time::interval(POD_CREATE_INTERVAL);
     loop {
-        pace.tick().await;
-        let made = pods.create(&trial, &pod).await;
-        made.context("a pod is refused while controllers are replaced")?;
+        interval.tick().await;
+        let created = pods.create(&dry_run, &pod).await;
+        created.context("a pod is refused while controllers are replaced")?;
     }
 }
 
@@ -142,21 +142,21 @@ async fn without_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     scale(cluster, "0").await?;
     let join = ["-n", SHOP, "label", "--overwrite", "pod", SPARE, "app=api"];
     cluster.kubectl(&join).await?;
-    let killed = program(VICTIM.1, "maille-proxy")?;
+    let killed = find_process(VICTIM.1, "maille-proxy")?;
     kill_process(killed, Signal::KILL)?;
     // When that is, is up to the kubelet. What was answered before the sidecar's death is told by then.
-    wait::until("a sidecar is started again", SETTLE_LIMIT, async || {
-        let now = program(VICTIM.1, "maille-proxy")?;
+    wait::until("a sidecar is started again", SETTLE_TIMEOUT, async || {
+        let now = find_process(VICTIM.1, "maille-proxy")?;
         ensure!(now != killed, "it is still the old one");
         anyhow::Ok(())
     })
     .await?;
-    let before = answered(cluster, VICTIM.1).await?;
-    wait::patiently(
+    let before = response_count(cluster, VICTIM.1).await?;
+    wait::until_slow(
         "a sidecar is back without a controller",
-        RESTART_LIMIT,
+        RESTART_TIMEOUT,
         async || {
-            let now = answered(cluster, VICTIM.1)
+            let now = response_count(cluster, VICTIM.1)
                 .await
                 .map_err(|error| error.to_string())?;
             wait::ensure(now > before + 20, format!("{now} answers, {before} before"))
@@ -164,13 +164,13 @@ async fn without_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     )
     .await?;
     // Only until it was back may it have cost anything.
-    let lost = missed(&cluster.counted(SHOP, VICTIM.1).await?)?;
+    let lost = failure_count(&cluster.client_tally(SHOP, VICTIM.1).await?)?;
     tokio::time::sleep(outage()).await;
-    let later = missed(&cluster.counted(SHOP, VICTIM.1).await?)?;
+    let later = failure_count(&cluster.client_tally(SHOP, VICTIM.1).await?)?;
     ensure!(later == lost, "{} calls failed behind it", later - lost);
     scale(cluster, "3").await?;
-    rolled(cluster).await?;
-    until_called(cluster, SPARE).await
+    wait_for_rollout(cluster).await?;
+    wait_until_called(cluster, SPARE).await
 }
 
 async fn scale(cluster: &Kubernetes, replicas: &str) -> anyhow::Result<()> {
@@ -201,11 +201,11 @@ async fn scale(cluster: &Kubernetes, replicas: &str) -> anyhow::Result<()> {
 }
 
 async fn leader(cluster: &Kubernetes) -> anyhow::Result<String> {
-    wait::patiently("a controller leads", SETTLE_LIMIT, async || {
+    wait::until_slow("a controller leads", SETTLE_TIMEOUT, async || {
         let members = cluster.maille(&["members", "-o", "json"]).await?;
         let members: Vec<Value> = serde_json::from_str(&members)?;
-        let leader = members.iter().find(|one| one["role"] == "leader");
-        let name = leader.and_then(|one| one["name"].as_str());
+        let leader = members.iter().find(|member| member["role"] == "leader");
+        let name = leader.and_then(|member| member["name"].as_str());
         anyhow::Ok(name.context("none does")?.to_owned())
     })
     .await
@@ -214,7 +214,7 @@ async fn leader(cluster: &Kubernetes) -> anyhow::Result<String> {
 /// As a drain of its node does, which asks for leave.
 async fn evict(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SYSTEM);
-    wait::until("an eviction is allowed", SETTLE_LIMIT, async || {
+    wait::until("an eviction is allowed", SETTLE_TIMEOUT, async || {
         pods.evict(pod, &EvictParams::default()).await
     })
     .await
@@ -222,15 +222,15 @@ async fn evict(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
 }
 
 /// The controller that tells a caller's sidecar what holds.
-async fn teller(cluster: &Kubernetes, caller: &str) -> anyhow::Result<String> {
-    wait::patiently("its sidecar is connected", SETTLE_LIMIT, async || {
+async fn controller_of(cluster: &Kubernetes, caller: &str) -> anyhow::Result<String> {
+    wait::until_slow("its sidecar is connected", SETTLE_TIMEOUT, async || {
         let proxies = cluster.maille(&["proxies", "-o", "json"]).await?;
         let proxies: Vec<Value> = serde_json::from_str(&proxies)?;
-        let is_its = |proxy: &&Value| {
+        let is_client = |proxy: &&Value| {
             let node = proxy["node"].as_str().unwrap_or_default();
             node.starts_with(&format!("{SHOP}/{caller}"))
         };
-        let proxy = proxies.iter().find(is_its);
+        let proxy = proxies.iter().find(is_client);
         let controller = proxy.and_then(|proxy| proxy["controller"].as_str());
         let controller = controller.filter(|name| !name.is_empty());
         anyhow::Ok(controller.context("it has no stream")?.to_owned())
@@ -239,22 +239,26 @@ async fn teller(cluster: &Kubernetes, caller: &str) -> anyhow::Result<String> {
 }
 
 /// Nothing that a caller's controller sends or is sent arrives, and nobody is told; meanwhile the application's pods are replaced.
-async fn silence(cluster: &Kubernetes) -> anyhow::Result<()> {
-    let controller = teller(cluster, CALLERS[0].1).await?;
-    let pid = program(&controller, "maille-controller")?;
+async fn partition_controller(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let controller = controller_of(cluster, CLIENTS[0].1).await?;
+    let pid = find_process(&controller, "maille-controller")?;
     // Held: the kubelet may take a silent controller for dead, and start another process in the same network.
-    let held = File::open(format!("/proc/{}/ns/net", pid.as_raw_nonzero()))?;
-    let network = format!("--net=/proc/{}/fd/{}", std::process::id(), held.as_raw_fd());
+    let netns = File::open(format!("/proc/{}/ns/net", pid.as_raw_nonzero()))?;
+    let network = format!(
+        "--net=/proc/{}/fd/{}",
+        std::process::id(),
+        netns.as_raw_fd()
+    );
     let rule = async |action: &str, chain: &str| {
-        let all = [&network, "--", "iptables", action, chain, "-j", "DROP"];
-        let done = cluster.on_node(Path::new("nsenter"), &all).await?;
-        ensure!(done.code == Some(0), "{}", done.err);
+        let args = [&network, "--", "iptables", action, chain, "-j", "DROP"];
+        let output = cluster.on_node(Path::new("nsenter"), &args).await?;
+        ensure!(output.code == Some(0), "{}", output.stderr);
         Ok(())
     };
     for chain in ["INPUT", "OUTPUT"] {
         rule("-I", chain).await?;
     }
-    let replaced = replace(cluster).await;
+    let replaced = replace_app_pods(cluster).await;
     tokio::time::sleep(outage()).await;
     for chain in ["INPUT", "OUTPUT"] {
         rule("-D", chain).await?;
@@ -262,19 +266,19 @@ async fn silence(cluster: &Kubernetes) -> anyhow::Result<()> {
     replaced
 }
 
-async fn answered(cluster: &Kubernetes, caller: &str) -> anyhow::Result<u64> {
-    let tally = cluster.counted(SHOP, caller).await?;
-    tally["ok"].as_u64().context("answers are counted")
+async fn response_count(cluster: &Kubernetes, caller: &str) -> anyhow::Result<u64> {
+    let stats = cluster.client_tally(SHOP, caller).await?;
+    stats["ok"].as_u64().context("answers are counted")
 }
 
 /// Waits until everybody who calls often has been answered by this server, too.
-async fn until_called(cluster: &Kubernetes, server: &str) -> anyhow::Result<()> {
-    let what = format!("{server} is known to all callers");
-    wait::patiently(&what, NEWS_LIMIT, async || {
-        for (namespace, name, rate, _) in CALLERS {
-            let tally = cluster.counted(namespace, name).await?;
-            let is_called = !tally["servers"][server].is_null();
-            ensure!(is_called || rate < 1.0, "{name} of {namespace}: {tally}");
+async fn wait_until_called(cluster: &Kubernetes, server: &str) -> anyhow::Result<()> {
+    let condition = format!("{server} is known to all callers");
+    wait::until_slow(&condition, PROPAGATION_TIMEOUT, async || {
+        for (namespace, name, rate, _) in CLIENTS {
+            let stats = cluster.client_tally(namespace, name).await?;
+            let is_called = !stats["servers"][server].is_null();
+            ensure!(is_called || rate < 1.0, "{name} of {namespace}: {stats}");
         }
         anyhow::Ok(())
     })
@@ -282,24 +286,24 @@ async fn until_called(cluster: &Kubernetes, server: &str) -> anyhow::Result<()> 
 }
 
 /// What has failed of a caller's calls.
-fn missed(tally: &Value) -> anyhow::Result<u64> {
-    let number = |field: &str| tally[field].as_u64().context("it is counted");
+fn failure_count(stats: &Value) -> anyhow::Result<u64> {
+    let number = |field: &str| stats[field].as_u64().context("it is counted");
     Ok(number("failed")? + number("refused")?)
 }
 
 /// What the callers have sent, and what of it has failed.
 async fn counts(cluster: &Kubernetes) -> anyhow::Result<Vec<(u64, u64, Value)>> {
     let mut counts = Vec::new();
-    for (namespace, name, ..) in CALLERS {
-        let tally = cluster.counted(namespace, name).await?;
-        let sent = tally["sent"].as_u64().context("it is counted")?;
-        counts.push((sent, missed(&tally)?, tally["errors"].clone()));
+    for (namespace, name, ..) in CLIENTS {
+        let stats = cluster.client_tally(namespace, name).await?;
+        let sent = stats["sent"].as_u64().context("it is counted")?;
+        counts.push((sent, failure_count(&stats)?, stats["errors"].clone()));
     }
     Ok(counts)
 }
 
-async fn open(cluster: &Kubernetes) -> anyhow::Result<()> {
-    furnish(cluster).await?;
+async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
+    prepare_namespace(cluster).await?;
     tokio::try_join!(cluster.load_product(), cluster.load_envoy())?;
     let file = cluster.directory().join("values.json");
     let injector = json!({"injector": {"enabled": true, "envoyImage": "localhost/envoy:dev"}});
@@ -321,47 +325,47 @@ async fn open(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut servers = server("api", 2);
     servers.push(spare);
     cluster.apply_in(SHOP, servers).await?;
-    cluster.rolled_out(SHOP, "deployment/api").await?;
-    let callers = CALLERS.into_iter().chain([VICTIM]);
+    cluster.await_rollout(SHOP, "deployment/api").await?;
+    let callers = CLIENTS.into_iter().chain([VICTIM]);
     for (namespace, name, rate, reconnect) in callers.clone() {
         let caller = caller(name, "api.shop:80", rate, reconnect);
         cluster.apply_in(namespace, caller).await?;
     }
     for (namespace, name, ..) in callers {
         let deployment = format!("deployment/{name}");
-        cluster.rolled_out(namespace, &deployment).await?;
+        cluster.await_rollout(namespace, &deployment).await?;
     }
-    explore(cluster).await
+    start_explorers(cluster).await
 }
 
 /// Has services called that are new to their caller, for as long as there are controllers.
-async fn explore(cluster: &Kubernetes) -> anyhow::Result<()> {
-    let unknown = |number: usize| {
+async fn start_explorers(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let service = |number: usize| {
         json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": format!("new-{number}")},
             "spec": {"selector": {"app": "api"}, "ports": [{"port": 80, "targetPort": "http"}]},
         })
     };
-    let all = (0..UNKNOWN_SERVICES).map(unknown).collect();
-    cluster.apply_in(SHOP, all).await?;
+    let services = (0..NEW_SERVICES).map(service).collect();
+    cluster.apply_in(SHOP, services).await?;
     let deployment = format!("deployment/{EXPLORER}");
     for namespace in [SHOP, ENVOYS] {
         let target = "new-{}.shop:80";
-        let explorer = caller(EXPLORER, target, EXPLORED_EACH_SECOND, true);
+        let explorer = caller(EXPLORER, target, EXPLORER_RATE, true);
         cluster.apply_in(namespace, explorer).await?;
     }
     for namespace in [SHOP, ENVOYS] {
-        cluster.rolled_out(namespace, &deployment).await?;
+        cluster.await_rollout(namespace, &deployment).await?;
     }
     Ok(())
 }
 
 /// What came of it.
-async fn end_exploration(cluster: &Kubernetes) -> anyhow::Result<()> {
+async fn stop_explorers(cluster: &Kubernetes) -> anyhow::Result<()> {
     for namespace in [SHOP, ENVOYS] {
-        let tally = cluster.counted(namespace, EXPLORER).await?;
-        eprintln!("new destinations in {namespace}: {tally}");
-        ensure!(missed(&tally)? == 0, "{tally}");
+        let stats = cluster.client_tally(namespace, EXPLORER).await?;
+        eprintln!("new destinations in {namespace}: {stats}");
+        ensure!(failure_count(&stats)? == 0, "{stats}");
         let delete = ["-n", namespace, "delete", "deployment", EXPLORER];
         cluster.kubectl(&delete).await?;
     }
@@ -369,9 +373,9 @@ async fn end_exploration(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 #[test]
-fn no_fault_costs_a_request() -> anyhow::Result<()> {
-    Kubernetes::with(async |cluster| {
-        open(cluster).await?;
+fn no_fault_fails_a_request() -> anyhow::Result<()> {
+    Kubernetes::exclusive(async |cluster| {
+        set_up(cluster).await?;
         let mut lost = Vec::new();
         let mut before = counts(cluster).await?;
         for fault in [
@@ -379,19 +383,19 @@ fn no_fault_costs_a_request() -> anyhow::Result<()> {
             ControllersReplaced,
             LeaderDeleted,
             ControllersEvicted,
-            ControllerSilent,
+            ControllerPartitioned,
             NoApiServer,
             NoController,
         ] {
             if matches!(fault, NoController) {
-                end_exploration(cluster).await?;
+                stop_explorers(cluster).await?;
             }
             fault
-                .strike(cluster)
+                .inject(cluster)
                 .await
                 .with_context(|| format!("{fault:?}"))?;
             let after = counts(cluster).await?;
-            for (((namespace, name, ..), old), new) in CALLERS.iter().zip(&before).zip(&after) {
+            for (((namespace, name, ..), old), new) in CLIENTS.iter().zip(&before).zip(&after) {
                 let (sent, failed) = (new.0 - old.0, new.1 - old.1);
                 let loss = format!(
                     "{fault:?}: {name} of {namespace}: {failed} of {sent} failed: {}",

@@ -12,9 +12,9 @@ const POD: (&str, &str) = ("v1", "Pod");
 
 #[test]
 fn problems_of_an_installation_are_reported() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
-        let check = Checker::on(cluster).with(&["--wait=0"]);
-        let of = |namespace: &str| check.with(&["--proxy", "-n", namespace]);
+    Kubernetes::shared(async |cluster| {
+        let check = Checker::for_kubernetes(cluster).with_args(&["--wait=0"]);
+        let in_namespace = |namespace: &str| check.with_args(&["--proxy", "-n", namespace]);
         create_while_no_webhook_runs(cluster).await?;
         cluster.load_product().await?;
         let values = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1";
@@ -22,18 +22,22 @@ fn problems_of_an_installation_are_reported() -> anyhow::Result<()> {
         cluster.apply(&manifests).await?;
         check.passes("webhooks-called").await?;
 
-        of("early").fails("pods-injected", &["early/app"]).await?;
+        in_namespace("early")
+            .fails("pods-injected", &["early/app"])
+            .await?;
         let words = ["typo (", "proxy-memory-limt"];
-        of("typo").fails("namespaces-understood", &words).await?;
+        in_namespace("typo")
+            .fails("namespaces-understood", &words)
+            .await?;
         check
             .fails("roots-spread", &["maille-roots in typo"])
             .await?;
         kubectl(cluster, "-n typo delete configmap maille-roots").await?;
         check.passes("roots-spread").await?;
 
-        strict_mtls(cluster, &of("shop")).await?;
-        broken_sidecars(cluster, &of("shop")).await?;
-        rejected_pods(cluster, &of("guarded")).await?;
+        strict_mtls(cluster, &in_namespace("shop")).await?;
+        broken_sidecars(cluster, &in_namespace("shop")).await?;
+        rejected_pods(cluster, &in_namespace("guarded")).await?;
 
         let port =
             json!({"op": "replace", "path": "/webhooks/0/clientConfig/service/port", "value": 1});
@@ -45,7 +49,7 @@ fn problems_of_an_installation_are_reported() -> anyhow::Result<()> {
         .await?;
         check.fails("webhooks-called", &["8443"]).await?;
 
-        let pre = Checker::on(cluster).with(&["--pre"]);
+        let pre = Checker::for_kubernetes(cluster).with_args(&["--pre"]);
         pre.passes("cluster-domain").await?;
         cluster
             .restart_kubelet("clusterDomain", "mesh.test")

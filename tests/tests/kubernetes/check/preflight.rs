@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use maille_tests::check::Checker;
-use maille_tests::kubernetes::{Definitions, Kubernetes};
+use maille_tests::kubernetes::{Crds, Kubernetes};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -11,8 +11,8 @@ use super::{apply, deny_ingress, kubectl, namespace, pod};
 
 #[test]
 fn problems_of_a_cluster_are_reported() -> anyhow::Result<()> {
-    Kubernetes::bare(async |cluster| {
-        let pre = Checker::on(cluster).with(&["--pre"]);
+    Kubernetes::control_plane_only(async |cluster| {
+        let pre = Checker::for_kubernetes(cluster).with_args(&["--pre"]);
         missing_permissions(cluster).await?;
         restrictive_namespaces(cluster, &pre).await?;
         unsuitable_nodes(cluster, &pre).await?;
@@ -26,7 +26,7 @@ async fn missing_permissions(cluster: &Kubernetes) -> anyhow::Result<()> {
     config["users"][0]["user"]["as"] = json!("guest");
     let file = cluster.directory().join("guest.json");
     std::fs::write(&file, config.to_string())?;
-    let guest = Checker::by("--kubeconfig", &file).with(&["--pre"]);
+    let guest = Checker::new("--kubeconfig", &file).with_args(&["--pre"]);
     let report = guest.fails("rights", &["permission"]).await?;
     ensure!(
         report.names_with("ok") == ["kubernetes-version"],
@@ -40,7 +40,10 @@ async fn restrictive_namespaces(cluster: &Kubernetes, pre: &Checker) -> anyhow::
     let enforce = "pod-security.kubernetes.io/enforce";
     namespace(cluster, "open", &format!("{enforce}=privileged")).await?;
     namespace(cluster, "guarded", &format!("{enforce}=baseline")).await?;
-    let (open, guarded) = (pre.with(&["-n", "open"]), pre.with(&["-n", "guarded"]));
+    let (open, guarded) = (
+        pre.with_args(&["-n", "open"]),
+        pre.with_args(&["-n", "guarded"]),
+    );
     pre.warns("pod-security", &["guarded: "]).await?;
     let words = ["namespace guarded rejects", "PodSecurity", "CNI plugin"];
     guarded.warns("sidecars-allowed", &words).await?;
@@ -101,7 +104,7 @@ async fn conflicting_software(cluster: &Kubernetes, pre: &Checker) -> anyhow::Re
         class,
     )
     .await?;
-    cluster.define(Definitions::GatewayApi).await?;
+    cluster.install_crds(Crds::GatewayApi).await?;
     let report = pre.passes("gateway-api").await?;
     report.expect("storage", "ok", &["fast"])?;
     report.expect("other-meshes", "ok", &[])?;
@@ -136,7 +139,7 @@ async fn stalled_installation(cluster: &Kubernetes, pre: &Checker) -> anyhow::Re
     cluster.apply(&manifests).await?;
     pre.warns("not-installed", &["maille-system"]).await?;
 
-    let check = Checker::on(cluster).with(&["--wait=0", "--proxy"]);
+    let check = Checker::for_kubernetes(cluster).with_args(&["--wait=0", "--proxy"]);
     let report = check.fails("controllers-run", &["0 of 1 ready"]).await?;
     report.expect("kinds-current", "ok", &[])?;
     for name in ["webhooks-called", "one-leader", "namespaces-understood"] {
@@ -182,7 +185,7 @@ async fn an_old_and_failing_api_server_passes_no_check() -> anyhow::Result<()> {
     });
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, config.to_string())?;
-    let pre = Checker::by("--kubeconfig", file.path()).with(&["--pre"]);
+    let pre = Checker::new("--kubeconfig", file.path()).with_args(&["--pre"]);
     let report = tokio::select! {
         failed = serve_old_version(listener) => return failed,
         report = pre.fails("kubernetes-version", &["v1.29.15 is too old"]) => report?,

@@ -6,9 +6,9 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Map, Value, json};
 
 /// How many of a hundred places hold something that the API server refuses.
-const WRONG: u32 = 1;
+const INVALID_PERCENT: u32 = 1;
 
-pub(super) struct Pods {
+pub(super) struct PodGenerator {
     random: StdRng,
     number: usize,
 }
@@ -17,9 +17,9 @@ pub(super) struct Pods {
 #[derive(Default)]
 struct Fields(Map<String, Value>);
 
-impl Pods {
-    pub(super) fn new(seed: u64) -> Pods {
-        Pods {
+impl PodGenerator {
+    pub(super) fn new(seed: u64) -> PodGenerator {
+        PodGenerator {
             random: StdRng::seed_from_u64(seed),
             number: 0,
         }
@@ -29,14 +29,14 @@ impl Pods {
         self.random.random_range(0..100) < percent
     }
 
-    fn one(&mut self, all: &[Value]) -> Value {
-        all.choose(&mut self.random).cloned().unwrap_or_default()
+    fn choose(&mut self, values: &[Value]) -> Value {
+        values.choose(&mut self.random).cloned().unwrap_or_default()
     }
 
     /// Sets a field in so many of a hundred cases to one of these.
-    fn some(&mut self, fields: &mut Fields, percent: u32, name: &str, all: &[Value]) {
+    fn maybe_set(&mut self, fields: &mut Fields, percent: u32, name: &str, values: &[Value]) {
         if self.chance(percent) {
-            let value = self.one(all);
+            let value = self.choose(values);
             fields.0.insert(name.to_owned(), value);
         }
     }
@@ -48,41 +48,41 @@ impl Pods {
             metadata["labels"] = json!({"app": "web", "tier": "a"});
         }
         if self.chance(30) {
-            metadata["annotations"] = self.one(&[json!({}), json!({"a/b": "c"}), Value::Null]);
+            metadata["annotations"] = self.choose(&[json!({}), json!({"a/b": "c"}), Value::Null]);
         }
         let mut fields = Fields::default();
-        self.place(&mut fields);
-        self.behaviour(&mut fields);
+        self.scheduling(&mut fields);
+        self.runtime(&mut fields);
         let mut pod =
             json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": fields.0});
         let volumes = self.volumes();
         let names: Vec<String> = volumes
             .iter()
-            .filter_map(|one| Some(one["name"].as_str()?.to_owned()))
+            .filter_map(|item| Some(item["name"].as_str()?.to_owned()))
             .collect();
         if !volumes.is_empty() || self.chance(20) {
             pod["spec"]["volumes"] = json!(volumes);
         }
-        let ends = pod["spec"]["restartPolicy"]
+        let terminates = pod["spec"]["restartPolicy"]
             .as_str()
-            .is_some_and(|one| one != "Always");
+            .is_some_and(|item| item != "Always");
         let containers = self.random.random_range(1..4);
         pod["spec"]["containers"] = (0..containers)
-            .map(|at| self.container(&format!("app-{at}"), &names, true))
+            .map(|index| self.container(&format!("app-{index}"), &names, true))
             .collect();
         if self.chance(40) {
             let count = self.random.random_range(0..3);
-            let inits = (0..count).map(|at| {
-                let stays = self.chance(40);
-                let mut one = self.container(&format!("init-{at}"), &names, stays);
-                if stays {
-                    one["restartPolicy"] = json!("Always");
+            let inits = (0..count).map(|index| {
+                let long_running = self.chance(40);
+                let mut item = self.container(&format!("init-{index}"), &names, long_running);
+                if long_running {
+                    item["restartPolicy"] = json!("Always");
                 }
-                one
+                item
             });
             pod["spec"]["initContainers"] = inits.collect();
         }
-        if ends && self.chance(20) {
+        if terminates && self.chance(20) {
             pod["spec"]["activeDeadlineSeconds"] = json!(60);
         }
         if self.chance(10) {
@@ -92,8 +92,8 @@ impl Pods {
     }
 
     /// Where it runs, and what it shares with the node.
-    fn place(&mut self, fields: &mut Fields) {
-        let wrong = WRONG;
+    fn scheduling(&mut self, fields: &mut Fields) {
+        let invalid = INVALID_PERCENT;
         let tolerations = [
             json!([]),
             json!([{"operator": "Exists"}]),
@@ -103,60 +103,60 @@ impl Pods {
         let terms =
             json!([{"matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]}]);
         let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}});
-        self.some(fields, 20, "tolerations", &tolerations);
-        self.some(fields, 10, "topologySpreadConstraints", &[spread]);
-        self.some(fields, 10, "affinity", &[affinity, json!({}), Value::Null]);
-        self.some(
+        self.maybe_set(fields, 20, "tolerations", &tolerations);
+        self.maybe_set(fields, 10, "topologySpreadConstraints", &[spread]);
+        self.maybe_set(fields, 10, "affinity", &[affinity, json!({}), Value::Null]);
+        self.maybe_set(
             fields,
             10,
             "nodeSelector",
             &[json!({"disk": "ssd"}), json!({})],
         );
-        self.some(fields, 5, "hostNetwork", &[json!(true), json!(false)]);
-        self.some(fields, 5, "hostPID", &[json!(true), json!(false)]);
-        self.some(fields, 5, "os", &[json!({"name": "linux"})]);
-        self.some(fields, 10, "hostname", &[json!("web")]);
-        self.some(fields, 10, "subdomain", &[json!("webs")]);
-        self.some(
+        self.maybe_set(fields, 5, "hostNetwork", &[json!(true), json!(false)]);
+        self.maybe_set(fields, 5, "hostPID", &[json!(true), json!(false)]);
+        self.maybe_set(fields, 5, "os", &[json!({"name": "linux"})]);
+        self.maybe_set(fields, 10, "hostname", &[json!("web")]);
+        self.maybe_set(fields, 10, "subdomain", &[json!("webs")]);
+        self.maybe_set(
             fields,
             5,
             "schedulingGates",
             &[json!([{"name": "a.example/b"}])],
         );
-        self.some(
+        self.maybe_set(
             fields,
             5,
             "readinessGates",
             &[json!([{"conditionType": "a.example/b"}])],
         );
-        self.some(
+        self.maybe_set(
             fields,
-            wrong,
+            invalid,
             "priorityClassName",
             &[json!("there-is-none")],
         );
-        self.some(fields, wrong, "nodeName", &[json!("No Name")]);
+        self.maybe_set(fields, invalid, "nodeName", &[json!("No Name")]);
     }
 
     /// How it starts, ends and is known.
-    fn behaviour(&mut self, fields: &mut Fields) {
+    fn runtime(&mut self, fields: &mut Fields) {
         let policies = [json!("Always"), json!("Never"), json!("OnFailure")];
-        self.some(fields, 50, "restartPolicy", &policies);
-        self.some(
+        self.maybe_set(fields, 50, "restartPolicy", &policies);
+        self.maybe_set(
             fields,
             30,
             "terminationGracePeriodSeconds",
             &[json!(0), json!(1), json!(90)],
         );
-        self.some(
+        self.maybe_set(
             fields,
             20,
             "automountServiceAccountToken",
             &[json!(false), json!(true)],
         );
-        self.some(fields, 20, "enableServiceLinks", &[json!(false)]);
-        self.some(fields, 10, "shareProcessNamespace", &[json!(true)]);
-        self.some(
+        self.maybe_set(fields, 20, "enableServiceLinks", &[json!(false)]);
+        self.maybe_set(fields, 10, "shareProcessNamespace", &[json!(true)]);
+        self.maybe_set(
             fields,
             10,
             "dnsPolicy",
@@ -164,10 +164,10 @@ impl Pods {
         );
         let options =
             json!({"options": [{"name": "ndots", "value": "2"}], "searches": ["a.example"]});
-        self.some(fields, 10, "dnsConfig", &[options]);
+        self.maybe_set(fields, 10, "dnsConfig", &[options]);
         let aliases = json!([{"ip": "10.0.0.1", "hostnames": ["a", "b.example"]}]);
-        self.some(fields, 10, "hostAliases", &[aliases]);
-        self.some(fields, 5, "imagePullSecrets", &[json!([{"name": "a"}])]);
+        self.maybe_set(fields, 10, "hostAliases", &[aliases]);
+        self.maybe_set(fields, 5, "imagePullSecrets", &[json!([{"name": "a"}])]);
         let security = [
             json!({}),
             json!({"runAsNonRoot": true, "runAsUser": 1000, "runAsGroup": 3000, "fsGroup": 2000}),
@@ -175,16 +175,21 @@ impl Pods {
             json!({"seccompProfile": {"type": "RuntimeDefault"}, "runAsNonRoot": true}),
             json!({"sysctls": [{"name": "net.ipv4.ip_local_port_range", "value": "1024 65535"}]}),
         ];
-        self.some(fields, 40, "securityContext", &security);
-        let whole = [
+        self.maybe_set(fields, 40, "securityContext", &security);
+        let pod_resources = [
             json!({"requests": {"cpu": "2", "memory": "2Gi"}}),
             json!({"limits": {"cpu": "9", "memory": "9Gi"}}),
         ];
-        self.some(fields, 5, "resources", &whole);
-        self.some(fields, WRONG, "restartPolicy", &[json!("Sometimes")]);
-        self.some(
+        self.maybe_set(fields, 5, "resources", &pod_resources);
+        self.maybe_set(
             fields,
-            WRONG,
+            INVALID_PERCENT,
+            "restartPolicy",
+            &[json!("Sometimes")],
+        );
+        self.maybe_set(
+            fields,
+            INVALID_PERCENT,
             "terminationGracePeriodSeconds",
             &[json!("soon")],
         );
@@ -204,40 +209,40 @@ impl Pods {
             json!({"csi": {"driver": "a.example", "volumeAttributes": {"a": "b"}}}),
         ];
         let count = self.random.random_range(0..4);
-        let volume = |at: usize| {
-            let mut volume = self.one(&sources);
-            volume["name"] = json!(format!("volume-{at}"));
+        let volume = |index: usize| {
+            let mut volume = self.choose(&sources);
+            volume["name"] = json!(format!("volume-{index}"));
             volume
         };
         (0..count).map(volume).collect()
     }
 
     /// `stays`: it runs as long as the pod, so that it may have probes and hooks.
-    fn container(&mut self, name: &str, volumes: &[String], stays: bool) -> Value {
+    fn container(&mut self, name: &str, volumes: &[String], long_running: bool) -> Value {
         let mut fields = Fields::default();
         fields.0.insert("name".to_owned(), json!(name));
-        fields.0.insert("image".to_owned(), self.one(&[json!("web:7"), json!("registry.example/a/b@sha256:0000000000000000000000000000000000000000000000000000000000000000")]));
-        self.some(
+        fields.0.insert("image".to_owned(), self.choose(&[json!("web:7"), json!("registry.example/a/b@sha256:0000000000000000000000000000000000000000000000000000000000000000")]));
+        self.maybe_set(
             &mut fields,
             30,
             "command",
             &[json!(["/bin/app", "$(A)", "$$x"])],
         );
-        self.some(
+        self.maybe_set(
             &mut fields,
             30,
             "args",
             &[json!([]), json!(["--port=8080"])],
         );
-        self.some(&mut fields, 20, "workingDir", &[json!("/srv")]);
-        self.some(
+        self.maybe_set(&mut fields, 20, "workingDir", &[json!("/srv")]);
+        self.maybe_set(
             &mut fields,
             20,
             "imagePullPolicy",
             &[json!("Always"), json!("Never")],
         );
-        self.some(&mut fields, 10, "tty", &[json!(true)]);
-        self.some(
+        self.maybe_set(&mut fields, 10, "tty", &[json!(true)]);
+        self.maybe_set(
             &mut fields,
             10,
             "terminationMessagePolicy",
@@ -248,8 +253,8 @@ impl Pods {
             json!([{"name": "A", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}, {"name": "B"}]),
             json!([{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}}]),
         ];
-        self.some(&mut fields, 40, "env", &env);
-        self.some(
+        self.maybe_set(&mut fields, 40, "env", &env);
+        self.maybe_set(
             &mut fields,
             10,
             "envFrom",
@@ -261,39 +266,39 @@ impl Pods {
             json!({"limits": {"cpu": "1", "memory": "1Gi", "ephemeral-storage": "1Gi"}}),
             json!({}),
         ];
-        self.some(&mut fields, 40, "resources", &resources);
+        self.maybe_set(&mut fields, 40, "resources", &resources);
         let security = [
             json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}, "readOnlyRootFilesystem": true}),
             json!({"runAsUser": 1001, "runAsNonRoot": true}),
             json!({"privileged": true}),
             json!({"capabilities": {"add": ["NET_BIND_SERVICE"]}}),
         ];
-        self.some(&mut fields, 40, "securityContext", &security);
+        self.maybe_set(&mut fields, 40, "securityContext", &security);
         if !volumes.is_empty() && self.chance(60) {
             let mounts = volumes.iter().map(
                 |name| json!({"name": name, "mountPath": format!("/mnt/{name}"), "readOnly": true}),
             );
             fields.0.insert("volumeMounts".to_owned(), mounts.collect());
         }
-        self.some(
+        self.maybe_set(
             &mut fields,
-            WRONG,
+            INVALID_PERCENT,
             "volumeMounts",
             &[json!([{"name": "there-is-none", "mountPath": "/a"}])],
         );
-        self.ports_and_probes(&mut fields, stays);
+        self.ports_and_probes(&mut fields, long_running);
         Value::Object(fields.0)
     }
 
-    fn ports_and_probes(&mut self, fields: &mut Fields, stays: bool) {
+    fn ports_and_probes(&mut self, fields: &mut Fields, long_running: bool) {
         let ports = [
             json!([{"name": "http", "containerPort": 8080}]),
             json!([{"name": "http", "containerPort": 8080, "protocol": "TCP"}, {"name": "dns", "containerPort": 53, "protocol": "UDP"}]),
             json!([{"containerPort": 9000}, {"name": "http", "containerPort": 80}]),
             json!([]),
         ];
-        self.some(fields, 60, "ports", &ports);
-        if !stays {
+        self.maybe_set(fields, 60, "ports", &ports);
+        if !long_running {
             return;
         }
         for name in ["startupProbe", "readinessProbe", "livenessProbe"] {
@@ -308,7 +313,7 @@ impl Pods {
             json!({"preStop": {"sleep": {"seconds": 1}}}),
             json!({"postStart": {"httpGet": {"port": "http", "scheme": "HTTPS"}}, "preStop": {"exec": {"command": ["true"]}}}),
         ];
-        self.some(fields, 30, "lifecycle", &hooks);
+        self.maybe_set(fields, 30, "lifecycle", &hooks);
     }
 
     fn probe(&mut self, kind: &str) -> Value {
@@ -322,7 +327,7 @@ impl Pods {
             json!({"grpc": {"port": 9000, "service": "shop.Orders"}}),
             json!({"exec": {"command": ["true"]}}),
         ];
-        let mut probe = self.one(&handlers);
+        let mut probe = self.choose(&handlers);
         if self.chance(50) {
             probe["periodSeconds"] = json!(self.random.random_range(1..30));
             probe["timeoutSeconds"] = json!(self.random.random_range(1..9));
@@ -330,7 +335,7 @@ impl Pods {
         if kind != "readinessProbe" && self.chance(20) {
             probe["terminationGracePeriodSeconds"] = json!(9);
         }
-        if self.chance(WRONG) {
+        if self.chance(INVALID_PERCENT) {
             probe["failureThreshold"] = json!(-1);
         }
         probe

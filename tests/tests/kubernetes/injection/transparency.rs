@@ -10,7 +10,7 @@ mod source_address;
 use maille_tests::kubernetes::Kubernetes;
 use serde_json::{Value, json};
 
-use super::{make_namespace, until_injected};
+use super::{create_namespace, until_injected};
 
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1,\
     injector.envoyImage=localhost/envoy:dev";
@@ -31,13 +31,13 @@ fn pod(namespace: &str, name: &str, container: Value) -> Value {
 
 #[test]
 fn a_sidecar_does_not_change_how_kubernetes_treats_a_pod() -> anyhow::Result<()> {
-    Kubernetes::beside(async |cluster| {
+    Kubernetes::shared(async |cluster| {
         cluster.load_product().await?;
         let manifests = cluster.maille(&["install", VALUES]).await?;
         cluster.apply(&manifests).await?;
         cluster.maille(&["check"]).await?;
         let client = cluster.client().await?;
-        make_namespace(&client, "plain", json!({})).await?;
+        create_namespace(&client, "plain", json!({})).await?;
         let first = pod("plain", "first", json!({}));
         until_injected(&client, "the injector responds", &first).await?;
         let results = [

@@ -44,13 +44,13 @@ async fn forward(accepted: UnixStream, controller: PathBuf) -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_controller_clock_is_reported() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let direct = cluster.controllers[0].data().join("admin.sock");
-    Checker::by("--socket", &direct).passes("clocks").await?;
+    let cluster = Cluster::bootstrap(1).await?;
+    let direct = cluster.controllers[0].data_dir().join("admin.sock");
+    Checker::new("--socket", &direct).passes("clocks").await?;
 
     let relayed = cluster.path().join("relay.sock");
     let listener = UnixListener::bind(&relayed)?;
-    let check = Checker::by("--socket", &relayed);
+    let check = Checker::new("--socket", &relayed);
     tokio::select! {
         failed = relay(listener, &direct) => failed,
         report = check.warns("clocks", &["c1 (-", "NTP"]) => report.map(drop),

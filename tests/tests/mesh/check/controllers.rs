@@ -13,7 +13,7 @@ const MAX_LAG: u64 = 1_000;
 const WRITERS: usize = 20;
 
 fn socket(cluster: &Cluster, index: usize) -> std::path::PathBuf {
-    cluster.controllers[index].data().join("admin.sock")
+    cluster.controllers[index].data_dir().join("admin.sock")
 }
 
 /// Appends more than `MAX_LAG` entries to the log.
@@ -34,8 +34,8 @@ async fn write_many(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
-    let check = Checker::of(&cluster);
+    let mut cluster = Cluster::bootstrap(3).await?;
+    let check = Checker::for_hosts(&cluster);
     check.passes("same-mesh").await?;
     let healthy = check.passes("one-may-fail").await?;
     ensure!(healthy.passed, "{healthy:#?}");
@@ -43,7 +43,7 @@ async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyho
     let leader = cluster.ready().await?;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     // A follower cannot tell which members are reachable, and must not claim that none is.
-    let by_follower = Checker::by("--socket", &socket(&cluster, first));
+    let by_follower = Checker::new("--socket", &socket(&cluster, first));
     let partial = by_follower.passes("one-leader").await?;
     ensure!(partial.passed, "{partial:#?}");
     partial.expect("members-reachable", "unknown", &["only the leader"])?;
@@ -80,7 +80,7 @@ async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyho
     restarted.expect("keys-unsealed", "unknown", &["without a quorum"])?;
 
     cluster.kill(leader).await?;
-    let none = check.with(&["--timeout=1"]).run().await?;
+    let none = check.with_args(&["--timeout=1"]).run().await?;
     ensure!(none.checks.len() == healthy.checks.len(), "{none:#?}");
     ensure!(
         none.names_with("ok") == ["administrator-valid"],
@@ -91,9 +91,9 @@ async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyho
 
 #[tokio::test(flavor = "multi_thread")]
 async fn controllers_with_different_states_are_reported() -> anyhow::Result<()> {
-    let (one, other) = tokio::try_join!(Cluster::found(1), Cluster::found(1))?;
+    let (one, other) = tokio::try_join!(Cluster::bootstrap(1), Cluster::bootstrap(1))?;
     let second = socket(&other, 0).display().to_string();
-    let check = Checker::by("--socket", &socket(&one, 0)).with(&["--socket", &second]);
+    let check = Checker::new("--socket", &socket(&one, 0)).with_args(&["--socket", &second]);
     check.fails("one-cluster", &["different clusters"]).await?;
 
     // Writes to whichever is behind, until both have the same mesh index.

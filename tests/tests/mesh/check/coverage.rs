@@ -8,7 +8,7 @@ use maille_tests::binaries::{Binaries, repository};
 use maille_tests::process;
 use serde::Deserialize;
 
-const LIST_LIMIT: Duration = Duration::from_secs(30);
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Deserialize)]
 struct Check {
@@ -18,25 +18,25 @@ struct Check {
 
 /// Returns the code of all files below a directory, without comments and white space.
 fn code(directory: &Path) -> anyhow::Result<String> {
-    let mut all = String::new();
+    let mut source = String::new();
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            all += &code(&path)?;
+            source += &code(&path)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = std::fs::read_to_string(&path)?;
             let lines = text.lines().filter(|line| !line.trim().starts_with("//"));
-            all.extend(lines.flat_map(str::split_whitespace));
+            source.extend(lines.flat_map(str::split_whitespace));
         }
     }
-    Ok(all)
+    Ok(source)
 }
 
 #[tokio::test]
 async fn every_check_has_a_test_that_makes_it_fail() -> anyhow::Result<()> {
     let arguments = ["check", "--list", "-ojson"];
-    let listed = process::run(&Binaries::get().cli(), &arguments, LIST_LIMIT).await?;
-    let mut checks: Vec<Check> = serde_json::from_str(&listed.out)?;
+    let listed = process::run(&Binaries::get().cli(), &arguments, LIST_TIMEOUT).await?;
+    let mut checks: Vec<Check> = serde_json::from_str(&listed.stdout)?;
     ensure!(!checks.is_empty(), "{listed:?}");
     let suite = |name: &str| code(&repository("tests/tests").join(name));
     let (on_hosts, on_kubernetes) = (suite("mesh")? + &suite("upgrades")?, suite("kubernetes")?);

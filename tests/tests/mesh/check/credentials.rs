@@ -60,8 +60,8 @@ async fn expiring_certificates_and_a_wrong_key_are_reported() -> anyhow::Result<
     write_short_lived_root(files.path())?;
     let [certificate, key] = ["root.crt", "root.key"].map(|name| files.path().join(name));
     let root = json!({"certificate": certificate, "key": key});
-    let mut cluster = Cluster::found_with(1, |config| config["root"] = root.clone()).await?;
-    let check = Checker::of(&cluster);
+    let mut cluster = Cluster::bootstrap_with(1, |config| config["root"] = root.clone()).await?;
+    let check = Checker::for_hosts(&cluster);
     let report = check.fails("roots-valid", &["maille ca rotate"]).await?;
     report.expect("keys-unsealed", "ok", &[])?;
     report.expect("administrator-valid", "ok", &[])?;

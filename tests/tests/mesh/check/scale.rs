@@ -23,7 +23,7 @@ const CPU_SLACK: Duration = Duration::from_millis(50);
 async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)> {
     let process = cluster.controllers[0].process.as_ref();
     let pid = process.and_then(Process::pid).context("it runs")?;
-    proc_stats::forget_peak(pid)?;
+    proc_stats::reset_peak(pid)?;
     let resident = proc_stats::memory(pid)?;
     let mut cheapest = Duration::MAX;
     for round in 0..ROUNDS {
@@ -32,17 +32,20 @@ async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)>
         cluster.apply(&change.to_string()).await?;
         let before = proc_stats::cpu(pid)?;
         for command in [&["check"][..], &["status"], &["status", "-ojson"]] {
-            let done = cluster.cli(&[command, &[TIMEOUT]].concat()).await?;
-            ensure!(done.code == Some(0), "{done:?}");
+            let output = cluster.cli(&[command, &[TIMEOUT]].concat()).await?;
+            ensure!(output.code == Some(0), "{output:?}");
         }
         cheapest = cheapest.min(proc_stats::cpu(pid)?.saturating_sub(before));
     }
-    Ok((cheapest, proc_stats::peak(pid)?.saturating_sub(resident)))
+    Ok((
+        cheapest,
+        proc_stats::peak_memory(pid)?.saturating_sub(resident),
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_and_check_cost_the_same_in_a_large_mesh() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+    let cluster = Cluster::bootstrap(1).await?;
     let (small, _) = cost(&cluster, "small").await?;
     let count = tier::short_or_full(2_000, 20_000);
     for first in (0..count).step_by(SERVICES_PER_WRITE) {
@@ -58,11 +61,11 @@ async fn status_and_check_cost_the_same_in_a_large_mesh() -> anyhow::Result<()> 
     ensure!(growth <= MAX_GROWTH_KIB, "{measured}");
 
     let brief = cluster.cli(&["status", "-ojson"]).await?;
-    ensure!(brief.err.contains("pass --hashes"), "{brief:?}");
+    ensure!(brief.stderr.contains("pass --hashes"), "{brief:?}");
     let full = cluster
         .cli(&["status", "-ojson", "--hashes", TIMEOUT])
         .await?;
-    let status: Value = serde_json::from_str(&full.out)?;
+    let status: Value = serde_json::from_str(&full.stdout)?;
     ensure!(
         status[0]["meshHash"].as_str().map(str::len) == Some(64),
         "{full:?}"

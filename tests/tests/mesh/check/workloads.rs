@@ -6,14 +6,14 @@ use anyhow::{Context, ensure};
 use maille_tests::check::Checker;
 use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
-use maille_tests::sidecar::Kind;
+use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["one"]).await?;
-    mesh.service("one", "one").await?;
-    let check = Checker::of(&mesh.cluster);
+    mesh.add_service("one", "one").await?;
+    let check = Checker::for_hosts(&mesh.cluster);
     check.passes("services-healthy").await?;
 
     let typo = service("typo", "oen", "http").to_string();
@@ -21,11 +21,12 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
     let words = ["shop/typo: a port has no healthy endpoint"];
     check.warns("services-healthy", &words).await?;
     check
-        .with(&["-n", "bank"])
+        .with_args(&["-n", "bank"])
         .passes("services-healthy")
         .await?;
 
-    let _fleet = Fleet::reading(1, &mesh.cluster, NAMESPACE, [0], "out/one.shop:80", "").await?;
+    let _fleet =
+        Fleet::start_with_level(1, &mesh.cluster, NAMESPACE, [0], "out/one.shop:80", "").await?;
     let words = ["shop/fleet-0", "at feature level 1"];
     check.warns("proxies-read", &words).await?;
 
@@ -43,17 +44,18 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_is_listed_once() -> anyhow::Result<()> {
-    let mut mesh = Mesh::of([Kind::Envoy, Kind::Native], "http", &["one"]).await?;
-    mesh.service("one", "one").await?;
+    let mut mesh =
+        Mesh::start_with_kinds([SidecarKind::Envoy, SidecarKind::Native], "http", &["one"]).await?;
+    mesh.add_service("one", "one").await?;
     let cluster = &mesh.cluster;
     let json = async |arguments: &[&str]| {
-        let done = cluster.cli(arguments).await?;
-        serde_json::from_str::<Value>(&done.out).with_context(|| format!("{done:?}"))
+        let output = cluster.cli(arguments).await?;
+        serde_json::from_str::<Value>(&output.stdout).with_context(|| format!("{output:?}"))
     };
     let kinds = |list: &Value| -> Vec<Value> {
-        let all = list.as_array().into_iter().flatten();
-        let own = all.filter(|one| one["node"] == "shop/caller");
-        own.map(|one| one["kind"].clone()).collect()
+        let items = list.as_array().into_iter().flatten();
+        let matching = items.filter(|item| item["node"] == "shop/caller");
+        matching.map(|item| item["kind"].clone()).collect()
     };
     let proxies = json(&["proxies", "-ojson"]).await?;
     ensure!(kinds(&proxies) == ["envoy"], "{proxies:#}");
@@ -72,13 +74,13 @@ async fn an_envoy_is_listed_once() -> anyhow::Result<()> {
         diff["clients"]
     );
     let resources = diff["resources"].as_array().into_iter().flatten();
-    let sent = resources.filter(|one| one["clients"][0] == "shop/caller");
-    let dialects: BTreeSet<_> = sent.filter_map(|one| one["dialect"].as_str()).collect();
+    let sent = resources.filter(|item| item["clients"][0] == "shop/caller");
+    let dialects: BTreeSet<_> = sent.filter_map(|item| item["dialect"].as_str()).collect();
     ensure!(
         dialects == BTreeSet::from(["envoy", "native"]),
         "{dialects:?}"
     );
     let applied = cluster.cli(&["apply", "-f", &change, "--wait"]).await?;
-    ensure!(applied.err.contains("2 proxies"), "{applied:?}");
+    ensure!(applied.stderr.contains("2 proxies"), "{applied:?}");
     Ok(())
 }

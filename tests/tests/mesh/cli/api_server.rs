@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// What the server saw of a request.
 #[derive(Clone, Debug)]
-pub(super) struct Request {
+pub(super) struct RecordedRequest {
     pub(super) target: String,
     pub(super) authorization: Option<String>,
     pub(super) certificate: Option<CertificateDer<'static>>,
@@ -26,24 +26,24 @@ pub(super) struct Request {
 pub(super) struct ApiServer {
     /// The `cluster` of a kubeconfig.
     pub(super) cluster: Value,
-    requests: Arc<Mutex<Vec<Request>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     _task: JoinSet<()>,
 }
 
 impl ApiServer {
     /// Serves `objects`, a map from paths to responses. Other paths give 404.
     pub(super) async fn start(objects: Value) -> anyhow::Result<ApiServer> {
-        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+        let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
         let tls = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(AnyClient))
-            .with_single_cert(vec![own.cert.der().clone()], key.into())?;
+            .with_single_cert(vec![issued.cert.der().clone()], key.into())?;
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let cluster = json!({
             "server": format!("https://{}", listener.local_addr()?),
-            "certificate-authority-data": STANDARD.encode(own.cert.pem()),
+            "certificate-authority-data": STANDARD.encode(issued.cert.pem()),
         });
         let requests = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&requests);
@@ -62,7 +62,7 @@ impl ApiServer {
     }
 
     /// Returns the requests since the last call.
-    pub(super) fn take_requests(&self) -> Vec<Request> {
+    pub(super) fn take_requests(&self) -> Vec<RecordedRequest> {
         std::mem::take(&mut self.requests.lock().unwrap())
     }
 }
@@ -71,7 +71,7 @@ async fn serve(
     acceptor: &TlsAcceptor,
     stream: TcpStream,
     objects: &Value,
-    log: &Mutex<Vec<Request>>,
+    log: &Mutex<Vec<RecordedRequest>>,
 ) -> std::io::Result<()> {
     let mut stream = acceptor.accept(stream).await?;
     let chain = stream.get_ref().1.peer_certificates();
@@ -89,7 +89,7 @@ async fn serve(
         Some(object) => ("200 OK", object.clone()),
         None => ("404 Not Found", json!({"status": "Failure", "code": 404})),
     };
-    log.lock().unwrap().push(Request {
+    log.lock().unwrap().push(RecordedRequest {
         target,
         authorization: authorization.map(str::to_owned),
         certificate,

@@ -9,7 +9,7 @@ use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::service;
 use maille_tests::ports;
-use maille_tests::process::{self, Finished};
+use maille_tests::process::{self, ProcessOutput};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use super::{expect, expect_error, lines, run, write};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What happens to a connection at the moment when the controller has sent its response.
 #[derive(Clone, Copy, PartialEq)]
@@ -28,7 +28,7 @@ enum Fault {
 }
 
 fn socket(cluster: &Cluster, index: usize) -> PathBuf {
-    cluster.controllers[index].data().join("admin.sock")
+    cluster.controllers[index].data_dir().join("admin.sock")
 }
 
 /// Relays HTTP/2, and withholds the response to a request that contains `marker`.
@@ -72,13 +72,17 @@ async fn relay(
         }
     };
     tokio::select! {
-        ended = requests => ended,
-        ended = responses => ended,
+        result = requests => result,
+        result = responses => result,
     }
 }
 
 /// Runs a command that loses its first response, after the request has taken effect.
-async fn run_with_fault(cluster: &Cluster, line: &str, fault: (&'static str, Fault)) -> Finished {
+async fn run_with_fault(
+    cluster: &Cluster,
+    line: &str,
+    fault: (&'static str, Fault),
+) -> ProcessOutput {
     let directory = tempfile::tempdir().unwrap();
     let faulty = directory.path().join("faulty.sock");
     let listener = UnixListener::bind(&faulty).unwrap();
@@ -89,7 +93,7 @@ async fn run_with_fault(cluster: &Cluster, line: &str, fault: (&'static str, Fau
     let line = format!("--socket {},{} {line}", faulty.display(), healthy.display());
     let words: Vec<&str> = line.split(' ').collect();
     let cli = Binaries::get().cli();
-    let mut command = std::pin::pin!(process::run(&cli, &words, LIMIT));
+    let mut command = std::pin::pin!(process::run(&cli, &words, TIMEOUT));
     loop {
         tokio::select! {
             finished = &mut command => {
@@ -106,7 +110,7 @@ async fn run_with_fault(cluster: &Cluster, line: &str, fault: (&'static str, Fau
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_response_is_lost_takes_effect_once() -> anyhow::Result<()> {
-    let cluster = &Cluster::found(1).await?;
+    let cluster = &Cluster::bootstrap(1).await?;
     let file = write(
         cluster,
         "a.json",
@@ -122,7 +126,7 @@ async fn a_request_whose_response_is_lost_takes_effect_once() -> anyhow::Result<
             let line = format!("{line} --no-headers");
             let finished = run_with_fault(cluster, &line, ("marked", fault)).await;
             assert_eq!(finished.code, Some(0), "{line}: {finished:#?}");
-            assert_eq!(lines(&finished.out), [expected]);
+            assert_eq!(lines(&finished.stdout), [expected]);
         }
     }
     Ok(())
@@ -130,7 +134,7 @@ async fn a_request_whose_response_is_lost_takes_effect_once() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_membership_change_whose_response_is_lost_succeeds() -> anyhow::Result<()> {
-    let cluster = &Cluster::found(3).await?;
+    let cluster = &Cluster::bootstrap(3).await?;
     // The markers are the protobuf encodings of the requests.
     for (line, marker, expected) in [
         ("members transfer c2", "\n\x02c2", "c2 is now the leader"),
@@ -138,9 +142,9 @@ async fn a_membership_change_whose_response_is_lost_succeeds() -> anyhow::Result
     ] {
         let finished = run_with_fault(cluster, line, (marker, Fault::Close)).await;
         assert_eq!(finished.code, Some(0), "{line}: {finished:#?}");
-        assert!(finished.out.starts_with(expected), "{finished:#?}");
+        assert!(finished.stdout.starts_with(expected), "{finished:#?}");
     }
-    let members = run(cluster, "members -o jsonpath={..name}", 0).await.out;
+    let members = run(cluster, "members -o jsonpath={..name}", 0).await.stdout;
     assert!(
         members.contains("c1") && !members.contains("c3"),
         "{members}"
@@ -164,7 +168,7 @@ async fn works_without_c3(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_first_endpoint_that_never_responds_is_skipped() -> anyhow::Result<()> {
-    let cluster = Cluster::found(3).await?;
+    let cluster = Cluster::bootstrap(3).await?;
     run(&cluster, "members transfer c1", 0).await;
     let c3 = cluster.controllers[2].process.as_ref().unwrap();
     c3.signal(Signal::STOP)?;
@@ -186,9 +190,9 @@ async fn a_first_endpoint_that_is_partitioned_from_its_peers_is_skipped() -> any
     let listener = TcpListener::bind(advertised.unwrap()).await?;
     let link = tokio::spawn(async move {
         let mut connections = JoinSet::new();
-        while let Ok((mut near, _)) = listener.accept().await {
+        while let Ok((mut inbound, _)) = listener.accept().await {
             connections.spawn(async move {
-                copy_bidirectional(&mut near, &mut TcpStream::connect(hidden).await?).await
+                copy_bidirectional(&mut inbound, &mut TcpStream::connect(hidden).await?).await
             });
         }
     });
@@ -205,7 +209,7 @@ async fn a_first_endpoint_that_is_partitioned_from_its_peers_is_skipped() -> any
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_certificate_is_not_mistaken_for_a_dead_controller() -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
+    let cluster = Cluster::bootstrap(1).await?;
     let other = Cluster::prepare(1, |_| ()).await?;
     let authority = |cluster: &Cluster| cluster.credentials.directory().join("ca.crt");
     std::fs::copy(authority(&cluster), authority(&other))?;

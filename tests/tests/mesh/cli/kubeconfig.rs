@@ -5,11 +5,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use maille_tests::binaries::Binaries;
-use maille_tests::process::{self, Finished};
+use maille_tests::process::{self, ProcessOutput};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde_json::{Value, json};
 
-use super::api_server::{ApiServer, Request};
+use super::api_server::{ApiServer, RecordedRequest};
 
 /// A self-signed X.509 version 1 certificate that is used nowhere else. rcgen cannot create one;
 /// `openssl x509 -req -signkey` of OpenSSL 3.0 does.
@@ -38,8 +38,8 @@ const STATUS: &str = "proxy --pod deploy/api status";
 /// The outcome of one command.
 #[derive(Debug)]
 struct Run {
-    finished: Finished,
-    requests: Vec<Request>,
+    finished: ProcessOutput,
+    requests: Vec<RecordedRequest>,
     plugin_runs: usize,
 }
 
@@ -123,7 +123,11 @@ async fn a_failing_exec_plugin_runs_once_and_reveals_no_secrets() {
         (missing, 0, "is not installed\nsee the wiki"),
     ] {
         let run = run("get svc", user).await;
-        let Finished { code, out, err } = &run.finished;
+        let ProcessOutput {
+            code,
+            stdout: out,
+            stderr: err,
+        } = &run.finished;
         assert_eq!((*code, run.plugin_runs), (Some(4), runs), "{run:#?}");
         assert!(err.contains(expected), "{run:#?}");
         assert!(!format!("{out}{err}").contains("SECRET"), "{run:#?}");
@@ -140,7 +144,7 @@ async fn an_exec_plugin_runs_again_only_when_its_token_has_expired() {
         let tokens = run
             .requests
             .into_iter()
-            .map(|one| one.authorization.unwrap());
+            .map(|request| request.authorization.unwrap());
         (run.plugin_runs, tokens.collect::<Vec<_>>().join(", "))
     };
     let valid = tokens("2999-01-01T00:00:00Z").await;
@@ -159,13 +163,13 @@ async fn a_version_1_client_certificate_is_presented() {
     let expected = CertificateDer::from_pem_slice(V1_CERTIFICATE.as_bytes()).ok();
     for user in [inline, plugin("printf %s \"$1\"", &output)] {
         let run = run("get svc", user).await;
-        let presented = run.requests.first().map(|one| &one.certificate);
+        let presented = run.requests.first().map(|request| &request.certificate);
         assert_eq!(presented, Some(&expected), "{run:#?}");
     }
 }
 
 #[tokio::test]
-async fn a_workload_or_a_service_stands_for_a_ready_meshed_pod() {
+async fn a_workload_or_service_resolves_to_a_ready_meshed_pod() {
     let pods = "/api/v1/namespaces/shop/pods";
     for (target, selector) in [
         ("deploy/api", Some("app%3Dapi,track+notin+(a,b)")),
@@ -187,6 +191,6 @@ async fn a_workload_or_a_service_stands_for_a_ready_meshed_pod() {
     for (target, code, expected) in [("sts/api", 3, "does not exist"), ("shop/api", 2, "-n")] {
         let run = run(&format!("proxy --pod {target} status"), json!({})).await;
         assert_eq!(run.finished.code, Some(code), "{run:#?}");
-        assert!(run.finished.err.contains(expected), "{run:#?}");
+        assert!(run.finished.stderr.contains(expected), "{run:#?}");
     }
 }

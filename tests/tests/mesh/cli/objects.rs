@@ -24,8 +24,8 @@ fn labelled(name: &str, tier: &str) -> String {
 }
 
 /// Starts a controller and writes three Services and a route to a directory tree.
-async fn shop() -> (Cluster, String) {
-    let cluster = Cluster::found(1).await.unwrap();
+async fn set_up() -> (Cluster, String) {
+    let cluster = Cluster::bootstrap(1).await.unwrap();
     write(&cluster, "shop/api.json", &labelled("api", "back"));
     write(&cluster, "shop/more/db.json", &labelled("db", "back"));
     write(&cluster, "shop/more/notes.txt", "not a manifest");
@@ -37,7 +37,7 @@ async fn shop() -> (Cluster, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn apply_takes_a_namespace_a_tree_and_a_client_dry_run() {
-    let (cluster, shop) = &shop().await;
+    let (cluster, shop) = &set_up().await;
     // The route's Service does not exist yet, which only the server's dry run checks.
     let route = format!("-n shop apply -f {shop}/more/routes --no-headers");
     let created = ["HTTPRoute shop split created"];
@@ -68,15 +68,21 @@ async fn apply_takes_a_namespace_a_tree_and_a_client_dry_run() {
     let unchanged = ["HTTPRoute shop split unchanged"];
     expect(cluster, &format!("{route} --dry-run=client"), &unchanged).await;
     let diff = run(cluster, &format!("diff -R -f {shop} -n shop -o json"), 0).await;
-    assert!(!diff.out.contains("created"), "{diff:#?}");
+    assert!(!diff.stdout.contains("created"), "{diff:#?}");
 
-    let own = write(
+    let namespaced = write(
         cluster,
         "own.json",
         &service("own", "own", "http").to_string(),
     );
     let mismatch = "namespace `shop` does not match `--namespace bank`";
-    expect_error(cluster, &format!("apply -f {own} -n bank"), 4, mismatch).await;
+    expect_error(
+        cluster,
+        &format!("apply -f {namespaced} -n bank"),
+        4,
+        mismatch,
+    )
+    .await;
     expect_error(
         cluster,
         &format!("apply -f {shop} -n Bank"),
@@ -87,12 +93,17 @@ async fn apply_takes_a_namespace_a_tree_and_a_client_dry_run() {
     // MeshSettings belong to no namespace of the user's.
     let settings = object_in("maille-system", "MeshSettings", "default", &json!({}));
     let settings = write(cluster, "settings.json", &settings);
-    run(cluster, &format!("apply -f {own} -f {settings} -n shop"), 0).await;
+    run(
+        cluster,
+        &format!("apply -f {namespaced} -f {settings} -n shop"),
+        0,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn get_selects_and_prints_as_kubectl_does() {
-    let (cluster, shop) = &shop().await;
+    let (cluster, shop) = &set_up().await;
     run(cluster, &format!("apply -R -f {shop} -n shop"), 0).await;
     let names = "-o jsonpath={.items[*].metadata.name}";
     for (line, expected) in [
@@ -125,23 +136,26 @@ async fn get_selects_and_prints_as_kubectl_does() {
     )
     .await;
 
-    let tables = lines(&run(cluster, "get svc,routes -n shop", 0).await.out);
+    let tables = lines(&run(cluster, "get svc,routes -n shop", 0).await.stdout);
     assert_eq!(tables[0], "KIND NAMESPACE NAME VIRTUAL IP PORTS HEALTHY");
     let second = "KIND NAMESPACE NAME SERVICES BACKENDS BY RULE RESOLVED";
     assert_eq!(tables[4..6], ["", second]);
     let partial = run(cluster, "get svc api webb -n shop -o name", 3).await;
-    assert_eq!(partial.out, "service/api\n");
-    assert!(partial.err.contains("did you mean `web`?"), "{partial:#?}");
+    assert_eq!(partial.stdout, "service/api\n");
+    assert!(
+        partial.stderr.contains("did you mean `web`?"),
+        "{partial:#?}"
+    );
     let status = run(cluster, "-n shop status", 0).await;
     assert!(
-        status.err.contains("--namespace has no effect"),
+        status.stderr.contains("--namespace has no effect"),
         "{status:#?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delete_has_dry_runs_selectors_and_ignores_missing_objects() {
-    let (cluster, shop) = &shop().await;
+    let (cluster, shop) = &set_up().await;
     run(cluster, &format!("apply -R -f {shop} -n shop"), 0).await;
     for mode in ["--dry-run", "--dry-run=client", "--dry-run=server"] {
         let line = format!("delete svc/web -n shop -o name {mode}");
@@ -169,7 +183,7 @@ async fn delete_has_dry_runs_selectors_and_ignores_missing_objects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn describe_and_explain_show_objects_and_fields() {
-    let (cluster, shop) = &shop().await;
+    let (cluster, shop) = &set_up().await;
     run(cluster, &format!("apply -R -f {shop} -n shop"), 0).await;
     for (line, expected) in [
         (
@@ -203,10 +217,10 @@ async fn describe_and_explain_show_objects_and_fields() {
             &["5s"],
         ),
     ] {
-        let found = lines(&run(cluster, line, 0).await.out);
+        let found = lines(&run(cluster, line, 0).await.stdout);
         for expected in expected {
             assert!(
-                found.iter().any(|one| one == expected),
+                found.iter().any(|actual| actual == expected),
                 "{expected}: {found:#?}"
             );
         }
@@ -225,7 +239,7 @@ async fn describe_and_explain_show_objects_and_fields() {
 #[tokio::test(flavor = "multi_thread")]
 async fn get_shows_registered_workloads_and_default_settings() {
     let mut mesh = Mesh::start("http", &["api"]).await.unwrap();
-    let listener = mesh.service("api", "api").await.unwrap();
+    let listener = mesh.add_service("api", "api").await.unwrap();
     let cluster = &mesh.cluster;
     // Only `caller` has a Workload object.
     let both = ["workload.maille.dev/api", "workload.maille.dev/caller"];
@@ -240,7 +254,7 @@ async fn get_shows_registered_workloads_and_default_settings() {
 
     let effective = async || {
         let line = "get meshsettings default -o jsonpath={.status.effective}";
-        serde_json::from_str::<Value>(&run(cluster, line, 0).await.out).unwrap()
+        serde_json::from_str::<Value>(&run(cluster, line, 0).await.stdout).unwrap()
     };
     let defaults = effective().await;
     assert_eq!(defaults["mtls"]["mode"], "Permissive");
@@ -250,9 +264,9 @@ async fn get_shows_registered_workloads_and_default_settings() {
 
     // Applying the implicit objects changes nothing that is in effect.
     let export = run(cluster, "get workloads,meshsettings -A -o yaml", 0).await;
-    mesh.apply(&export.out).await.unwrap();
+    mesh.apply(&export.stdout).await.unwrap();
     assert_eq!(effective().await, defaults);
-    maille_tests::mesh::answers(listener).await.unwrap();
+    maille_tests::mesh::await_ok(listener).await.unwrap();
 
     let spec = json!({"dns": {"ttl": "9s"}});
     let settings = object_in("maille-system", "MeshSettings", "default", &spec);

@@ -12,7 +12,7 @@ use xds_api::maille::v1 as api;
 
 use super::{expect, expect_error, lines, run};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn start(cluster: &Cluster, name: &str, line: &str) -> Process {
     let admin = cluster.credentials.directory().to_str().unwrap();
@@ -24,8 +24,8 @@ fn start(cluster: &Cluster, name: &str, line: &str) -> Process {
 }
 
 async fn await_output(process: &Process, text: &str) {
-    let look = async || wait::ensure(process.log().contains(text), process.log());
-    wait::until(text, LIMIT, look).await.unwrap();
+    let check = async || wait::ensure(process.log().contains(text), process.log());
+    wait::until(text, TIMEOUT, check).await.unwrap();
 }
 
 fn timeout(timeout: &str) -> String {
@@ -34,7 +34,7 @@ fn timeout(timeout: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_prints_each_change_and_outlives_its_controller() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found(3).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
     cluster
         .apply(&service("api", "api", "http").to_string())
         .await?;
@@ -49,7 +49,7 @@ async fn a_watch_prints_each_change_and_outlives_its_controller() -> anyhow::Res
 
     cluster.kill(0).await?;
     cluster.ready().await?;
-    cluster::delete(&mut cluster.any().await?, "tp", NAMESPACE, "api").await?;
+    cluster::delete(&mut cluster.any_admin().await?, "tp", NAMESPACE, "api").await?;
     await_output(&watch, "TrafficPolicy shop/api was deleted").await;
     let mut table = lines(&watch.log());
     table.retain(|line| !line.starts_with("still trying") && !line.contains("deleted"));
@@ -65,7 +65,7 @@ async fn a_watch_prints_each_change_and_outlives_its_controller() -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rollout_status_waits_for_the_end_and_fails_after_a_rollback() -> anyhow::Result<()> {
-    let cluster = &Cluster::found(1).await?;
+    let cluster = &Cluster::bootstrap(1).await?;
     cluster
         .apply(&service("api", "api", "http").to_string())
         .await?;
@@ -78,11 +78,17 @@ async fn rollout_status_waits_for_the_end_and_fails_after_a_rollback() -> anyhow
                 text: timeout("2s"),
             }],
             share: 50,
-            client: cluster::writer(),
+            client: cluster::new_writer_id(),
             sequence: 1,
             ..Default::default()
         };
-        let id = cluster.any().await?.stage(request).await?.into_inner().id;
+        let id = cluster
+            .any_admin()
+            .await?
+            .stage(request)
+            .await?
+            .into_inner()
+            .id;
         let stage = format!("rollout {id} is at 50%");
         expect(cluster, "rollout status --watch=false", &[&stage]).await;
         expect_error(
@@ -97,7 +103,7 @@ async fn rollout_status_waits_for_the_end_and_fails_after_a_rollback() -> anyhow
         await_output(&status, "waiting for rollout").await;
         run(cluster, &format!("rollout {end}"), 0).await;
         assert_eq!(
-            status.ended(LIMIT).await?.code(),
+            status.wait_exit(TIMEOUT).await?.code(),
             Some(code),
             "{}",
             status.log()

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use maille_tests::binaries::Grpc;
+use maille_tests::binaries::GrpcLibrary;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{NAMESPACE, policy, route};
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use serde_json::{Value, json};
 
-use maille_tests::grpc_apps::{self, Call, Server, Tally, target, until};
+use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, Tally, call_until, target};
 
-super::for_each_library!(what_is_written_is_kept);
+super::for_each_library!(routes_and_policies_take_effect);
 
 /// At a true share of 10 % the standard deviation of 2,000 draws is 0.7 points: five of them are 3.4.
 const TOLERANCE: f64 = 0.034;
@@ -21,47 +21,57 @@ struct Case {
     rules: Option<Value>,
     policy: Option<Value>,
     call: &'static str,
-    good: fn(&Tally) -> bool,
+    check: fn(&Tally) -> bool,
 }
 
-fn routed(name: &'static str, rules: Value, call: &'static str, good: fn(&Tally) -> bool) -> Case {
+fn route_case(
+    name: &'static str,
+    rules: Value,
+    call: &'static str,
+    check: fn(&Tally) -> bool,
+) -> Case {
     Case {
         name,
         rules: Some(rules),
         policy: None,
         call,
-        good,
+        check,
     }
 }
 
-fn tuned(name: &'static str, policy: Value, call: &'static str, good: fn(&Tally) -> bool) -> Case {
+fn policy_case(
+    name: &'static str,
+    policy: Value,
+    call: &'static str,
+    check: fn(&Tally) -> bool,
+) -> Case {
     Case {
         name,
         rules: None,
         policy: Some(policy),
         call,
-        good,
+        check,
     }
 }
 
-fn to(name: &str) -> Value {
+fn backend_refs(name: &str) -> Value {
     json!([{"name": name, "port": 80}])
 }
 
 /// What is matched goes to `two`, all else to `one`.
 fn matching(condition: &Value) -> Value {
     json!([
-        {"matches": [condition], "backendRefs": to("two")},
-        {"backendRefs": to("one")},
+        {"matches": [condition], "backendRefs": backend_refs("two")},
+        {"backendRefs": backend_refs("one")},
     ])
 }
 
-fn only_two(tally: &Tally) -> bool {
-    tally.failed == 0 && tally.ok > 0 && tally.share("two") == 1.0
+fn only_two(counts: &Tally) -> bool {
+    counts.failed == 0 && counts.ok > 0 && counts.share("two") == 1.0
 }
 
-fn only_one(tally: &Tally) -> bool {
-    tally.failed == 0 && tally.ok > 0 && tally.share("one") == 1.0
+fn only_one(counts: &Tally) -> bool {
+    counts.failed == 0 && counts.ok > 0 && counts.share("one") == 1.0
 }
 
 fn routes() -> Vec<Case> {
@@ -71,50 +81,52 @@ fn routes() -> Vec<Case> {
     ]}]);
     let method = json!({"path": {"type": "Exact", "value": "/demo.Greeter/Other"}});
     let prefix = json!({"path": {"type": "PathPrefix", "value": "/demo.Greeter"}});
-    let regular = json!({"path": {"type": "RegularExpression", "value": "/demo[.]Greeter/O.*"}});
+    let regex = json!({"path": {"type": "RegularExpression", "value": "/demo[.]Greeter/O.*"}});
     let header = json!({"headers": [{"name": "x-who", "value": "me"}]});
     let redirect = json!([{"filters": [{"type": "RequestRedirect", "requestRedirect": {"statusCode": 302, "hostname": "elsewhere"}}]}]);
-    let limited = json!([{"backendRefs": to("one"), "timeouts": {"request": "300ms"}}]);
+    let limited = json!([{"backendRefs": backend_refs("one"), "timeouts": {"request": "300ms"}}]);
     vec![
-        routed(
+        route_case(
             "weights",
             weighted,
             "--count 2000 --connections 4",
-            |tally| tally.failed == 0 && (tally.share("two") - 0.1).abs() <= TOLERANCE,
+            |counts| counts.failed == 0 && (counts.share("two") - 0.1).abs() <= TOLERANCE,
         ),
-        routed(
+        route_case(
             "exact",
             matching(&method),
             "--method /demo.Greeter/Other",
             only_two,
         ),
-        routed("exact-not", matching(&method), "", only_one),
-        routed("prefix", matching(&prefix), "", only_two),
-        routed(
+        route_case("exact-not", matching(&method), "", only_one),
+        route_case("prefix", matching(&prefix), "", only_two),
+        route_case(
             "prefix-not",
             matching(&prefix),
             "--method /demo.Greeters/Hello",
             only_one,
         ),
-        routed(
+        route_case(
             "regular",
-            matching(&regular),
+            matching(&regex),
             "--method /demo.Greeter/Other",
             only_two,
         ),
-        routed("header", matching(&header), "--header x-who:me", only_two),
-        routed(
+        route_case("header", matching(&header), "--header x-who:me", only_two),
+        route_case(
             "header-not",
             matching(&header),
             "--header x-who:you",
             only_one,
         ),
-        routed("method", matching(&json!({"method": "GET"})), "", only_one),
-        routed("post", matching(&json!({"method": "POST"})), "", only_two),
-        routed("redirect", redirect, "", |tally| tally.says("UNAVAILABLE")),
-        routed("timeout", limited, "--header x-delay:5000", |tally| {
-            tally.says("DEADLINE_EXCEEDED")
-                && tally.first_error_after() < Some(Duration::from_millis(3000))
+        route_case("method", matching(&json!({"method": "GET"})), "", only_one),
+        route_case("post", matching(&json!({"method": "POST"})), "", only_two),
+        route_case("redirect", redirect, "", |counts| {
+            counts.failed_with("UNAVAILABLE")
+        }),
+        route_case("timeout", limited, "--header x-delay:5000", |counts| {
+            counts.failed_with("DEADLINE_EXCEEDED")
+                && counts.first_error_after() < Some(Duration::from_millis(3000))
         }),
     ]
 }
@@ -127,61 +139,61 @@ fn policies() -> Vec<Case> {
         "ejection": {"consecutiveErrors": 3, "interval": "200ms", "baseTime": "60s"},
     });
     vec![
-        tuned(
+        policy_case(
             "retried",
             retries("unavailable"),
             "--header x-code:UNAVAILABLE --header x-fail-first:2",
-            |tally| tally.ok == 1,
+            |counts| counts.ok == 1,
         ),
-        tuned(
+        policy_case(
             "retried-too-often",
             retries("unavailable"),
             "--header x-code:UNAVAILABLE",
-            |tally| tally.says("attempt 3"),
+            |counts| counts.failed_with("attempt 3"),
         ),
-        tuned(
+        policy_case(
             "not-retried",
             retries("internal"),
             "--header x-code:UNAVAILABLE",
-            |tally| tally.says("attempt 1"),
+            |counts| counts.failed_with("attempt 1"),
         ),
-        tuned(
+        policy_case(
             "policy-timeout",
             json!({"timeout": "300ms"}),
             "--header x-delay:5000",
-            |tally| tally.says("DEADLINE_EXCEEDED"),
+            |counts| counts.failed_with("DEADLINE_EXCEEDED"),
         ),
-        tuned(
+        policy_case(
             "bounded",
             json!({"limits": {"maxRequests": 2}}),
             "--count 40 --connections 8 --header x-delay:100",
-            |tally| tally.ok > 0 && tally.failed > 0 && tally.refused == 0,
+            |counts| counts.ok > 0 && counts.failed > 0 && counts.refused == 0,
         ),
         // A third of all calls would fail.
-        tuned(
+        policy_case(
             "ejecting",
             ejecting,
             "--count 400 --header x-delay:5 --header x-code:UNAVAILABLE --header x-fail-at:one",
-            |tally| (1..80).contains(&tally.failed),
+            |counts| (1..80).contains(&counts.failed),
         ),
-        tuned(
+        policy_case(
             "never-ejecting",
             json!({"ejection": {"consecutiveErrors": 0}}),
             "--count 90 --header x-code:UNAVAILABLE --header x-fail-at:one",
-            |tally| tally.failed >= 25,
+            |counts| counts.failed >= 25,
         ),
     ]
 }
 
-async fn what_is_written_is_kept(library: Grpc) -> anyhow::Result<()> {
-    let cluster = Cluster::found(1).await?;
-    let plan = Plan::caller(NAMESPACE, "caller").of(Kind::Grpc);
-    let caller = Sidecar::start(&cluster, plan).await?;
+async fn routes_and_policies_take_effect(library: GrpcLibrary) -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(1).await?;
+    let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(SidecarKind::Grpc);
+    let client = Sidecar::start(&cluster, plan).await?;
     let mut servers = Vec::new();
     // Behind sidecars: a server of grpcio 1.85.1 that has xDS in it aborts where a call ends in an error before it has sent anything.
     for name in ["one", "two", "three"] {
-        let plan = grpc_apps::plan(name, Kind::Native).label("app", "pool");
-        servers.push(Server::start(&cluster, plan.label("own", name), library).await?);
+        let plan = grpc_apps::plan(name, SidecarKind::Native).label("app", "pool");
+        servers.push(GrpcServer::start(&cluster, plan.label("own", name), library).await?);
     }
     let cases: Vec<Case> = routes().into_iter().chain(policies()).collect();
     let mut documents: Vec<String> = ["one", "two"]
@@ -194,8 +206,8 @@ async fn what_is_written_is_kept(library: Grpc) -> anyhow::Result<()> {
     }
     cluster.apply(&documents.join("\n---\n")).await?;
     for case in &cases {
-        let call = Call::of(library, &caller, &target(case.name)).with(case.call);
-        until(&call, "is as it is written", case.good).await?;
+        let call = GrpcCall::xds(library, &client, &target(case.name)).with_args(case.call);
+        call_until(&call, "is as it is written", case.check).await?;
     }
     Ok(())
 }

@@ -16,8 +16,8 @@ const BURST: u32 = 10;
 const CONNECTIONS: u32 = 90;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_storm_of_connections_is_taken_at_the_pace_that_is_set() -> anyhow::Result<()> {
-    let mut cluster = Cluster::found_with(3, |config| {
+async fn a_connection_storm_is_accepted_at_the_configured_rate() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap_with(3, |config| {
         config["acceptPerSecond"] = json!(PER_SECOND);
         config["acceptBurst"] = json!(BURST);
     })
@@ -31,12 +31,12 @@ async fn a_storm_of_connections_is_taken_at_the_pace_that_is_set() -> anyhow::Re
         .statuses()
         .await?
         .iter()
-        .map(|one| one.term)
+        .map(|status| status.term)
         .collect();
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut storm = JoinSet::new();
     for _ in 0..CONNECTIONS {
-        storm.spawn(identity::secure(
+        storm.spawn(identity::connect_tls(
             server,
             tls.clone(),
             "maille-controller".to_owned(),
@@ -45,25 +45,30 @@ async fn a_storm_of_connections_is_taken_at_the_pace_that_is_set() -> anyhow::Re
     // What is written meanwhile is not held up by those who wait.
     let document = format!("{:#}", service("app", "app", "http"));
     cluster.apply_at(leader, &document).await?;
-    let written = begin.elapsed();
+    let write_time = start.elapsed();
     let mut open = Vec::new();
     while let Some(connection) = storm.join_next().await {
         open.push(connection?.context("a connection of the storm")?);
     }
-    let taken = begin.elapsed();
-    eprintln!("{CONNECTIONS} connections in {taken:?}, a write beside them in {written:?}");
-    // It is a lower bound: a busy machine only takes longer.
-    let least = Duration::from_secs_f64(f64::from(CONNECTIONS - BURST) / f64::from(PER_SECOND));
-    ensure!(
-        taken + Duration::from_millis(100) >= least,
-        "{taken:?}, not {least:?}"
+    let accept_time = start.elapsed();
+    eprintln!(
+        "{CONNECTIONS} connections in {accept_time:?}, a write beside them in {write_time:?}"
     );
-    ensure!(written < taken, "the write took as long as the storm");
+    // It is a lower bound: a busy machine only takes longer.
+    let min = Duration::from_secs_f64(f64::from(CONNECTIONS - BURST) / f64::from(PER_SECOND));
+    ensure!(
+        accept_time + Duration::from_millis(100) >= min,
+        "{accept_time:?}, not {min:?}"
+    );
+    ensure!(
+        write_time < accept_time,
+        "the write took as long as the storm"
+    );
     let after: Vec<u64> = cluster
         .statuses()
         .await?
         .iter()
-        .map(|one| one.term)
+        .map(|status| status.term)
         .collect();
     ensure!(
         terms == after,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use maille_tests::cluster::Cluster;
 use maille_tests::identity;
-use maille_tests::xds_stream::{self, Stream};
+use maille_tests::xds_stream::{self, XdsStream};
 use tokio::task::JoinSet;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::type_url::TypeUrl;
@@ -13,15 +13,15 @@ use xds_api::type_url::TypeUrl;
 /// How many there are.
 const COUNT: usize = 20;
 /// What is given up after: a controller that does not serve them has failed the test.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Neighbours {
-    streams: Vec<Stream>,
+pub(super) struct Bystanders {
+    streams: Vec<XdsStream>,
     changes: usize,
 }
 
-impl Neighbours {
-    pub(super) async fn open(cluster: &Cluster) -> anyhow::Result<Neighbours> {
+impl Bystanders {
+    pub(super) async fn open(cluster: &Cluster) -> anyhow::Result<Bystanders> {
         cluster.apply(&backend(0)).await?;
         cluster.apply(SERVICE).await?;
         let tls = identity::obtain(cluster, "bench", "client")
@@ -30,14 +30,14 @@ impl Neighbours {
         let mut streams = Vec::new();
         for number in 0..COUNT {
             let server = cluster.controllers[0].address("xds");
-            let mut stream = Stream::open(tls.clone(), server).await?;
-            for request in opening(&format!("bench/client-{number}"), "client") {
+            let mut stream = XdsStream::open(tls.clone(), server).await?;
+            for request in initial_requests(&format!("bench/client-{number}"), "client") {
                 stream.send(&request)?;
             }
-            endpoints(&mut stream).await?;
+            wait_for_endpoints(&mut stream).await?;
             streams.push(stream);
         }
-        Ok(Neighbours {
+        Ok(Bystanders {
             streams,
             changes: 0,
         })
@@ -46,40 +46,40 @@ impl Neighbours {
     /// Changes an endpoint; answers when the last of them has acknowledged it, from the write's call.
     pub(super) async fn round(&mut self, cluster: &Cluster) -> anyhow::Result<Duration> {
         self.changes += 1;
-        let begin = Instant::now();
+        let start = Instant::now();
         cluster.apply(&backend(self.changes)).await?;
         let mut waiting = JoinSet::new();
         for mut stream in self.streams.drain(..) {
             waiting.spawn(async move {
-                endpoints(&mut stream).await?;
+                wait_for_endpoints(&mut stream).await?;
                 anyhow::Ok(stream)
             });
         }
         while let Some(stream) = waiting.join_next().await {
             self.streams.push(stream??);
         }
-        Ok(begin.elapsed())
+        Ok(start.elapsed())
     }
 }
 
 /// Acknowledges what comes, until endpoints have come.
-async fn endpoints(stream: &mut Stream) -> anyhow::Result<()> {
-    let come = async {
+async fn wait_for_endpoints(stream: &mut XdsStream) -> anyhow::Result<()> {
+    let receive = async {
         loop {
             let response = stream.response().await?;
             stream.send(&xds_stream::ack(&response))?;
-            let kind = TypeUrl::parse(&response.type_url);
-            if kind == Some(TypeUrl::Endpoints) && !response.resources.is_empty() {
+            let type_url = TypeUrl::parse(&response.type_url);
+            if type_url == Some(TypeUrl::Endpoints) && !response.resources.is_empty() {
                 return anyhow::Ok(());
             }
         }
     };
-    let come = tokio::time::timeout(LIMIT, come).await;
-    come.with_context(|| format!("no endpoints within {LIMIT:?}"))?
+    let receive = tokio::time::timeout(TIMEOUT, receive).await;
+    receive.with_context(|| format!("no endpoints within {TIMEOUT:?}"))?
 }
 
 /// The first requests of a client that wants the service.
-pub(super) fn opening(node: &str, account: &str) -> Vec<DeltaDiscoveryRequest> {
+pub(super) fn initial_requests(node: &str, account: &str) -> Vec<DeltaDiscoveryRequest> {
     let first = DeltaDiscoveryRequest {
         node: Some(xds_stream::node(node, account)),
         ..xds_stream::subscribe(TypeUrl::Listener, &["out/app.bench:80"])
@@ -87,7 +87,7 @@ pub(super) fn opening(node: &str, account: &str) -> Vec<DeltaDiscoveryRequest> {
     let rest = [TypeUrl::Cluster, TypeUrl::Endpoints, TypeUrl::Route];
     let rest = rest
         .into_iter()
-        .map(|kind| xds_stream::subscribe(kind, &[]));
+        .map(|type_url| xds_stream::subscribe(type_url, &[]));
     std::iter::once(first).chain(rest).collect()
 }
 

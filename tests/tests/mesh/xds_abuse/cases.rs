@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
-use maille_tests::xds_stream::{self, Stream};
+use maille_tests::xds_stream::{self, XdsStream};
 use tokio::task::JoinSet;
 use tonic::Status;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
@@ -13,19 +13,19 @@ use xds_api::generated::google::rpc;
 use xds_api::generated::maille::v1 as api;
 use xds_api::type_url::TypeUrl;
 
-use super::Site;
-use super::bystanders::{backend, opening};
+use super::Fixture;
+use super::bystanders::{backend, initial_requests};
 
 /// For one answer, in a debug build on a busy machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-type Done<'a> = Pin<Box<dyn Future<Output = anyhow::Result<String>> + Send + 'a>>;
+type AbuseFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<String>> + Send + 'a>>;
 
 /// One kind of misbehaviour.
-pub(super) struct Offence {
+pub(super) struct AbuseCase {
     pub(super) what: &'static str,
     pub(super) node: &'static str,
-    pub(super) commit: for<'a> fn(&'a Site, &'a str) -> Done<'a>,
+    pub(super) commit: for<'a> fn(&'a Fixture, &'a str) -> AbuseFuture<'a>,
     /// Is in what the offender got.
     pub(super) expected: &'static str,
     /// Is in a line of the log with its node.
@@ -34,7 +34,7 @@ pub(super) struct Offence {
 
 macro_rules! offence {
     ($what:literal, $node:literal, $commit:path, $expected:literal, $logged:expr) => {
-        Offence {
+        AbuseCase {
             what: $what,
             node: $node,
             commit: |site, name| Box::pin($commit(site, name)),
@@ -45,7 +45,7 @@ macro_rules! offence {
 }
 
 /// All of them.
-pub(super) const ALL: [Offence; 12] = [
+pub(super) const ALL: [AbuseCase; 12] = [
     offence!(
         "17 MiB in one request",
         "large",
@@ -133,23 +133,23 @@ pub(super) const ALL: [Offence; 12] = [
 ];
 
 /// A stream that has begun as it should and holds what it asked for.
-async fn begun(site: &Site, node: &str) -> anyhow::Result<Stream> {
-    let mut stream = unsaid(site).await?;
-    for request in opening(node, "offender") {
+async fn open_subscribed(fixture: &Fixture, node: &str) -> anyhow::Result<XdsStream> {
+    let mut stream = open_bare(fixture).await?;
+    for request in initial_requests(node, "offender") {
         stream.send(&request)?;
     }
-    served(&mut stream).await?;
+    wait_until_served(&mut stream).await?;
     Ok(stream)
 }
 
-async fn unsaid(site: &Site) -> anyhow::Result<Stream> {
-    let server = site.cluster.controllers[0].address("xds");
-    Stream::open(site.offender.clone(), server).await
+async fn open_bare(fixture: &Fixture) -> anyhow::Result<XdsStream> {
+    let server = fixture.cluster.controllers[0].address("xds");
+    XdsStream::open(fixture.abuser_tls.clone(), server).await
 }
 
 /// Takes what comes until there are endpoints.
-async fn served(stream: &mut Stream) -> anyhow::Result<()> {
-    let come = async {
+async fn wait_until_served(stream: &mut XdsStream) -> anyhow::Result<()> {
+    let receive = async {
         loop {
             let response = stream.response().await?;
             stream.send(&xds_stream::ack(&response))?;
@@ -158,26 +158,26 @@ async fn served(stream: &mut Stream) -> anyhow::Result<()> {
             }
         }
     };
-    tokio::time::timeout(LIMIT, come)
+    tokio::time::timeout(TIMEOUT, receive)
         .await
         .context("not served")?
 }
 
 /// Asks for the endpoints once more and gets them: nothing that was done before has harmed the stream.
-async fn still_served(stream: &mut Stream) -> anyhow::Result<String> {
+async fn check_still_served(stream: &mut XdsStream) -> anyhow::Result<String> {
     stream.send(&xds_stream::subscribe(TypeUrl::Endpoints, &["*"]))?;
-    served(stream).await?;
+    wait_until_served(stream).await?;
     Ok("silence, and is served".to_owned())
 }
 
-async fn refused(stream: &mut Stream) -> anyhow::Result<String> {
-    let status = tokio::time::timeout(LIMIT, stream.ended()).await;
-    Ok(brief(&status.context("the stream does not end")?))
+async fn close_status(stream: &mut XdsStream) -> anyhow::Result<String> {
+    let status = tokio::time::timeout(TIMEOUT, stream.closed()).await;
+    Ok(format_status(&status.context("the stream does not end")?))
 }
 
 /// The same behind these requests. The refusal may come before the last of them has left.
-async fn refused_for(
-    stream: &mut Stream,
+async fn send_and_await_close(
+    stream: &mut XdsStream,
     requests: impl IntoIterator<Item = DeltaDiscoveryRequest>,
 ) -> anyhow::Result<String> {
     for request in requests {
@@ -185,10 +185,10 @@ async fn refused_for(
             break;
         }
     }
-    refused(stream).await
+    close_status(stream).await
 }
 
-fn brief(status: &Status) -> String {
+fn format_status(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
@@ -201,34 +201,34 @@ fn framed(flag: u8, length: usize, body: &[u8]) -> anyhow::Result<Bytes> {
     Ok(bytes.freeze())
 }
 
-async fn oversize(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn oversize(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     let length = 17 << 20;
     stream.send_raw(framed(0, length, &vec![0; length])?)?;
-    refused(&mut stream).await
+    close_status(&mut stream).await
 }
 
-async fn malformed(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn malformed(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     stream.send_raw(framed(0, 64, &[0xff; 64])?)?;
-    refused(&mut stream).await
+    close_status(&mut stream).await
 }
 
-async fn truncated(site: &Site, _: &str) -> anyhow::Result<String> {
-    let mut stream = unsaid(site).await?;
+async fn truncated(fixture: &Fixture, _: &str) -> anyhow::Result<String> {
+    let mut stream = open_bare(fixture).await?;
     stream.send_raw(framed(0, 100, &[0; 10])?)?;
     stream.close()?;
-    refused(&mut stream).await
+    close_status(&mut stream).await
 }
 
-async fn compressed(site: &Site, _: &str) -> anyhow::Result<String> {
-    let mut stream = unsaid(site).await?;
+async fn compressed(fixture: &Fixture, _: &str) -> anyhow::Result<String> {
+    let mut stream = open_bare(fixture).await?;
     stream.send_raw(framed(1, 10, &[0; 10])?)?;
-    refused(&mut stream).await
+    close_status(&mut stream).await
 }
 
-async fn unknown_types(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn unknown_types(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     for number in 0..1000 {
         let request = DeltaDiscoveryRequest {
             type_url: format!("type.googleapis.com/no.such.Type{number}"),
@@ -237,11 +237,11 @@ async fn unknown_types(site: &Site, node: &str) -> anyhow::Result<String> {
         };
         stream.send(&request)?;
     }
-    still_served(&mut stream).await
+    check_still_served(&mut stream).await
 }
 
-async fn wrong_nonces(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn wrong_nonces(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     for number in 0..1000 {
         let request = DeltaDiscoveryRequest {
             type_url: TypeUrl::Endpoints.to_string(),
@@ -250,30 +250,30 @@ async fn wrong_nonces(site: &Site, node: &str) -> anyhow::Result<String> {
         };
         stream.send(&request)?;
     }
-    still_served(&mut stream).await
+    check_still_served(&mut stream).await
 }
 
 /// Rule A9 of what an xDS server must keep: an Envoy may be told to ping, and there are gRPC servers that end its connection for it.
-async fn pings(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
-    let answered = async {
+async fn pings(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
+    let pongs = async {
         for _ in 0..1000 {
             stream.ping().await?;
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(LIMIT, answered).await??;
-    still_served(&mut stream).await?;
+    tokio::time::timeout(TIMEOUT, pongs).await??;
+    check_still_served(&mut stream).await?;
     Ok("an answer to each, and is served".to_owned())
 }
 
-async fn another_node(site: &Site, _: &str) -> anyhow::Result<String> {
-    let mut stream = unsaid(site).await?;
-    refused_for(&mut stream, opening("bench/client-1", "client")).await
+async fn another_node(fixture: &Fixture, _: &str) -> anyhow::Result<String> {
+    let mut stream = open_bare(fixture).await?;
+    send_and_await_close(&mut stream, initial_requests("bench/client-1", "client")).await
 }
 
-async fn many_names(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn many_names(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     let batches = (0..20).map(|batch| {
         let names: Vec<String> = (0..50_000)
             .map(|number| format!("out/n-{batch}-{number}.bench:80"))
@@ -281,25 +281,25 @@ async fn many_names(site: &Site, node: &str) -> anyhow::Result<String> {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         xds_stream::subscribe(TypeUrl::Listener, &names)
     });
-    refused_for(&mut stream, batches).await
+    send_and_await_close(&mut stream, batches).await
 }
 
-async fn long_names(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn long_names(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     stream.send(&xds_stream::subscribe(
         TypeUrl::Listener,
         &["n".repeat(1025).as_str()],
     ))?;
-    refused(&mut stream).await
+    close_status(&mut stream).await
 }
 
 /// Rejects everything through twenty changes: each is sent once, and none again.
-async fn nacks(site: &Site, node: &str) -> anyhow::Result<String> {
-    let mut stream = begun(site, node).await?;
+async fn nacks(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let mut stream = open_subscribed(fixture, node).await?;
     let changes = 20;
     for change in 0..changes {
-        site.cluster.apply(&backend(1000 + change)).await?;
-        let response = tokio::time::timeout(LIMIT, stream.response()).await??;
+        fixture.cluster.apply(&backend(1000 + change)).await?;
+        let response = tokio::time::timeout(TIMEOUT, stream.response()).await??;
         let mut nack = xds_stream::ack(&response);
         nack.error_detail = Some(rpc::Status {
             code: 3,
@@ -310,7 +310,7 @@ async fn nacks(site: &Site, node: &str) -> anyhow::Result<String> {
     }
     // What comes next is the answer to this, and no repetition of what was rejected.
     stream.send(&xds_stream::subscribe(TypeUrl::Route, &["*"]))?;
-    let next = tokio::time::timeout(LIMIT, async {
+    let next = tokio::time::timeout(TIMEOUT, async {
         loop {
             let response = stream.response().await?;
             stream.send(&xds_stream::ack(&response))?;
@@ -321,51 +321,51 @@ async fn nacks(site: &Site, node: &str) -> anyhow::Result<String> {
     });
     let next = next.await??;
     // The neighbours change the endpoints too.
-    let kind = TypeUrl::parse(&next.type_url);
+    let type_url = TypeUrl::parse(&next.type_url);
     ensure!(
-        matches!(kind, Some(TypeUrl::Route | TypeUrl::Endpoints)),
+        matches!(type_url, Some(TypeUrl::Route | TypeUrl::Endpoints)),
         "{next:?}"
     );
-    let mut admin = site.cluster.any().await?;
+    let mut admin = fixture.cluster.any_admin().await?;
     let proxies = admin
         .proxies(api::ProxiesRequest {})
         .await?
         .into_inner()
         .proxies;
-    let own = proxies
+    let proxy = proxies
         .iter()
-        .find(|one| one.node == node)
+        .find(|item| item.node == node)
         .context("it is not listed")?;
-    if kind == Some(TypeUrl::Route) {
-        ensure!(own.last_nack.contains("not to my liking"), "{own:?}");
+    if type_url == Some(TypeUrl::Route) {
+        ensure!(proxy.last_nack.contains("not to my liking"), "{proxy:?}");
     }
     Ok("one response a change; `maille proxies` has its text".to_owned())
 }
 
 /// Thirty connections at a time, each gone after its first answer.
-async fn storm(site: &Site, node: &str) -> anyhow::Result<String> {
-    let (total, at_once) = (300, 30);
-    let mut done = 0;
-    for _ in 0..total / at_once {
+async fn storm(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
+    let (total, concurrency) = (300, 30);
+    let mut completed = 0;
+    for _ in 0..total / concurrency {
         let mut streams = JoinSet::new();
-        for _ in 0..at_once {
-            let (tls, node) = (site.offender.clone(), node.to_owned());
-            let server = site.cluster.controllers[0].address("xds");
+        for _ in 0..concurrency {
+            let (tls, node) = (fixture.abuser_tls.clone(), node.to_owned());
+            let server = fixture.cluster.controllers[0].address("xds");
             streams.spawn(async move {
-                let mut stream = Stream::open(tls, server).await?;
-                for request in opening(&node, "offender") {
+                let mut stream = XdsStream::open(tls, server).await?;
+                for request in initial_requests(&node, "offender") {
                     stream.send(&request)?;
                 }
                 stream.response().await?;
                 anyhow::Ok(())
             });
         }
-        while let Some(one) = streams.join_next().await {
-            match one? {
-                Ok(()) => done += 1,
-                Err(failure) => bail!("after {done}: {failure:#}"),
+        while let Some(item) = streams.join_next().await {
+            match item? {
+                Ok(()) => completed += 1,
+                Err(error) => bail!("after {completed}: {error:#}"),
             }
         }
     }
-    Ok(format!("{done} first answers"))
+    Ok(format!("{completed} first answers"))
 }

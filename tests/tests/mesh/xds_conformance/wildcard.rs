@@ -10,64 +10,74 @@ use xds_api::node::ENVOY_AGENT;
 use super::*;
 
 /// What a service has of the case's type: its cluster, or a listener at each of its addresses.
-async fn of_service(site: &Site, case: &Case, name: char) -> anyhow::Result<BTreeSet<String>> {
+async fn resources_of(
+    fixture: &Fixture,
+    case: &Case,
+    name: char,
+) -> anyhow::Result<BTreeSet<String>> {
     if case.kind == CDS {
         return Ok(case.resources(&name.to_string()).into_iter().collect());
     }
     // Who asks for the host, as a native sidecar does for its DNS, is sent the listeners behind it.
     let host = format!("host/{name}.{}", case.namespace);
     let native = client(NATIVE_AGENT, "resolver");
-    let mut talk = site
-        .talk(&native, DELTA[0], LDS, std::slice::from_ref(&host))
+    let mut stream = fixture
+        .open_stream(&native, DELTA[0], LDS, std::slice::from_ref(&host))
         .await?;
-    let mut all = names(&talk.take().await?);
-    ensure!(all.remove(&host) && !all.is_empty(), "{host}: {all:?}");
-    Ok(all)
+    let mut listeners = names(&stream.take().await?);
+    ensure!(
+        listeners.remove(&host) && !listeners.is_empty(),
+        "{host}: {listeners:?}"
+    );
+    Ok(listeners)
 }
 
 /// The names of a response.
-fn names(heard: &Heard) -> BTreeSet<String> {
-    heard.resources.keys().cloned().collect()
+fn names(response: &Heard) -> BTreeSet<String> {
+    response.resources.keys().cloned().collect()
 }
 
 /// Plays a case of an Envoy that asks for everything of a type.
-async fn everything(site: &Site, kind: TypeUrl, way: Way) -> anyhow::Result<()> {
-    let mut case = Case::open(site, (ENVOY_AGENT, "ab"), way, kind, "").await?;
-    let first = case.talk.take().await?;
-    for one in ['a', 'b'] {
-        let own = of_service(site, &case, one).await?;
-        ensure!(own.is_subset(&names(&first)), "{own:?}: {first:?}");
+async fn check_wildcard(fixture: &Fixture, kind: TypeUrl, variant: Variant) -> anyhow::Result<()> {
+    let mut case = Case::open(fixture, (ENVOY_AGENT, "ab"), variant, kind, "").await?;
+    let first = case.stream.take().await?;
+    for name in ['a', 'b'] {
+        let expected = resources_of(fixture, &case, name).await?;
+        ensure!(
+            expected.is_subset(&names(&first)),
+            "{expected:?}: {first:?}"
+        );
     }
 
-    case.put(&match kind {
+    case.apply_yaml(&match kind {
         CDS => change(CDS, 'b'),
         _ => service('b', "tcp"),
     })
     .await?;
-    let second = case.talk.take().await?;
+    let second = case.stream.take().await?;
     ensure!(names(&second) == names(&first), "{second:?}");
     ensure!(second.version != first.version, "{second:?}");
     let changed = |name: &&String| second.resources[*name] != first.resources[*name];
     let changed: BTreeSet<String> = first.resources.keys().filter(changed).cloned().collect();
-    let own = of_service(site, &case, 'b').await?;
-    ensure!(changed == own, "{changed:?}, not {own:?}");
+    let expected = resources_of(fixture, &case, 'b').await?;
+    ensure!(changed == expected, "{changed:?}, not {expected:?}");
 
-    case.put(&service('c', "http")).await?;
-    let third = case.talk.take().await?;
+    case.apply_yaml(&service('c', "http")).await?;
+    let third = case.stream.take().await?;
     let new: BTreeSet<String> = names(&third).difference(&names(&first)).cloned().collect();
-    let own = of_service(site, &case, 'c').await?;
-    ensure!(new == own, "{new:?}, not {own:?}");
+    let expected = resources_of(fixture, &case, 'c').await?;
+    ensure!(new == expected, "{new:?}, not {expected:?}");
     ensure!(names(&first).is_subset(&names(&third)), "{third:?}");
-    case.quiet().await
+    case.expect_quiet().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_envoys_wildcard_brings_all_and_every_change_brings_all_again() -> anyhow::Result<()> {
-    let site = Site::found().await?;
+async fn an_envoy_wildcard_resends_everything_on_each_change() -> anyhow::Result<()> {
+    let fixture = Fixture::start().await?;
     for kind in [CDS, LDS] {
-        for way in STATE {
-            let case = everything(&site, kind, way).await;
-            case.with_context(|| format!("{} {way:?}", kind.short()))?;
+        for variant in SOTW {
+            let case = check_wildcard(&fixture, kind, variant).await;
+            case.with_context(|| format!("{} {variant:?}", kind.short()))?;
         }
     }
     Ok(())

@@ -50,7 +50,7 @@ fn add_schema_paths(lines: &mut Lines, path: &str, schema: &Value) {
 
 #[test]
 fn no_annotation_or_label_is_gone() -> anyhow::Result<()> {
-    let help = Help::of(&Binaries::get().controller(), &["inject".to_owned()])?;
+    let help = Help::read(&Binaries::get().controller(), &["inject".to_owned()])?;
     let settings = help.text.lines().filter_map(|line| {
         let (name, _) = line.strip_prefix("  ")?.split_once(": ")?;
         (!name.contains(' ')).then(|| format!("config.maille.dev/{name}"))

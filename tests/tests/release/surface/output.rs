@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{self, Mesh, NAMESPACE};
-use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{client, ports, wait};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,7 +20,7 @@ use super::{Lines, add_key_paths, check};
 use crate::fixture;
 
 /// For a load report, which comes every ten seconds.
-const REPORT_LIMIT: Duration = Duration::from_secs(60);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command lines, in the order in which they run. Words in capitals are replaced.
 const COMMANDS: &[&str] = &[
@@ -70,7 +70,7 @@ async fn no_json_key_or_metric_is_gone() -> anyhow::Result<()> {
     add_metrics(&mut metrics, mesh.servers["app"].sidecar.metrics).await?;
     check("json", &json_keys(&mesh).await?)?;
 
-    let agent = Plan::caller(NAMESPACE, "agent").of(Kind::Grpc);
+    let agent = SidecarSpec::client(NAMESPACE, "agent").with_kind(SidecarKind::Grpc);
     let agent = Sidecar::start(&mesh.cluster, agent).await?;
     add_metrics(&mut metrics, agent.metrics).await?;
     add_controller_metrics(&mut metrics, &mesh.cluster).await?;
@@ -81,10 +81,10 @@ async fn no_json_key_or_metric_is_gone() -> anyhow::Result<()> {
 /// Starts a mesh and uses each feature that has metrics: an unused family is not exposed.
 async fn mesh_with_traffic() -> anyhow::Result<Mesh> {
     let mut mesh = Mesh::start("detect", &["app"]).await?;
-    let http = mesh.service("app", "app").await?;
-    let empty = mesh.services("http", &[("empty", "none")]).await?[0];
-    let grpc = mesh.services("grpc", &[("rpc", "app")]).await?[0];
-    let tcp = mesh.services("tcp", &[("opaque", "app")]).await?[0];
+    let http = mesh.add_service("app", "app").await?;
+    let empty = mesh.add_services("http", &[("empty", "none")]).await?[0];
+    let grpc = mesh.add_services("grpc", &[("rpc", "app")]).await?[0];
+    let tcp = mesh.add_services("tcp", &[("opaque", "app")]).await?[0];
     let backend = json!({"name": "app", "port": 80});
     let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": backend}});
     let rules = json!([{"filters": [mirror], "backendRefs": [backend]}]);
@@ -95,10 +95,10 @@ async fn mesh_with_traffic() -> anyhow::Result<Mesh> {
     let objects = [mesh::route("app", &rules), mesh::policy("app", &policy)];
     mesh.apply(&objects.join("\n---\n")).await?;
 
-    mesh::ask(http, "GET /").await?;
-    mesh::ask(http, "GET / x-reply-status=503").await?;
-    mesh::ask(empty, "GET /").await?;
-    client::call(grpc, "/shop.Cart/Add").await?;
+    mesh::send_line(http, "GET /").await?;
+    mesh::send_line(http, "GET / x-reply-status=503").await?;
+    mesh::send_line(empty, "GET /").await?;
+    client::call_grpc(grpc, "/shop.Cart/Add").await?;
     let mut opaque = TcpStream::connect(tcp).await?;
     opaque.write_all(b"\0\0\0\0").await?;
     opaque.read_to_end(&mut Vec::new()).await.ok();
@@ -107,9 +107,9 @@ async fn mesh_with_traffic() -> anyhow::Result<Mesh> {
         b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x03app\x04shop\x03svc\x04mesh\x04test\0\0\x01\0\x01";
     dns.send_to(query, mesh.caller.dns).await?;
 
-    wait::patiently("the traffic is reported", REPORT_LIMIT, async || {
+    wait::until_slow("the traffic is reported", REPORT_TIMEOUT, async || {
         let stat = mesh.cluster.cli(&["stat", "-A", "-o", "json"]).await?;
-        ensure!(stat.out.contains("shop/opaque"), "{stat:?}");
+        ensure!(stat.stdout.contains("shop/opaque"), "{stat:?}");
         Ok(())
     })
     .await?;
@@ -134,10 +134,10 @@ async fn json_keys(mesh: &Mesh) -> anyhow::Result<Lines> {
         };
         let words: Vec<String> = command.split(' ').chain(["-ojson"]).map(replace).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let done = mesh.cluster.cli(&words).await?;
-        lines.insert(format!("{command}: exits {}", done.code.unwrap_or(-1)));
-        for value in serde_json::Deserializer::from_str(&done.out).into_iter::<Value>() {
-            let mut value = value.with_context(|| format!("{command}: {}", done.out))?;
+        let output = mesh.cluster.cli(&words).await?;
+        lines.insert(format!("{command}: exits {}", output.code.unwrap_or(-1)));
+        for value in serde_json::Deserializer::from_str(&output.stdout).into_iter::<Value>() {
+            let mut value = value.with_context(|| format!("{command}: {}", output.stdout))?;
             if command.starts_with("token create") {
                 token = value["id"].as_str().unwrap_or_default().to_owned();
             }
@@ -156,11 +156,11 @@ async fn start_rollout(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
             text: std::fs::read_to_string(file)?,
         }],
         share: 50,
-        client: maille_tests::cluster::writer(),
+        client: maille_tests::cluster::new_writer_id(),
         sequence: 1,
         ..Default::default()
     };
-    cluster.any().await?.stage(request).await?;
+    cluster.any_admin().await?.stage(request).await?;
     Ok(())
 }
 
@@ -186,7 +186,7 @@ async fn add_controller_metrics(lines: &mut Lines, cluster: &Cluster) -> anyhow:
     let _client = Fleet::start(cluster, NAMESPACE, 1, "out/app.shop:80", "rejected").await?;
     let rules = json!([{"name": "rejected", "backendRefs": [{"name": "app", "port": 80}]}]);
     cluster.apply(&mesh::route("app", &rules)).await?;
-    wait::until("the NACK is counted", REPORT_LIMIT, async || {
+    wait::until("the NACK is counted", REPORT_TIMEOUT, async || {
         add_metrics(lines, cluster.controllers[0].address("health")).await?;
         ensure!(lines.iter().any(|line| line.contains("_nacks_")));
         Ok(())
@@ -215,7 +215,7 @@ async fn add_kubernetes_metrics(lines: &mut Lines) -> anyhow::Result<()> {
     .await?;
     cluster.start(0)?;
     let health = cluster.controllers[0].address("health");
-    wait::until("the controller watches", REPORT_LIMIT, async || {
+    wait::until("the controller watches", REPORT_TIMEOUT, async || {
         add_metrics(lines, health).await?;
         ensure!(lines.iter().any(|line| line.contains("_kubernetes_")));
         Ok(())

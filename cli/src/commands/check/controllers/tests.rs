@@ -3,10 +3,10 @@ use xds_api::generated::maille::v1 as api;
 use super::*;
 use crate::commands::check::Verdict;
 
-fn controller(change: impl FnOnce(&mut Controller)) -> Controller {
-    let mut controller = Controller {
+fn controller(change: impl FnOnce(&mut ControllerHealth)) -> ControllerHealth {
+    let mut controller = ControllerHealth {
         name: "c1".to_owned(),
-        ..Controller::default()
+        ..ControllerHealth::default()
     };
     change(&mut controller);
     controller
@@ -15,17 +15,17 @@ fn controller(change: impl FnOnce(&mut Controller)) -> Controller {
 #[test]
 fn states_are_compared_only_at_a_common_index() {
     let check = |states: [(u64, &str, u64, &str); 2], expected: Verdict, words: &str| {
-        let all = states.map(|(index, hash, log_index, digest)| {
-            controller(|one| {
-                one.status.state.get_or_insert_default().index = index;
-                one.status.mesh_hash = hash.to_owned();
-                one.health.digest = Some(api::StateDigest {
+        let controllers = states.map(|(index, hash, log_index, digest)| {
+            controller(|c| {
+                c.status.state.get_or_insert_default().index = index;
+                c.status.mesh_hash = hash.to_owned();
+                c.health.digest = Some(api::StateDigest {
                     log_index,
                     sha256: digest.to_owned(),
                 });
             })
         });
-        let finding = same_mesh(&all);
+        let finding = same_mesh(&controllers);
         assert_eq!(finding.verdict, expected, "{finding:?}");
         assert!(finding.detail.contains(words), "{finding:?}");
     };
@@ -35,13 +35,13 @@ fn states_are_compared_only_at_a_common_index() {
     // A large mesh has no mesh hash.
     check([(5, "", 3, "x"), (5, "", 3, "x")], ok, "log index 3");
     check([(5, "", 3, "x"), (5, "", 3, "y")], failed, "log index 3");
-    let apart = [(5, "a", 1, "x"), (4, "b", 2, "y")];
-    check(apart, Verdict::Unknown, "common index");
+    let disjoint = [(5, "a", 1, "x"), (4, "b", 2, "y")];
+    check(disjoint, Verdict::Unknown, "common index");
 }
 
 #[test]
 fn a_clock_may_differ_by_two_seconds() {
-    let check = |skew: Option<i64>| clocks(&[controller(|one| one.skew_millis = skew)]);
+    let check = |skew: Option<i64>| clocks(&[controller(|c| c.skew_millis = skew)]);
     assert_eq!(check(Some(2_000)).verdict, Verdict::Ok);
     assert_eq!(check(None).verdict, Verdict::Unknown);
     let late = check(Some(-2_501));
@@ -51,10 +51,10 @@ fn a_clock_may_differ_by_two_seconds() {
 #[test]
 fn the_key_is_blamed_only_if_it_failed() {
     let check = |has_quorum: bool, key_error: &str, expected: Verdict| {
-        let finding = keys_unsealed(&[controller(|one| {
-            one.status.sealed = true;
-            one.health.has_quorum = has_quorum;
-            one.health.key_error = key_error.to_owned();
+        let finding = keys_unsealed(&[controller(|c| {
+            c.status.sealed = true;
+            c.health.has_quorum = has_quorum;
+            c.health.key_error = key_error.to_owned();
         })]);
         assert_eq!(finding.verdict, expected, "{finding:?}");
         let blames_key = finding.detail.contains("key-encryption key");
@@ -72,7 +72,7 @@ fn a_disk_gets_a_warning_before_it_is_full() {
             free_bytes,
             reserved_bytes: 100,
         });
-        let finding = disk_space(&[controller(|one| one.health.disk = disk)]);
+        let finding = disk_space(&[controller(|c| c.health.disk = disk)]);
         assert_eq!(finding.verdict, expected, "{free:?}");
     };
     check(Some(200), Verdict::Ok);

@@ -19,11 +19,11 @@ fn monitor(namespaces: Value, list: &str, port: &str) -> Value {
     })
 }
 
-fn check(annotations: Value, declarations: Declarations, expected: &[u64]) {
+fn check(annotations: Value, sources: ScrapeSources, expected: &[u64]) {
     let ports = json!([{"containerPort": 8080}, {"name": "metrics", "containerPort": 9090}]);
     let pod =
         json!({"metadata": metadata(annotations), "spec": {"containers": [{"ports": ports}]}});
-    let found = Vec::from_iter(scraped_ports(&pod, &declarations));
+    let found = Vec::from_iter(scraped_ports(&pod, &sources));
     assert_eq!(found, expected);
 }
 
@@ -31,13 +31,13 @@ fn check(annotations: Value, declarations: Declarations, expected: &[u64]) {
 fn annotations_on_pods_and_services_mark_ports() {
     let scrape = || json!({"prometheus.io/scrape": "true"});
     let at = |scrape: &str| json!({"prometheus.io/scrape": scrape, "prometheus.io/port": "7000"});
-    check(Value::Null, Declarations::default(), &[]);
-    check(at("false"), Declarations::default(), &[]);
-    check(at("true"), Declarations::default(), &[7000]);
-    check(scrape(), Declarations::default(), &[8080, 9090]);
-    let with = |annotations: Value| Declarations {
+    check(Value::Null, ScrapeSources::default(), &[]);
+    check(at("false"), ScrapeSources::default(), &[]);
+    check(at("true"), ScrapeSources::default(), &[7000]);
+    check(scrape(), ScrapeSources::default(), &[8080, 9090]);
+    let with = |annotations: Value| ScrapeSources {
         services: vec![service(annotations)],
-        ..Declarations::default()
+        ..ScrapeSources::default()
     };
     check(Value::Null, with(Value::Null), &[]);
     check(Value::Null, with(scrape()), &[9090]);
@@ -52,20 +52,20 @@ fn monitors_mark_ports_in_the_namespaces_that_they_select() {
         (json!({"matchNames": ["bank"]}), &[][..]),
         (Value::Null, &[][..]),
     ] {
-        let of_pods = Declarations {
+        let pod_sources = ScrapeSources {
             pod_monitors: vec![monitor(
                 namespaces.clone(),
                 "podMetricsEndpoints",
                 "metrics",
             )],
-            ..Declarations::default()
+            ..ScrapeSources::default()
         };
-        check(Value::Null, of_pods, expected);
-        let of_services = Declarations {
+        check(Value::Null, pod_sources, expected);
+        let service_sources = ScrapeSources {
             services: vec![service(Value::Null)],
             service_monitors: vec![monitor(namespaces, "endpoints", "stats")],
-            ..Declarations::default()
+            ..ScrapeSources::default()
         };
-        check(Value::Null, of_services, expected);
+        check(Value::Null, service_sources, expected);
     }
 }

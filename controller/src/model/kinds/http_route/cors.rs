@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Filter, is_default};
 
 /// What stands for everything in each of the lists, and then alone.
-pub const ALL: &str = "*";
+pub const WILDCARD: &str = "*";
 
 /// What browsers are told of other sites.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct Cors {
 }
 
 /// The one among a rule's filters.
-pub fn among(filters: &[Filter]) -> Option<&Cors> {
+pub fn find_cors(filters: &[Filter]) -> Option<&Cors> {
     filters.iter().find_map(|filter| match filter {
         Filter::Cors { cors } => Some(cors),
         _ => None,

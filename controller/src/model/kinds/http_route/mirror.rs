@@ -53,50 +53,51 @@ impl RequestMirror {
 
 /// Where something that names a backend stands in a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum BackendPosition {
     /// In `backendRefs`, by number.
-    Share(usize),
+    Backend(usize),
     /// In the mirror that is the filter of this number.
     Mirror(usize),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for BackendPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Share(index) => write!(f, "backendRefs[{index}]"),
+            Self::Backend(index) => write!(f, "backendRefs[{index}]"),
             Self::Mirror(index) => write!(f, "filters[{index}].requestMirror.backendRef"),
         }
     }
 }
 
 /// Every backend that a rule of these names.
-pub fn placed<'a>(
+pub fn all_backends<'a>(
     backends: &'a [BackendRef],
     filters: &'a [Filter],
-) -> impl Iterator<Item = (Place, &'a BackendRef)> {
-    let shares = backends.iter().enumerate();
-    let shares = shares.map(|(index, backend)| (Place::Share(index), backend));
+) -> impl Iterator<Item = (BackendPosition, &'a BackendRef)> {
+    let weighted = backends.iter().enumerate();
+    let weighted = weighted.map(|(index, backend)| (BackendPosition::Backend(index), backend));
     let mirrors = filters.iter().enumerate();
-    shares.chain(mirrors.filter_map(|(index, filter)| match filter {
+    weighted.chain(mirrors.filter_map(|(index, filter)| match filter {
         Filter::RequestMirror { request_mirror } => {
-            Some((Place::Mirror(index), &request_mirror.backend_ref))
+            Some((BackendPosition::Mirror(index), &request_mirror.backend_ref))
         }
         _ => None,
     }))
 }
 
 /// The same, to change them.
-pub fn placed_mut<'a>(
+pub fn all_backends_mut<'a>(
     backends: &'a mut [BackendRef],
     filters: &'a mut [Filter],
-) -> impl Iterator<Item = (Place, &'a mut BackendRef)> {
-    let shares = backends.iter_mut().enumerate();
-    let shares = shares.map(|(index, backend)| (Place::Share(index), backend));
+) -> impl Iterator<Item = (BackendPosition, &'a mut BackendRef)> {
+    let weighted = backends.iter_mut().enumerate();
+    let weighted = weighted.map(|(index, backend)| (BackendPosition::Backend(index), backend));
     let mirrors = filters.iter_mut().enumerate();
-    shares.chain(mirrors.filter_map(|(index, filter)| match filter {
-        Filter::RequestMirror { request_mirror } => {
-            Some((Place::Mirror(index), &mut request_mirror.backend_ref))
-        }
+    weighted.chain(mirrors.filter_map(|(index, filter)| match filter {
+        Filter::RequestMirror { request_mirror } => Some((
+            BackendPosition::Mirror(index),
+            &mut request_mirror.backend_ref,
+        )),
         _ => None,
     }))
 }
@@ -108,11 +109,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_counted_in_millionths() {
-        let check = |part: &str, expected: u32| {
-            let json = format!("{{\"backendRef\":{{\"name\":\"copy\",\"port\":80}}{part}}}");
+    fn the_mirrored_share_is_converted_to_parts_per_million() {
+        let check = |fields: &str, expected: u32| {
+            let json = format!("{{\"backendRef\":{{\"name\":\"copy\",\"port\":80}}{fields}}}");
             let mirror: RequestMirror = serde_json::from_str(&json).unwrap();
-            assert_eq!(mirror.per_million(), expected, "{part}");
+            assert_eq!(mirror.per_million(), expected, "{fields}");
         };
         check("", 1_000_000);
         check(",\"percent\":0", 0);

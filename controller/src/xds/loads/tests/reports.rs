@@ -8,11 +8,13 @@ use xds_api::envoy::config::endpoint::v3::{
 use xds_api::google::protobuf;
 use xds_api::load_metrics::ANSWER_SECONDS;
 
-use super::super::report::{CLUSTERS, Counts, LOCALITIES, Line, METRICS, Target, UnderWay, read};
-use crate::model::tests::Log;
+use super::super::report::{
+    InFlight, LoadCounts, LoadTarget, MAX_CLUSTERS, MAX_LOCALITIES, MAX_METRICS, TargetLoad, parse,
+};
+use crate::model::tests::TestLog;
 use crate::model::tests::observe::{headless_shop, shop};
 use crate::model::{Command, Name, Observe};
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 use crate::xds::translate::native::tests::sample;
 
@@ -48,49 +50,49 @@ pub(super) fn cluster(name: &str, localities: Vec<UpstreamLocalityStats>) -> Clu
     }
 }
 
-fn check(dialect: Dialect, name: &str, expected: Option<(Counts, UnderWay)>) {
+fn check(dialect: Dialect, name: &str, expected: Option<(LoadCounts, InFlight)>) {
     let log = sample();
     let stats = [cluster(name, vec![locality(), locality()])];
-    let report = read(log.state.mesh(), dialect, &stats).unwrap();
-    assert_eq!(report.covers, Duration::from_millis(10_500));
-    let line = |(counts, under_way)| Line {
-        target: Target {
-            port: ServicePort::new("shop", "web", 80),
+    let report = parse(log.state.mesh(), dialect, &stats).unwrap();
+    assert_eq!(report.interval, Duration::from_millis(10_500));
+    let line = |(counts, in_flight)| TargetLoad {
+        target: LoadTarget {
+            port: ServicePortRef::new("shop", "web", 80),
             pod: None,
         },
         counts,
-        under_way,
+        in_flight,
     };
     assert_eq!(
-        report.lines,
+        report.loads,
         expected.map(line).into_iter().collect::<Vec<_>>(),
         "{dialect:?} {name}"
     );
 }
 
 #[test]
-fn a_cluster_is_a_port_of_a_service_and_its_localities_are_taken_together() {
-    let requests = Counts {
+fn cluster_maps_to_a_service_port_and_localities_are_summed() {
+    let requests = LoadCounts {
         issued: 16,
         succeeded: 10,
         failed: 4,
         dropped: 9,
-        ..Counts::default()
+        ..LoadCounts::default()
     };
-    let under_way = UnderWay {
+    let in_flight = InFlight {
         requests: 6,
         connections: 0,
     };
-    check(Dialect::Envoy, "shop/web:80", Some((requests, under_way)));
-    check(Dialect::Grpc, "shop/web:80", Some((requests, under_way)));
-    let native = Counts {
+    check(Dialect::Envoy, "shop/web:80", Some((requests, in_flight)));
+    check(Dialect::Grpc, "shop/web:80", Some((requests, in_flight)));
+    let native = LoadCounts {
         timed: 14,
         seconds: 1.0,
         connections: 8,
         connections_failed: 12,
         ..requests
     };
-    let with_connections = UnderWay {
+    let with_connections = InFlight {
         requests: 6,
         connections: 2,
     };
@@ -102,22 +104,22 @@ fn a_cluster_is_a_port_of_a_service_and_its_localities_are_taken_together() {
 }
 
 #[test]
-fn what_an_envoy_counts_of_opaque_connections_is_no_request() {
-    let opaque = Counts {
+fn envoy_opaque_connections_are_not_counted_as_requests() {
+    let opaque = LoadCounts {
         connections: 16,
         dropped: 9,
-        ..Counts::default()
+        ..LoadCounts::default()
     };
-    let under_way = UnderWay {
+    let in_flight = InFlight {
         requests: 0,
         connections: 6,
     };
-    check(Dialect::Envoy, "shop/web:80/tcp", Some((opaque, under_way)));
+    check(Dialect::Envoy, "shop/web:80/tcp", Some((opaque, in_flight)));
     check(Dialect::Native, "shop/web:80/tcp", None);
 }
 
 #[test]
-fn nothing_is_kept_of_what_is_no_service() {
+fn clusters_that_are_not_services_are_ignored() {
     for name in [
         "",
         "agent",
@@ -132,19 +134,19 @@ fn nothing_is_kept_of_what_is_no_service() {
 }
 
 #[test]
-fn a_pod_that_is_called_by_its_own_address_is_named_with_its_service() {
-    let check = |there: Observe, dialect: Dialect, name: &str, expected: Option<(&str, u16)>| {
-        let mut log = Log::new();
-        log.run(Command::Observe(there)).accepted().unwrap();
-        let report = read(
+fn pod_addressed_by_ip_is_reported_with_its_service() {
+    let check = |observed: Observe, dialect: Dialect, name: &str, expected: Option<(&str, u16)>| {
+        let mut log = TestLog::new();
+        log.run(Command::Observe(observed)).into_result().unwrap();
+        let report = parse(
             log.state.mesh(),
             dialect,
             &[cluster(name, vec![locality()])],
         )
         .unwrap();
-        let found: Vec<_> = report.lines.into_iter().map(|line| line.target).collect();
-        let target = |(service, port)| Target {
-            port: ServicePort::new("shop", service, port),
+        let found: Vec<_> = report.loads.into_iter().map(|line| line.target).collect();
+        let target = |(service, port)| LoadTarget {
+            port: ServicePortRef::new("shop", service, port),
             pod: Some(Name::new("shop", "web-1")),
         };
         let expected: Vec<_> = expected.map(target).into_iter().collect();
@@ -168,35 +170,35 @@ fn a_pod_that_is_called_by_its_own_address_is_named_with_its_service() {
     check(shop(1), native, "bank/10.0.0.7:80", None);
 }
 
-fn check_refused(stats: &[ClusterStats], words: &str) {
+fn check_rejected(stats: &[ClusterStats], expected: &str) {
     let log = sample();
     for dialect in Dialect::ALL {
-        let why = read(log.state.mesh(), dialect, stats).unwrap_err();
-        assert!(why.contains(words), "{why}");
+        let reason = parse(log.state.mesh(), dialect, stats).unwrap_err();
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
 #[test]
-fn a_report_beyond_every_bound_is_refused_and_its_cluster_named() {
-    let many = vec![ClusterStats::default(); CLUSTERS + 1];
-    check_refused(&many, "the report has 32769 clusters; the limit is 32768");
-    let far = vec![UpstreamLocalityStats::default(); LOCALITIES + 1];
+fn oversized_report_is_rejected_naming_the_cluster() {
+    let many = vec![ClusterStats::default(); MAX_CLUSTERS + 1];
+    check_rejected(&many, "the report has 32769 clusters; the limit is 32768");
+    let localities = vec![UpstreamLocalityStats::default(); MAX_LOCALITIES + 1];
     let expected = "cluster \"shop/web:80\": the report has 257 localities; the limit is 256";
-    check_refused(&[cluster("shop/web:80", far)], expected);
+    check_rejected(&[cluster("shop/web:80", localities)], expected);
     let mut metrics = locality();
-    metrics.load_metric_stats = vec![EndpointLoadMetricStats::default(); METRICS + 1];
+    metrics.load_metric_stats = vec![EndpointLoadMetricStats::default(); MAX_METRICS + 1];
     let expected = "a locality has 257 metrics; the limit is 256";
-    check_refused(&[cluster("shop/web:80", vec![metrics])], expected);
+    check_rejected(&[cluster("shop/web:80", vec![metrics])], expected);
     let long = "x".repeat(5_000);
-    let far = vec![UpstreamLocalityStats::default(); LOCALITIES + 1];
+    let localities = vec![UpstreamLocalityStats::default(); MAX_LOCALITIES + 1];
     let log = sample();
-    let stats = [cluster(&long, far)];
-    let why = read(log.state.mesh(), Dialect::Envoy, &stats).unwrap_err();
-    assert!(why.len() < 300, "{why}");
+    let stats = [cluster(&long, localities)];
+    let reason = parse(log.state.mesh(), Dialect::Envoy, &stats).unwrap_err();
+    assert!(reason.len() < 300, "{reason}");
 }
 
 #[test]
-fn a_time_that_is_none_is_refused() {
+fn invalid_report_interval_is_rejected() {
     for (seconds, nanos) in [
         (-1, 0),
         (0, -1),
@@ -204,37 +206,37 @@ fn a_time_that_is_none_is_refused() {
         (86_401, 0),
         (i64::MAX, 0),
     ] {
-        let mut wrong = cluster("shop/web:80", Vec::new());
-        wrong.load_report_interval = Some(protobuf::Duration { seconds, nanos });
-        check_refused(&[wrong], "cluster \"shop/web:80\": load_report_interval");
+        let mut invalid = cluster("shop/web:80", Vec::new());
+        invalid.load_report_interval = Some(protobuf::Duration { seconds, nanos });
+        check_rejected(&[invalid], "cluster \"shop/web:80\": load_report_interval");
     }
 }
 
 #[test]
-fn answers_that_took_no_possible_time_are_refused_and_only_the_native_proxy_is_asked() {
+fn invalid_response_times_are_rejected_only_from_the_native_proxy() {
     let log = sample();
     let read = |dialect, value| {
         let mut timed = locality();
         timed.load_metric_stats[0].total_metric_value = value;
-        read(
+        parse(
             log.state.mesh(),
             dialect,
             &[cluster("shop/web:80", vec![timed])],
         )
     };
     for value in [-0.1, f64::NAN, f64::INFINITY, 7.0 * 86_400.5] {
-        let why = read(Dialect::Native, value).unwrap_err();
-        assert!(why.contains("maille.answer_seconds is"), "{why}");
+        let reason = read(Dialect::Native, value).unwrap_err();
+        assert!(reason.contains("maille.answer_seconds is"), "{reason}");
         // A program behind a gRPC client may have named a metric of its own so.
-        assert_eq!(read(Dialect::Grpc, value).unwrap().lines[0].counts.timed, 0);
+        assert_eq!(read(Dialect::Grpc, value).unwrap().loads[0].counts.timed, 0);
     }
 }
 
 #[test]
-fn counts_without_end_stay_where_they_are() {
-    let mut sum = Counts {
+fn counts_saturate() {
+    let mut sum = LoadCounts {
         issued: u64::MAX,
-        ..Counts::default()
+        ..LoadCounts::default()
     };
     sum.add(&sum.clone());
     assert_eq!(sum.issued, u64::MAX);

@@ -16,87 +16,87 @@ use xds_api::testing::FakeClient;
 use xds_api::type_url::TypeUrl;
 
 use super::*;
-use crate::consensus::AgreementError;
-use crate::model::tests::Log;
-use crate::model::{Applied, Proposal};
-use crate::pki::{Facts, Term};
+use crate::consensus::ConsensusError;
+use crate::model::tests::TestLog;
+use crate::model::{ApplyResult, Proposal};
+use crate::pki::{CertificateInfo, Validity};
 use crate::supervise::Supervisor;
-use crate::tls::{Caller, Link};
-use crate::xds::LoadReports;
+use crate::tls::{Caller, DrainHandle};
+use crate::xds::LoadReportService;
 use crate::xds::translate::native::tests::sample;
 
 pub(super) const WEB: &str = "spiffe://test.mesh/ns/shop/sa/web";
 
 /// A log that the test writes, with or without a quorum.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(super) struct FakeConsensus {
     pub(super) state: watch::Sender<Arc<State>>,
     pub(super) quorum: AtomicBool,
 }
 
-impl Agreement for Cluster {
+impl Consensus for FakeConsensus {
     fn state(&self) -> watch::Receiver<Arc<State>> {
         self.state.subscribe()
     }
 
-    fn leads(&self) -> watch::Receiver<bool> {
+    fn leader_watch(&self) -> watch::Receiver<bool> {
         watch::Sender::new(true).subscribe()
     }
 
-    fn propose(&self, _: Proposal) -> BoxFuture<'static, Result<Applied, AgreementError>> {
+    fn propose(&self, _: Proposal) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>> {
         Box::pin(async {
-            Err(AgreementError::Unavailable(
+            Err(ConsensusError::Unavailable(
                 "nothing is written here".to_owned(),
             ))
         })
     }
 
-    fn read(&self) -> BoxFuture<'static, Result<Arc<State>, AgreementError>> {
+    fn read(&self) -> BoxFuture<'static, Result<Arc<State>, ConsensusError>> {
         let quorum = self.quorum.load(Ordering::SeqCst);
         let state = self.state.borrow().clone();
         Box::pin(async move {
             if quorum {
                 Ok(state)
             } else {
-                Err(AgreementError::Unavailable("no leader".to_owned()))
+                Err(ConsensusError::Unavailable("no leader".to_owned()))
             }
         })
     }
 
-    fn renew_leases(&self, _: Vec<LeaseId>) -> BoxFuture<'static, Result<(), AgreementError>> {
+    fn renew_leases(&self, _: Vec<LeaseId>) -> BoxFuture<'static, Result<(), ConsensusError>> {
         Box::pin(async { Ok(()) })
     }
 }
 
 /// A controller's xDS side on a loopback port.
-pub(super) struct Stage {
-    log: Log,
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) xds: Xds,
-    pub(super) loads: LoadReports,
+pub(super) struct TestServer {
+    log: TestLog,
+    pub(super) consensus: Arc<FakeConsensus>,
+    pub(super) xds: XdsServer,
+    pub(super) loads: LoadReportService,
     address: SocketAddr,
     pub(super) supervisor: Supervisor,
 }
 
-impl Stage {
+impl TestServer {
     /// A controller whose callers all have proved `identity`.
     pub(super) async fn start(identity: Option<&str>) -> Self {
-        Self::until(identity, 4_000_000_000).await
+        Self::start_with_expiry(identity, 4_000_000_000).await
     }
 
     /// The same, with certificates that end at this time, in Unix seconds.
-    pub(super) async fn until(identity: Option<&str>, not_after: i64) -> Self {
+    pub(super) async fn start_with_expiry(identity: Option<&str>, not_after: i64) -> Self {
         let log = sample();
-        let cluster = Arc::new(Cluster {
+        let consensus = Arc::new(FakeConsensus {
             state: watch::Sender::new(Arc::new(log.state.clone())),
             quorum: AtomicBool::new(true),
         });
         let mut supervisor = Supervisor::new();
         let stage = supervisor.stage("xds");
-        let xds = Xds::start(&stage, cluster.clone(), "c1", &Metrics::new());
-        let loads = LoadReports::new(
+        let xds = XdsServer::start(&stage, consensus.clone(), "c1", &Metrics::new());
+        let loads = LoadReportService::new(
             &stage,
-            cluster.state(),
+            consensus.state(),
             "c1",
             Duration::from_secs(10),
             &Metrics::new(),
@@ -104,16 +104,16 @@ impl Stage {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let caller = caller(identity, not_after);
-        let link = Link::new(&stage.stopping());
+        let drain = DrainHandle::new(&stage.stopping());
         let identify = move |mut request: Request<()>| {
             request.extensions_mut().insert(caller.clone());
-            request.extensions_mut().insert(link.clone());
+            request.extensions_mut().insert(drain.clone());
             Ok::<_, Status>(request)
         };
         let server = tonic::transport::Server::builder().layer(InterceptorLayer::new(identify));
-        let services = xds.before(Routes::new(loads.server()));
+        let services = xds.service(Routes::new(loads.server()));
         let stopping = stage.stopping();
-        stage.task("serve", async move {
+        stage.spawn("serve", async move {
             let incoming = TcpListenerStream::new(listener);
             server
                 .serve_with_incoming_shutdown(services, incoming, stopping.cancelled_owned())
@@ -122,7 +122,7 @@ impl Stage {
         });
         Self {
             log,
-            cluster,
+            consensus,
             xds,
             loads,
             address,
@@ -162,12 +162,12 @@ impl Stage {
     /// Puts an object of the namespace `shop`.
     pub(super) fn put(&mut self, yaml: &str) {
         let yaml = yaml.replace("metadata: {", "metadata: {namespace: shop, ");
-        self.log.put(&yaml).accepted().unwrap();
+        self.log.put(&yaml).into_result().unwrap();
         self.publish();
     }
 
     fn publish(&self) {
-        self.cluster
+        self.consensus
             .state
             .send_replace(Arc::new(self.log.state.clone()));
     }
@@ -181,17 +181,17 @@ impl Stage {
     }
 
     /// Waits until the roster's one client stands as wanted.
-    pub(super) async fn roster(&self, wanted: impl Fn(&Proxy) -> bool) -> Proxy {
-        let limit = tokio::time::Instant::now() + Duration::from_secs(10);
+    pub(super) async fn wait_for_client(&self, predicate: impl Fn(&Proxy) -> bool) -> Proxy {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         loop {
             let proxies = self.xds.proxies();
             if let [proxy] = &proxies[..]
-                && wanted(proxy)
+                && predicate(proxy)
             {
                 return proxy.clone();
             }
             assert!(
-                tokio::time::Instant::now() < limit,
+                tokio::time::Instant::now() < deadline,
                 "last seen: {proxies:?}"
             );
             tokio::task::yield_now().await;
@@ -200,19 +200,19 @@ impl Stage {
 }
 
 pub(super) fn caller(identity: Option<&str>, not_after: i64) -> Caller {
-    let facts = |identity: &str| {
-        Arc::new(Facts {
+    let certificate = |identity: &str| {
+        Arc::new(CertificateInfo {
             uris: vec![identity.to_owned()],
             serial: "01".to_owned(),
-            term: Term {
+            validity: Validity {
                 not_before: 0,
                 not_after,
             },
-            ..Facts::default()
+            ..CertificateInfo::default()
         })
     };
     Caller {
-        leaf: identity.map(facts),
+        leaf: identity.map(certificate),
         ..Caller::local(0)
     }
 }

@@ -22,22 +22,24 @@ use xds_api::services::Service;
 use xds_api::testing::{RawStream, Talk};
 use xds_api::type_url::TypeUrl;
 
-use super::harness::{Stage, WEB, caller, claim};
-use crate::tls::Link;
+use super::harness::{TestServer, WEB, caller, claim};
+use crate::tls::DrainHandle;
 
-const FORMS: [Form; 2] = [Form::Delta, Form::StateOfTheWorld];
+const VARIANTS: [Form; 2] = [Form::Delta, Form::StateOfTheWorld];
 
 fn ads() -> Service {
     Service::ALL[0]
 }
 
 fn service(kind: TypeUrl) -> Service {
-    let found = Service::ALL.into_iter().find(|one| one.kind == Some(kind));
+    let found = Service::ALL
+        .into_iter()
+        .find(|item| item.kind == Some(kind));
     found.unwrap()
 }
 
 /// A resource of each type that the sample has; `None`: it has none of the type.
-fn known(kind: TypeUrl) -> Option<&'static str> {
+fn sample_name(kind: TypeUrl) -> Option<&'static str> {
     match kind {
         TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Route => Some("shop/web:80"),
         TypeUrl::Listener => Some("out/web.shop:80"),
@@ -45,7 +47,7 @@ fn known(kind: TypeUrl) -> Option<&'static str> {
     }
 }
 
-fn state(type_url: &str, names: &[&str]) -> DiscoveryRequest {
+fn sotw_request(type_url: &str, names: &[&str]) -> DiscoveryRequest {
     DiscoveryRequest {
         node: Some(claim().message()),
         type_url: type_url.into(),
@@ -54,7 +56,7 @@ fn state(type_url: &str, names: &[&str]) -> DiscoveryRequest {
     }
 }
 
-fn delta(type_url: &str, names: &[&str]) -> DeltaDiscoveryRequest {
+fn delta_request(type_url: &str, names: &[&str]) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest {
         node: Some(claim().message()),
         type_url: type_url.into(),
@@ -64,45 +66,51 @@ fn delta(type_url: &str, names: &[&str]) -> DeltaDiscoveryRequest {
 }
 
 /// A stream of this service in the state of the world.
-async fn open_state(
-    stage: &Stage,
+async fn open_sotw(
+    server: &TestServer,
     service: &Service,
     first: DiscoveryRequest,
 ) -> Result<RawStream<DiscoveryRequest, DiscoveryResponse>, Status> {
     let path = service.path(Form::StateOfTheWorld);
-    RawStream::open(stage.channel(), &path, first).await
+    RawStream::open(server.channel(), &path, first).await
 }
 
 /// The same in deltas.
 async fn open_delta(
-    stage: &Stage,
+    server: &TestServer,
     service: &Service,
     first: DeltaDiscoveryRequest,
 ) -> Result<RawStream<DeltaDiscoveryRequest, DeltaDiscoveryResponse>, Status> {
-    RawStream::open(stage.channel(), &service.path(Form::Delta), first).await
+    RawStream::open(server.channel(), &service.path(Form::Delta), first).await
 }
 
 /// A client that begins with these names of a type.
-async fn talk(stage: &Stage, service: &Service, form: Form, kind: TypeUrl, names: &[&str]) -> Talk {
+async fn open_client(
+    server: &TestServer,
+    service: &Service,
+    variant: Form,
+    kind: TypeUrl,
+    names: &[&str],
+) -> Talk {
     let node = claim().message();
-    let talk = Talk::open(stage.channel(), node, service, form, kind, names);
-    talk.await.unwrap()
+    let client = Talk::open(server.channel(), node, service, variant, kind, names);
+    client.await.unwrap()
 }
 
 #[tokio::test]
-async fn a1_every_method_answers() {
-    let stage = Stage::start(Some(WEB)).await;
+async fn every_method_responds() {
+    let server = TestServer::start(Some(WEB)).await;
     for kind in TypeUrl::ALL {
-        for form in FORMS {
-            let name = known(kind).unwrap_or("nothing");
-            let mut talk = talk(&stage, &service(kind), form, kind, &[name]).await;
-            let heard = talk.take().await.unwrap();
-            match known(kind) {
-                Some(name) => assert_eq!(heard.names(), [name], "{kind} {form:?}"),
+        for variant in VARIANTS {
+            let name = sample_name(kind).unwrap_or("nothing");
+            let mut client = open_client(&server, &service(kind), variant, kind, &[name]).await;
+            let response = client.take().await.unwrap();
+            match sample_name(kind) {
+                Some(name) => assert_eq!(response.names(), [name], "{kind} {variant:?}"),
                 None => {
-                    assert_eq!(heard.missing, [name], "{kind} {form:?}");
-                    let told_twice = form == Form::Delta;
-                    assert_eq!(heard.removed.len(), usize::from(told_twice));
+                    assert_eq!(response.missing, [name], "{kind} {variant:?}");
+                    let is_also_removed = variant == Form::Delta;
+                    assert_eq!(response.removed.len(), usize::from(is_also_removed));
                 }
             }
         }
@@ -110,168 +118,178 @@ async fn a1_every_method_answers() {
 }
 
 #[tokio::test]
-async fn a2_one_type_alone_is_implied_and_all_together_must_be_told() {
-    let stage = Stage::start(Some(WEB)).await;
+async fn type_url_is_implied_on_single_type_streams_and_required_on_ads() {
+    let server = TestServer::start(Some(WEB)).await;
     let cds = service(TypeUrl::Cluster);
-    let mut implied = open_state(&stage, &cds, state("", &["shop/web:80"]))
+    let mut implied = open_sotw(&server, &cds, sotw_request("", &["shop/web:80"]))
         .await
         .unwrap();
     let response = implied.receive().await.unwrap();
     assert_eq!(response.type_url, TypeUrl::Cluster.as_str());
-    let mut implied = open_delta(&stage, &cds, delta("", &["shop/web:80"]))
+    let mut implied = open_delta(&server, &cds, delta_request("", &["shop/web:80"]))
         .await
         .unwrap();
     assert_eq!(implied.receive().await.unwrap().resources.len(), 1);
 
     for (service, url) in [(cds, TypeUrl::Listener.as_str()), (ads(), "")] {
-        let mut stream = open_state(&stage, &service, state(url, &[])).await.unwrap();
+        let mut stream = open_sotw(&server, &service, sotw_request(url, &[]))
+            .await
+            .unwrap();
         let status = stream.receive().await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{status}");
-        let mut stream = open_delta(&stage, &service, delta(url, &[])).await.unwrap();
+        let mut stream = open_delta(&server, &service, delta_request(url, &[]))
+            .await
+            .unwrap();
         let status = stream.receive().await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     }
 }
 
 #[tokio::test]
-async fn a3_a_later_node_is_ignored() {
-    let stage = Stage::start(Some(WEB)).await;
-    let first = state(TypeUrl::Listener.as_str(), &["host/web.shop"]);
-    let mut stream = open_state(&stage, &ads(), first).await.unwrap();
+async fn later_node_is_ignored() {
+    let server = TestServer::start(Some(WEB)).await;
+    let first = sotw_request(TypeUrl::Listener.as_str(), &["host/web.shop"]);
+    let mut stream = open_sotw(&server, &ads(), first).await.unwrap();
     stream.receive().await.unwrap();
-    let mut other = state(TypeUrl::Cluster.as_str(), &["shop/web:80"]);
+    let mut other = sotw_request(TypeUrl::Cluster.as_str(), &["shop/web:80"]);
     other.node.as_mut().unwrap().id = "shop/other".into();
     stream.send(other).await.unwrap();
     let second = stream.receive().await.unwrap();
     assert_eq!(second.type_url, TypeUrl::Cluster.as_str());
-    assert_eq!(stage.xds.proxies()[0].node, "shop/web-1");
+    assert_eq!(server.xds.proxies()[0].node, "shop/web-1");
 }
 
 #[tokio::test]
-async fn a_client_that_stays_at_a_controller_that_is_cut_off_is_told() {
-    let stage = Stage::start(Some(WEB)).await;
-    let first = delta(TypeUrl::Listener.as_str(), &["host/web.shop"]);
-    let mut stream = open_delta(&stage, &ads(), first).await.unwrap();
+async fn client_of_a_partitioned_controller_is_notified() {
+    let server = TestServer::start(Some(WEB)).await;
+    let first = delta_request(TypeUrl::Listener.as_str(), &["host/web.shop"]);
+    let mut stream = open_delta(&server, &ads(), first).await.unwrap();
     assert_eq!(stream.receive().await.unwrap().control_plane, None);
-    assert_eq!(stage.xds.send_to_others(1), 0);
-    let second = delta(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
+    assert_eq!(server.xds.shed_partitioned(1), 0);
+    let second = delta_request(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
     stream.send(second).await.unwrap();
-    let told = stream.receive().await.unwrap().control_plane.unwrap();
-    assert!(told.identifier.contains("c1 is partitioned"), "{told:?}");
+    let notice = stream.receive().await.unwrap().control_plane.unwrap();
+    assert!(
+        notice.identifier.contains("c1 is partitioned"),
+        "{notice:?}"
+    );
 }
 
 #[tokio::test]
-async fn a4_an_unknown_type_does_not_end_the_stream() {
-    let stage = Stage::start(Some(WEB)).await;
+async fn unknown_type_does_not_close_the_stream() {
+    let server = TestServer::start(Some(WEB)).await;
     let unknown = "type.googleapis.com/envoy.service.runtime.v3.Runtime";
-    let mut stream = open_state(&stage, &ads(), state(unknown, &["a"]))
+    let mut stream = open_sotw(&server, &ads(), sotw_request(unknown, &["a"]))
         .await
         .unwrap();
-    let known = state(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
+    let known = sotw_request(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
     stream.send(known).await.unwrap();
     let response = stream.receive().await.unwrap();
     assert_eq!(response.type_url, TypeUrl::Secret.as_str());
 }
 
 #[tokio::test]
-async fn who_has_no_certificate_is_refused_before_anything_is_read() {
-    let stage = Stage::start(None).await;
-    let mut services = stage.xds.before(Routes::new(stage.loads.server()));
+async fn client_without_a_certificate_is_rejected_before_reading() {
+    let server = TestServer::start(None).await;
+    let mut services = server.xds.service(Routes::new(server.loads.server()));
     let loads = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
     for path in [ads().path(Form::Delta), loads.to_owned()] {
-        let silence = StreamBody::new(pending::<Result<Frame<Bytes>, Infallible>>());
+        let empty_body = StreamBody::new(pending::<Result<Frame<Bytes>, Infallible>>());
         let mut request = http::Request::post(&*path)
-            .body(Body::new(silence))
+            .body(Body::new(empty_body))
             .unwrap();
         request.extensions_mut().insert(caller(None, 0));
-        let link = Link::new(&CancellationToken::new());
-        request.extensions_mut().insert(link);
-        let answer = tokio::time::timeout(Duration::from_secs(5), services.call(request)).await;
-        let answer = answer.expect("it waits for a request").unwrap();
-        let status = Status::from_header_map(answer.headers()).unwrap();
+        let drain = DrainHandle::new(&CancellationToken::new());
+        request.extensions_mut().insert(drain);
+        let response = tokio::time::timeout(Duration::from_secs(5), services.call(request)).await;
+        let response = response.expect("it waits for a request").unwrap();
+        let status = Status::from_header_map(response.headers()).unwrap();
         assert_eq!(status.code(), Code::Unauthenticated, "{path}");
     }
 }
 
 #[tokio::test]
-async fn a7_streams_of_one_node_live_side_by_side() {
-    let mut stage = Stage::start(Some(WEB)).await;
+async fn streams_of_one_node_are_independent() {
+    let mut server = TestServer::start(Some(WEB)).await;
     let eds = service(TypeUrl::Endpoints);
-    let mut talks = Vec::new();
-    for form in FORMS {
-        talks.push(talk(&stage, &eds, form, TypeUrl::Endpoints, &["shop/web:80"]).await);
+    let mut clients = Vec::new();
+    for variant in VARIANTS {
+        clients
+            .push(open_client(&server, &eds, variant, TypeUrl::Endpoints, &["shop/web:80"]).await);
     }
-    for talk in &mut talks {
-        talk.take().await.unwrap();
+    for client in &mut clients {
+        client.take().await.unwrap();
     }
-    drop(talks.remove(0));
-    stage.set_health(2);
-    let heard = talks[0].take().await.unwrap();
-    assert_eq!(heard.names(), ["shop/web:80"]);
+    drop(clients.remove(0));
+    server.set_health(2);
+    let response = clients[0].take().await.unwrap();
+    assert_eq!(response.names(), ["shop/web:80"]);
 }
 
 #[tokio::test]
-async fn a10_a_list_of_many_long_names_is_read() {
-    let stage = Stage::start(Some(WEB)).await;
-    let names: Vec<String> = (0..100_000).map(|one| format!("{one:060}")).collect();
+async fn request_with_many_long_names_is_accepted() {
+    let server = TestServer::start(Some(WEB)).await;
+    let names: Vec<String> = (0..100_000).map(|item| format!("{item:060}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    for form in FORMS {
-        let mut talk = talk(&stage, &ads(), form, TypeUrl::Secret, &names).await;
-        let heard = talk.take().await.unwrap();
-        assert!(heard.resources.is_empty() && heard.missing.len() > 1000);
+    for variant in VARIANTS {
+        let mut client = open_client(&server, &ads(), variant, TypeUrl::Secret, &names).await;
+        let response = client.take().await.unwrap();
+        assert!(response.resources.is_empty() && response.missing.len() > 1000);
     }
 }
 
 #[tokio::test]
-async fn d1_d5_the_state_of_the_world_is_whole_and_endpoints_follow_their_cluster() {
-    let mut stage = Stage::start(Some(WEB)).await;
-    let form = Form::StateOfTheWorld;
+async fn sotw_resends_all_clusters_and_endpoints_follow_their_cluster() {
+    let mut server = TestServer::start(Some(WEB)).await;
+    let variant = Form::StateOfTheWorld;
     let names = ["out/web.shop:80"];
-    let mut talk = talk(&stage, &ads(), form, TypeUrl::Listener, &names).await;
+    let mut client = open_client(&server, &ads(), variant, TypeUrl::Listener, &names).await;
     for kind in [TypeUrl::Cluster, TypeUrl::Endpoints, TypeUrl::Route] {
-        talk.want(kind, &["*"]).await.unwrap();
+        client.want(kind, &["*"]).await.unwrap();
     }
     let mut seen = std::collections::BTreeMap::new();
     while seen.len() < 4 {
-        let heard = talk.take().await.unwrap();
-        seen.insert(heard.kind, heard);
+        let response = client.take().await.unwrap();
+        seen.insert(response.kind, response);
     }
     let clusters = ["shop/api:80", "shop/web-v2:80", "shop/web:80"];
     assert_eq!(seen[&TypeUrl::Cluster].names(), clusters);
-    stage.put("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: api}\nspec: {targetRef: {kind: Service, name: api, port: 80}, limits: {maxConnections: 7}}\n");
-    let changed = talk.take().await.unwrap();
+    server.put("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: api}\nspec: {targetRef: {kind: Service, name: api, port: 80}, limits: {maxConnections: 7}}\n");
+    let changed = client.take().await.unwrap();
     assert_eq!(
         (changed.kind, changed.names()),
         (TypeUrl::Cluster, clusters.to_vec())
     );
     assert_ne!(changed.version, seen[&TypeUrl::Cluster].version);
-    let endpoints = talk.take().await.unwrap();
+    let endpoints = client.take().await.unwrap();
     assert_eq!(
         (endpoints.kind, endpoints.names()),
         (TypeUrl::Endpoints, vec!["shop/api:80"])
     );
-    let index = stage.version().index;
-    stage.roster(|proxy| proxy.clean_through == index).await;
+    let index = server.version().index;
+    server
+        .wait_for_client(|proxy| proxy.clean_through == index)
+        .await;
 }
 
 #[tokio::test]
-async fn b2_two_controllers_say_the_same_version() {
+async fn two_controllers_report_the_same_version() {
     let mut versions = Vec::new();
     for _ in 0..2 {
-        let stage = Stage::start(Some(WEB)).await;
+        let server = TestServer::start(Some(WEB)).await;
         let names = ["out/web.shop:80", "host/web.shop"];
-        let form = Form::StateOfTheWorld;
-        let mut talk = talk(&stage, &ads(), form, TypeUrl::Listener, &names).await;
-        versions.push(talk.take().await.unwrap().version);
+        let variant = Form::StateOfTheWorld;
+        let mut client = open_client(&server, &ads(), variant, TypeUrl::Listener, &names).await;
+        versions.push(client.take().await.unwrap().version);
     }
     assert_eq!(versions[0], versions[1]);
 }
 
 #[tokio::test]
-async fn b5_a_rejection_in_the_state_of_the_world_is_in_the_roster() {
-    let stage = Stage::start(Some(WEB)).await;
-    let first = state(TypeUrl::Listener.as_str(), &["host/web.shop"]);
-    let mut stream = open_state(&stage, &ads(), first).await.unwrap();
+async fn sotw_nack_is_recorded_in_the_client_registry() {
+    let server = TestServer::start(Some(WEB)).await;
+    let first = sotw_request(TypeUrl::Listener.as_str(), &["host/web.shop"]);
+    let mut stream = open_sotw(&server, &ads(), first).await.unwrap();
     let response = stream.receive().await.unwrap();
     let nack = DiscoveryRequest {
         response_nonce: response.nonce,
@@ -279,22 +297,24 @@ async fn b5_a_rejection_in_the_state_of_the_world_is_in_the_roster() {
             message: "no such thing".into(),
             ..Default::default()
         }),
-        ..state(TypeUrl::Listener.as_str(), &["host/web.shop"])
+        ..sotw_request(TypeUrl::Listener.as_str(), &["host/web.shop"])
     };
     stream.send(nack).await.unwrap();
-    let proxy = stage.roster(|proxy| !proxy.last_nack.is_empty()).await;
+    let proxy = server
+        .wait_for_client(|proxy| !proxy.last_nack.is_empty())
+        .await;
     assert!(proxy.last_nack.contains("LDS"), "{}", proxy.last_nack);
 }
 
 #[tokio::test]
-async fn without_quorum_a_list_with_a_version_is_sent_elsewhere() {
-    let stage = Stage::start(Some(WEB)).await;
-    stage.cluster.quorum.store(false, Ordering::SeqCst);
-    let fresh = state(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
+async fn without_quorum_a_sotw_request_with_a_version_is_rejected() {
+    let server = TestServer::start(Some(WEB)).await;
+    server.consensus.quorum.store(false, Ordering::SeqCst);
+    let fresh = sotw_request(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
     let mut returning = fresh.clone();
     returning.version_info = "1".into();
-    let mut stream = open_state(&stage, &ads(), fresh).await.unwrap();
+    let mut stream = open_sotw(&server, &ads(), fresh).await.unwrap();
     stream.receive().await.unwrap();
-    let status = open_state(&stage, &ads(), returning).await.unwrap_err();
+    let status = open_sotw(&server, &ads(), returning).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status}");
 }

@@ -10,25 +10,29 @@ use super::*;
 const WEB: &str = "shop/web:81";
 
 /// A stream of a client at some place, which asked for a service's endpoints.
-fn stage(dialect: Dialect, locality: &str) -> Stage {
-    let mut stage = Stage::new();
-    stage.log.run(moved(locality)).accepted().unwrap();
-    stage.cache.publish(&stage.log.state).unwrap();
-    let own = Own {
+fn client_in(dialect: Dialect, locality: &str) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture
+        .log
+        .run(move_client(locality))
+        .into_result()
+        .unwrap();
+    fixture.cache.publish(&fixture.log.state).unwrap();
+    let client = ClientIdentity {
         workload: Name::new("shop", "caller"),
-        reads: None,
-        logs: true,
+        max_level: None,
+        supports_access_log: true,
         identity: "spiffe://test.mesh/ns/shop/sa/default".into(),
         certificate: [0; 32],
         dialect,
     };
-    let published = stage.cache.published();
-    stage.session = Session::new(own, &stage.cache, published);
-    stage.request(TypeUrl::Endpoints, &[WEB]);
-    stage
+    let published = fixture.cache.published();
+    fixture.session = Session::new(client, &fixture.cache, published);
+    fixture.request(TypeUrl::Endpoints, &[WEB]);
+    fixture
 }
 
-fn moved(locality: &str) -> Command {
+fn move_client(locality: &str) -> Command {
     let locality = match locality {
         "" => String::new(),
         text => format!("locality: {text}"),
@@ -39,73 +43,83 @@ fn moved(locality: &str) -> Command {
 }
 
 /// Which localities the stream would be sent, nearest first.
-fn nearest_first(stage: &Stage) -> Vec<String> {
-    let sight = Sight::new(&stage.cache, &stage.session.published, &stage.session.own);
-    let found = sight.get(TypeUrl::Endpoints, &WEB.into()).unwrap();
+fn localities_by_priority(fixture: &Fixture) -> Vec<String> {
+    let view = ClientView::new(
+        &fixture.cache,
+        &fixture.session.published,
+        &fixture.session.client,
+    );
+    let found = view.get(TypeUrl::Endpoints, &WEB.into()).unwrap();
     let assignment = ClusterLoadAssignment::decode(found.resource.body().clone()).unwrap();
     let mut groups: Vec<_> = assignment
         .endpoints
         .into_iter()
         .map(|group| {
-            let place = group.locality.unwrap_or_default();
-            (group.priority, format!("{}/{}", place.region, place.zone))
+            let locality = group.locality.unwrap_or_default();
+            (
+                group.priority,
+                format!("{}/{}", locality.region, locality.zone),
+            )
         })
         .collect();
     groups.sort();
     groups
         .into_iter()
-        .map(|(priority, place)| format!("{priority} {place}"))
+        .map(|(priority, locality)| format!("{priority} {locality}"))
         .collect()
 }
 
 #[test]
-fn a_client_that_moves_is_told_anew_what_is_near() {
-    let mut stage = stage(Dialect::Envoy, "eu/a");
-    stage.answers();
-    assert_eq!(nearest_first(&stage), ["0 eu/a", "1 eu/b"]);
-    let expected = previewed(&stage, &moved("eu/b"));
+fn client_receives_new_priorities_when_its_locality_changes() {
+    let mut fixture = client_in(Dialect::Envoy, "eu/a");
+    fixture.drain();
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "1 eu/b"]);
+    let expected = preview(&fixture, &move_client("eu/b"));
     assert_eq!(expected, ["EDS +shop/web:81"]);
-    stage.log.run(moved("eu/b")).accepted().unwrap();
-    stage.publish();
-    assert_eq!(really_sent(&mut stage), expected);
-    assert_eq!(nearest_first(&stage), ["0 eu/b", "1 eu/a"]);
-    stage.log.run(moved("eu/c")).accepted().unwrap();
-    stage.publish();
-    stage.answers();
-    assert_eq!(nearest_first(&stage), ["0 eu/a", "0 eu/b"]);
+    fixture.log.run(move_client("eu/b")).into_result().unwrap();
+    fixture.publish();
+    assert_eq!(sent_changes(&mut fixture), expected);
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/b", "1 eu/a"]);
+    fixture.log.run(move_client("eu/c")).into_result().unwrap();
+    fixture.publish();
+    fixture.drain();
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "0 eu/b"]);
 }
 
 #[test]
-fn who_is_nowhere_sees_what_everybody_does() {
+fn client_without_locality_gets_equal_priorities() {
     for dialect in [Dialect::Envoy, Dialect::Grpc] {
-        let nowhere = stage(dialect, "");
-        let priorities = nearest_first(&nowhere).into_iter();
-        let all: BTreeSet<char> = priorities.filter_map(|text| text.chars().next()).collect();
-        assert_eq!(all, ['0'].into(), "{dialect:?}");
+        let unlocated = client_in(dialect, "");
+        let priorities = localities_by_priority(&unlocated).into_iter();
+        let distinct: BTreeSet<char> = priorities.filter_map(|text| text.chars().next()).collect();
+        assert_eq!(distinct, ['0'].into(), "{dialect:?}");
     }
     // gRPC is told of the healthy alone, and all of those are in one place.
-    assert_eq!(nearest_first(&stage(Dialect::Grpc, "eu/b")), ["0 eu/a"]);
+    assert_eq!(
+        localities_by_priority(&client_in(Dialect::Grpc, "eu/b")),
+        ["0 eu/a"]
+    );
 }
 
 #[test]
-fn a_balancer_that_hashes_takes_all_places_alike() {
-    let mut stage = stage(Dialect::Envoy, "eu/a");
-    stage.answers();
-    assert_eq!(nearest_first(&stage), ["0 eu/a", "1 eu/b"]);
-    stage.log.run(puts("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: hashed, namespace: shop}\nspec: {targetRef: {name: web, port: 81}, balancer: {type: maglev}}\n")).accepted().unwrap();
-    stage.publish();
-    assert_eq!(nearest_first(&stage), ["0 eu/a", "0 eu/b"]);
+fn hashing_balancer_ignores_locality() {
+    let mut fixture = client_in(Dialect::Envoy, "eu/a");
+    fixture.drain();
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "1 eu/b"]);
+    fixture.log.run(puts("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: hashed, namespace: shop}\nspec: {targetRef: {name: web, port: 81}, balancer: {type: maglev}}\n")).into_result().unwrap();
+    fixture.publish();
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "0 eu/b"]);
 }
 
 #[test]
-fn a_native_client_is_told_what_is_near_where_the_service_says_what_shall_be() {
-    let mut stage = stage(Dialect::Native, "eu/b");
-    stage.answers();
-    assert_eq!(nearest_first(&stage), ["0 eu/a", "0 eu/b"]);
-    let mesh = stage.log.state.mesh();
+fn native_client_gets_priorities_only_with_traffic_distribution() {
+    let mut fixture = client_in(Dialect::Native, "eu/b");
+    fixture.drain();
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "0 eu/b"]);
+    let mesh = fixture.log.state.mesh();
     let mut web = mesh.services()[&Name::new("shop", "web")].object.clone();
     web.spec.traffic_distribution = Some(crate::model::kinds::TrafficDistribution::PreferClose);
-    stage.log.run(puts(&web.to_json())).accepted().unwrap();
-    stage.publish();
-    assert_eq!(nearest_first(&stage), ["0 eu/b", "1 eu/a"]);
+    fixture.log.run(puts(&web.to_json())).into_result().unwrap();
+    fixture.publish();
+    assert_eq!(localities_by_priority(&fixture), ["0 eu/b", "1 eu/a"]);
 }

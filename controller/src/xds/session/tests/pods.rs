@@ -5,39 +5,39 @@ use crate::model::tests::observe::{headless_shop, pod, source};
 use crate::model::{Health, Instance, Observe};
 
 /// An Envoy's stream that has taken everything.
-fn envoy() -> Stage {
-    let mut log = Log::new();
+fn envoy() -> Fixture {
+    let mut log = TestLog::new();
     log.run(Command::Observe(headless_shop(1)));
     let identity = "spiffe://test.mesh/ns/shop/sa/desk";
-    let mut stage = Stage::speaking(Dialect::Envoy, log, "desk-1", identity);
-    stage.subscribe_like_a_proxy(&[]);
-    let first = stage.answers().concat();
+    let mut fixture = Fixture::with_dialect(Dialect::Envoy, log, "desk-1", identity);
+    fixture.subscribe_as_proxy(&[]);
+    let first = fixture.drain().concat();
     assert!(first.contains("+out/10.0.0.7:8080"), "{first}");
-    stage
+    fixture
 }
 
-fn observe(stage: &mut Stage, pods: Vec<Instance>, gone: &[&str]) -> Vec<String> {
-    let gone = gone.iter().map(|name| Name::new("shop", *name));
-    let seen = Observe {
+fn observe(fixture: &mut Fixture, pods: Vec<Instance>, deleted: &[&str]) -> Vec<String> {
+    let deleted = deleted.iter().map(|name| Name::new("shop", *name));
+    let observed = Observe {
         term: 1,
         pods,
-        gone_pods: gone.collect(),
+        deleted_pods: deleted.collect(),
         ..Observe::default()
     };
-    let applied = stage.log.run(Command::Observe(seen));
+    let applied = fixture.log.run(Command::Observe(observed));
     assert_eq!(applied.skipped, 0);
-    stage.publish();
-    stage.answers()
+    fixture.publish();
+    fixture.drain()
 }
 
 #[test]
-fn the_next_pod_is_known_before_its_listener_and_the_last_one_goes_last() {
-    let mut stage = envoy();
+fn pod_replacement_adds_clusters_first_and_removes_them_last() {
+    let mut fixture = envoy();
     let next = Instance {
         addresses: vec!["10.0.0.8".to_owned()],
         ..pod("web-2", source("p2", 8))
     };
-    let sent = observe(&mut stage, vec![next], &["web-1"]);
+    let sent = observe(&mut fixture, vec![next], &["web-1"]);
     assert_eq!(
         sent,
         [
@@ -53,11 +53,14 @@ fn the_next_pod_is_known_before_its_listener_and_the_last_one_goes_last() {
 
 /// Whoever calls a pod by its address means it, ready or not.
 #[test]
-fn a_pod_that_is_no_longer_ready_keeps_its_listener() {
-    let mut stage = envoy();
-    let ending = Instance {
+fn unready_pod_keeps_its_listener() {
+    let mut fixture = envoy();
+    let terminating = Instance {
         other_ports: Some(Health::Unhealthy as i32),
         ..pod("web-1", source("p1", 8))
     };
-    assert_eq!(observe(&mut stage, vec![ending], &[]), ["EDS +shop/web:80"]);
+    assert_eq!(
+        observe(&mut fixture, vec![terminating], &[]),
+        ["EDS +shop/web:80"]
+    );
 }

@@ -17,7 +17,7 @@ use super::super::any::pack;
 use crate::model::kinds::AccessLog as Form;
 
 /// What both requests and connections have. The address is that of the connection: `x-forwarded-for` is what a client says.
-const COMMON: [(&str, &str); 6] = [
+const COMMON_FIELDS: [(&str, &str); 6] = [
     ("time", "%START_TIME%"),
     ("client", "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"),
     ("peer", "%DOWNSTREAM_PEER_URI_SAN%"),
@@ -25,7 +25,7 @@ const COMMON: [(&str, &str); 6] = [
     ("bytes_out", "%BYTES_SENT%"),
     ("duration_ms", "%DURATION%"),
 ];
-const OF_REQUESTS: [(&str, &str); 12] = [
+const HTTP_FIELDS: [(&str, &str); 12] = [
     ("protocol", "%PROTOCOL%"),
     ("method", "%REQ(:METHOD)%"),
     ("path", "%REQ(:PATH)%"),
@@ -40,13 +40,13 @@ const OF_REQUESTS: [(&str, &str); 12] = [
     ("request_id", "%REQ(X-REQUEST-ID)%"),
     ("traceparent", "%REQ(TRACEPARENT)%"),
 ];
-const OF_CONNECTIONS: [(&str, &str); 3] = [
+const TCP_FIELDS: [(&str, &str); 3] = [
     ("protocol", "tcp"),
     ("reason", CONNECTION_REASON),
     ("policy", CONNECTION_POLICY),
 ];
 /// Those that are denied before anything is asked of them.
-const OF_REFUSED: [(&str, &str); 2] = [("protocol", "tcp"), ("reason", "denied")];
+const DENIED_FIELDS: [(&str, &str); 2] = [("protocol", "tcp"), ("reason", "denied")];
 /// Why the answer is not the application's, or not all of it, in the sidecar's words (`Failure::name`). What only an Envoy refuses keeps Envoy's word.
 const REASON: &str = "%TYPED_CEL(response.code_details == 'via_upstream' ? null \
     : response.code_details.startsWith('rbac_access_denied') ? 'denied' \
@@ -64,47 +64,47 @@ const CONNECTION_POLICY: &str = "%TYPED_CEL(connection.termination_details.conta
     : connection.termination_details.split('[')[1].split('#')[0])%";
 
 /// A log of one port's requests or connections.
-pub(super) struct Log {
-    pub(super) form: Form,
+pub(super) struct AccessLogBuilder {
+    pub(super) format: Form,
     /// `<namespace>/<workload>:<port>`.
     pub(super) service: String,
     /// `mesh` or `none`.
     pub(super) tls: &'static str,
 }
 
-impl Log {
+impl AccessLogBuilder {
     /// Of requests.
     pub(super) fn requests(&self) -> Vec<AccessLog> {
         let request = format!("%REQ(:METHOD)% {} %PROTOCOL%", quoted("request.path"));
-        let ending = format!(
+        let suffix = format!(
             "%CEL(response.code)% %BYTES_SENT% \"{}\" \"{}\"",
             quoted("request.headers['referer']"),
             quoted("request.headers['user-agent']")
         );
-        self.written(&OF_REQUESTS, &request, &ending)
+        self.build(&HTTP_FIELDS, &request, &suffix)
     }
 
     /// Of opaque connections.
     pub(super) fn connections(&self) -> Vec<AccessLog> {
-        self.opaque(&OF_CONNECTIONS)
+        self.opaque(&TCP_FIELDS)
     }
 
     /// Of opaque connections that all are denied.
-    pub(super) fn refused(&self) -> Vec<AccessLog> {
-        self.opaque(&OF_REFUSED)
+    pub(super) fn denied(&self) -> Vec<AccessLog> {
+        self.opaque(&DENIED_FIELDS)
     }
 
     fn opaque(&self, fields: &[(&str, &str)]) -> Vec<AccessLog> {
         let request = format!("CONNECT {} TCP", self.service);
-        self.written(fields, &request, "- %BYTES_SENT% \"-\" \"-\"")
+        self.build(fields, &request, "- %BYTES_SENT% \"-\" \"-\"")
     }
 
-    fn written(&self, fields: &[(&str, &str)], request: &str, ending: &str) -> Vec<AccessLog> {
-        let format = match self.form {
+    fn build(&self, fields: &[(&str, &str)], request: &str, suffix: &str) -> Vec<AccessLog> {
+        let format = match self.format {
             Form::None => return Vec::new(),
             Form::Json => {
-                let own = [("service", self.service.as_str()), ("tls", self.tls)];
-                let all = COMMON.iter().chain(fields).chain(&own);
+                let port_fields = [("service", self.service.as_str()), ("tls", self.tls)];
+                let all = COMMON_FIELDS.iter().chain(fields).chain(&port_fields);
                 Format::JsonFormat(Struct {
                     fields: all
                         .map(|(name, text)| (name.to_string(), value(text)))
@@ -113,7 +113,7 @@ impl Log {
             }
             Form::Apache => {
                 let line = format!(
-                    "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT% - %DOWNSTREAM_PEER_URI_SAN% [%START_TIME(%d/%b/%Y:%H:%M:%S %z)%] \"{request}\" {ending}\n"
+                    "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT% - %DOWNSTREAM_PEER_URI_SAN% [%START_TIME(%d/%b/%Y:%H:%M:%S %z)%] \"{request}\" {suffix}\n"
                 );
                 Format::TextFormatSource(DataSource {
                     specifier: Some(Specifier::InlineBytes(line.into())),
@@ -125,7 +125,7 @@ impl Log {
             format: Some(format),
             // In Apache's form a `-` stands for what there is not.
             omit_empty_values: is_json,
-            formatters: vec![expressions()],
+            formatters: vec![cel_formatter()],
         };
         let log = StdoutAccessLog {
             access_log_format: Some(AccessLogFormat::LogFormat(format)),
@@ -138,7 +138,7 @@ impl Log {
 }
 
 /// Expressions with functions on texts.
-fn expressions() -> TypedExtensionConfig {
+fn cel_formatter() -> TypedExtensionConfig {
     let config = Cel {
         cel_config: Some(CelExpressionConfig {
             enable_string_functions: true,

@@ -18,28 +18,28 @@ use xds_api::envoy::extensions::retry::host::previous_hosts::v3::PreviousHostsPr
 use xds_api::envoy::extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig;
 
 use super::super::action::{HeaderChanges, UNAVAILABLE};
-use super::super::any::{number, pack};
-use super::super::policy::Policy;
+use super::super::any::{pack, uint32};
+use super::super::policy::PortPolicy;
 
 /// A request that never left may go to as many other endpoints, whatever the policy says of retries: it is none.
-const OTHER_ENDPOINTS: u32 = 2;
-const NEVER_LEFT: &str = "connect-failure";
+const CONNECT_RETRIES: u32 = 2;
+const CONNECT_FAILURE: &str = "connect-failure";
 /// How often an endpoint is drawn again that was tried already: one that is gone has nothing under way, so `leastRequest` likes it best.
-const DRAWS: i64 = 20;
+const HOST_SELECTION_ATTEMPTS: i64 = 20;
 
 /// A share without a cluster is answered as a rule `without` a backend is; a cluster that hashes does so by what the policy says, else by the client's address.
-pub(in crate::xds) fn base(policy: &Policy, without: u32) -> RouteAction {
-    let by = match &policy.balancer.hash_header {
+pub(in crate::xds) fn base(policy: &PortPolicy, no_backend_status: u32) -> RouteAction {
+    let hash_key = match &policy.balancer.hash_header {
         Some(name) => PolicySpecifier::Header(Header {
             header_name: name.to_ascii_lowercase(),
         }),
         None => PolicySpecifier::ConnectionProperties(ConnectionProperties { source_ip: true }),
     };
-    let hashes = policy.balancer.algorithm.hashes();
+    let hashes = policy.balancer.algorithm.uses_hash();
     let hash_policy = hashes.then_some(HashPolicy {
-        policy_specifier: Some(by),
+        policy_specifier: Some(hash_key),
     });
-    let not_found = match without {
+    let not_found = match no_backend_status {
         UNAVAILABLE => ClusterNotFoundResponseCode::ServiceUnavailable,
         _ => ClusterNotFoundResponseCode::InternalServerError,
     };
@@ -55,11 +55,15 @@ pub(in crate::xds) fn retry(policy: Option<RetryPolicy>) -> RetryPolicy {
     let mut policy = policy.unwrap_or_default();
     if policy.num_retries.is_none_or(|number| number.value == 0) {
         policy.retry_on.clear();
-        policy.num_retries = number(OTHER_ENDPOINTS);
+        policy.num_retries = uint32(CONNECT_RETRIES);
     }
-    if !policy.retry_on.split(',').any(|token| token == NEVER_LEFT) {
+    if !policy
+        .retry_on
+        .split(',')
+        .any(|token| token == CONNECT_FAILURE)
+    {
         let comma = if policy.retry_on.is_empty() { "" } else { "," };
-        policy.retry_on = format!("{}{comma}{NEVER_LEFT}", policy.retry_on);
+        policy.retry_on = format!("{}{comma}{CONNECT_FAILURE}", policy.retry_on);
     }
     policy.retry_host_predicate = vec![RetryHostPredicate {
         name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
@@ -67,7 +71,7 @@ pub(in crate::xds) fn retry(policy: Option<RetryPolicy>) -> RetryPolicy {
             &PreviousHostsPredicate {},
         ))),
     }];
-    policy.host_selection_retry_max_attempts = DRAWS;
+    policy.host_selection_retry_max_attempts = HOST_SELECTION_ATTEMPTS;
     let next = PreviousPrioritiesConfig {
         update_frequency: 1,
     };
@@ -80,7 +84,10 @@ pub(in crate::xds) fn retry(policy: Option<RetryPolicy>) -> RetryPolicy {
 
 /// An Envoy changes headers as a backend says, and then as the rule does. Where both say something of requests, the rule's changes are told with each
 /// backend, before that one's own.
-pub(in crate::xds) fn rule_first(action: &mut Action, of_rule: &mut HeaderChanges) {
+pub(in crate::xds) fn apply_rule_headers_first(
+    action: &mut Action,
+    rule_changes: &mut HeaderChanges,
+) {
     let Action::Route(RouteAction {
         cluster_specifier: Some(ClusterSpecifier::WeightedClusters(weighted)),
         ..
@@ -88,32 +95,36 @@ pub(in crate::xds) fn rule_first(action: &mut Action, of_rule: &mut HeaderChange
     else {
         return;
     };
-    let changes_nothing = |one: &ClusterWeight| {
-        one.request_headers_to_add.is_empty() && one.request_headers_to_remove.is_empty()
+    let changes_nothing = |cluster: &ClusterWeight| {
+        cluster.request_headers_to_add.is_empty() && cluster.request_headers_to_remove.is_empty()
     };
     if weighted.clusters.iter().all(changes_nothing) {
         return;
     }
-    let add = std::mem::take(&mut of_rule.request_add);
-    let remove = std::mem::take(&mut of_rule.request_remove);
-    for one in &mut weighted.clusters {
-        let own = std::mem::take(&mut one.request_headers_to_add);
-        let mut all = add.clone();
-        all.retain(|header| !is_replaced(header, &own, &one.request_headers_to_remove));
-        all.extend(own);
-        one.request_headers_to_add = all;
+    let add = std::mem::take(&mut rule_changes.request_add);
+    let remove = std::mem::take(&mut rule_changes.request_remove);
+    for cluster in &mut weighted.clusters {
+        let backend_add = std::mem::take(&mut cluster.request_headers_to_add);
+        let mut merged = add.clone();
+        merged.retain(|header| {
+            !is_replaced(header, &backend_add, &cluster.request_headers_to_remove)
+        });
+        merged.extend(backend_add);
+        cluster.request_headers_to_add = merged;
         // An Envoy removes first, and adds then.
-        one.request_headers_to_remove.extend(remove.iter().cloned());
+        cluster
+            .request_headers_to_remove
+            .extend(remove.iter().cloned());
     }
 }
 
 /// Whether nothing is left of a header after later changes.
 fn is_replaced(header: &HeaderValueOption, add: &[HeaderValueOption], remove: &[String]) -> bool {
     let name = key(header);
-    let sets = |one: &HeaderValueOption| {
-        one.append_action() == HeaderAppendAction::OverwriteIfExistsOrAdd && key(one) == name
+    let sets = |other: &HeaderValueOption| {
+        other.append_action() == HeaderAppendAction::OverwriteIfExistsOrAdd && key(other) == name
     };
-    add.iter().any(sets) || remove.iter().any(|one| one == name)
+    add.iter().any(sets) || remove.iter().any(|other| other == name)
 }
 
 fn key(option: &HeaderValueOption) -> &str {

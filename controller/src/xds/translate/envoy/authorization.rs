@@ -14,46 +14,53 @@ use xds_api::google::protobuf::Any;
 use xds_api::resource::Resource;
 
 use super::super::any::pack;
-use super::super::{Translated, rbac};
-use super::{chain, registered};
+use super::super::{TranslatedResource, rbac};
+use super::{chain, envoy_instance};
 use crate::model::{Mesh, Name};
-use crate::xds::names::Authorization;
+use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
 
 /// The two filters of a port.
-pub(super) fn names(workload: &Name, port: u16, is_http: bool) -> [Authorization; 2] {
-    [true, false].map(|denies| Authorization {
+pub(super) fn names(workload: &Name, port: u16, is_http: bool) -> [AuthzName; 2] {
+    [true, false].map(|denies| AuthzName {
         workload: workload.clone(),
         port,
         is_http,
-        denies,
+        is_deny: denies,
     })
 }
 
 /// A filter of connections whose rules come by ECDS.
 pub(super) fn network_filter(name: String) -> Filter {
-    chain::discovered(name, NetworkRbac::type_url())
+    chain::ecds_filter(name, NetworkRbac::type_url())
 }
 
 /// A filter that lets nobody through.
-pub(super) fn nobody(is_http: bool) -> Any {
-    filter_of(is_http, Some(rbac::nobody()), None)
+pub(super) fn deny_all(is_http: bool) -> Any {
+    rbac_filter(is_http, Some(rbac::deny_all()), None)
 }
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>, half: &Authorization) -> Option<Translated> {
-    registered(mesh, &half.workload)?.port(half.port)?;
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    authorization: &AuthzName,
+) -> Option<TranslatedResource> {
+    envoy_instance(mesh, &authorization.workload)?.port(authorization.port)?;
     let extension = TypedExtensionConfig {
         name: name.to_string(),
-        typed_config: Some(filter_of(
-            half.is_http,
-            rbac::half(mesh, half, Dialect::Envoy),
-            rbac::rehearsed(mesh, half),
+        typed_config: Some(rbac_filter(
+            authorization.is_http,
+            rbac::enforced_rules(mesh, authorization, Dialect::Envoy),
+            rbac::shadow_rules(mesh, authorization),
         )),
     };
-    Some(Translated::new(Resource::new(name, &extension), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &extension),
+        Vec::new(),
+    ))
 }
 
-fn filter_of(is_http: bool, rules: Option<Rbac>, shadow_rules: Option<Rbac>) -> Any {
+fn rbac_filter(is_http: bool, rules: Option<Rbac>, shadow_rules: Option<Rbac>) -> Any {
     if is_http {
         return pack(&HttpRbac {
             rules,

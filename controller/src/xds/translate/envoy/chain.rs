@@ -22,14 +22,14 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::Clus
 use xds_api::envoy::r#type::v3::Int32Range;
 use xds_api::google::protobuf::{self, BoolValue};
 
-use super::super::any::{number, pack};
+use super::super::any::{pack, uint32};
 use super::super::upstream::address;
 
 /// How long a listener waits for a client's first bytes where it must see them. A protocol in which the server speaks first waits as long at a port
 /// whose protocol nobody declared.
-const FIRST_BYTES: Duration = Duration::from_millis(500);
+const DETECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// What HTTP in clear begins with, by Envoy's inspector.
-pub(super) const HTTP: [&str; 3] = ["http/1.0", "http/1.1", "h2c"];
+pub(super) const HTTP_PROTOCOLS: [&str; 3] = ["http/1.0", "http/1.1", "h2c"];
 
 /// "From this same stream."
 pub(super) fn ads() -> Option<ConfigSource> {
@@ -40,32 +40,32 @@ pub(super) fn ads() -> Option<ConfigSource> {
     })
 }
 
-pub(super) fn yes() -> Option<BoolValue> {
+pub(super) fn enabled() -> Option<BoolValue> {
     Some(BoolValue { value: true })
 }
 
-pub(super) fn no() -> Option<BoolValue> {
+pub(super) fn disabled() -> Option<BoolValue> {
     Some(BoolValue { value: false })
 }
 
 /// A listener that is bound to some addresses; `None` where there is none.
-pub(super) fn bound(addresses: &[String]) -> Option<Listener> {
+pub(super) fn bound_listener(addresses: &[String]) -> Option<Listener> {
     let mut addresses = addresses.iter().filter_map(|text| text.parse().ok());
     let first = address(addresses.next()?);
-    let more = |one| AdditionalAddress {
-        address: address(one),
+    let additional = |addr| AdditionalAddress {
+        address: address(addr),
     };
     Some(Listener {
         address: first,
-        additional_addresses: addresses.map(more).collect(),
+        additional_addresses: addresses.map(additional).collect(),
         ..Default::default()
     })
 }
 
-pub(super) fn range(address: IpAddr, length: u8) -> CidrRange {
+pub(super) fn cidr_range(address: IpAddr, length: u8) -> CidrRange {
     CidrRange {
         address_prefix: address.to_string(),
-        prefix_len: number(u32::from(length)),
+        prefix_len: uint32(u32::from(length)),
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn filter<M: Name>(name: &str, config: &M) -> Filter {
 }
 
 /// A filter whose configuration comes by ECDS under its name.
-pub(super) fn discovered(name: String, type_url: String) -> Filter {
+pub(super) fn ecds_filter(name: String, type_url: String) -> Filter {
     let source = ExtensionConfigSource {
         config_source: ads(),
         type_urls: vec![type_url],
@@ -91,12 +91,16 @@ pub(super) fn discovered(name: String, type_url: String) -> Filter {
 }
 
 /// Passes bytes on to a cluster.
-pub(super) fn opaque(stat_prefix: &str, cluster: &str) -> Filter {
-    logged(stat_prefix, cluster, Vec::new())
+pub(super) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> Filter {
+    logged_tcp_proxy(stat_prefix, cluster, Vec::new())
 }
 
 /// The same, and writes connections down.
-pub(super) fn logged(stat_prefix: &str, cluster: &str, access_log: Vec<AccessLog>) -> Filter {
+pub(super) fn logged_tcp_proxy(
+    stat_prefix: &str,
+    cluster: &str,
+    access_log: Vec<AccessLog>,
+) -> Filter {
     let proxy = TcpProxy {
         access_log,
         stat_prefix: stat_prefix.to_owned(),
@@ -115,7 +119,7 @@ pub(super) fn tls_inspector(port: Option<u16>) -> ListenerFilter {
     listener_filter(
         "envoy.filters.listener.tls_inspector",
         &TlsInspector {},
-        port.map(|port| elsewhere(&[port])),
+        port.map(|port| other_ports(&[port])),
     )
 }
 
@@ -124,17 +128,17 @@ pub(super) fn http_inspector(ports: Option<&[u16]>) -> ListenerFilter {
     listener_filter(
         "envoy.filters.listener.http_inspector",
         &HttpInspector {},
-        ports.map(elsewhere),
+        ports.map(other_ports),
     )
 }
 
 /// Whoever has not spoken by then is taken for one who waits for the server.
-pub(super) fn wait_for_first_bytes(listener: &mut Listener) {
-    listener.listener_filters_timeout = Some(time(FIRST_BYTES));
+pub(super) fn set_detect_timeout(listener: &mut Listener) {
+    listener.listener_filters_timeout = Some(proto_duration(DETECT_TIMEOUT));
     listener.continue_on_listener_filters_timeout = true;
 }
 
-pub(super) fn time(span: Duration) -> protobuf::Duration {
+pub(super) fn proto_duration(span: Duration) -> protobuf::Duration {
     protobuf::Duration {
         seconds: span.as_secs().cast_signed(),
         nanos: span.subsec_nanos().cast_signed(),
@@ -154,7 +158,7 @@ fn listener_filter<M: Name>(
 }
 
 /// Holds for connections that were made to none of these ports.
-fn elsewhere(ports: &[u16]) -> ListenerFilterChainMatchPredicate {
+fn other_ports(ports: &[u16]) -> ListenerFilterChainMatchPredicate {
     let predicate = |rule| ListenerFilterChainMatchPredicate { rule: Some(rule) };
     let port = |port: &u16| {
         let start = i32::from(*port);

@@ -28,60 +28,65 @@ use xds_api::maille::v1::Protocol;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::any::{duration, number, pack};
-use super::super::cluster_policy::{BUDGET_PERCENT, budget, nearest, outliers, thresholds};
-use super::super::policy::{Policy, policy};
+use super::super::any::{duration, pack, uint32};
+use super::super::cluster_policy::{
+    BUDGET_PERCENT, closest_lb_policy, retry_budget, thresholds, to_outlier_detection,
+};
+use super::super::policy::{PortPolicy, policy};
 use super::super::protocol::{may_be_opaque, protocol_of};
 use super::super::workload::{protocols, spec};
-use super::super::{Translated, upstream};
-use super::endpoints::meshed;
-use super::tls::{clear, upstream};
-use super::{NOWHERE, OPAQUE, PASSTHROUGH, application, chain, opaque_cluster, pod, registered};
+use super::super::{TranslatedResource, upstream};
+use super::endpoints::mtls_match;
+use super::tls::{raw_buffer, upstream};
+use super::{
+    BLACKHOLE, OPAQUE_SUFFIX, PASSTHROUGH, application_address, chain, envoy_instance,
+    opaque_cluster, pod,
+};
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::RetryBudget;
-use crate::xds::names::{self, Application, PodPort, ServicePort};
+use crate::xds::names::{self, AppClusterName, PodPort, ServicePortRef};
 
 /// An opaque connection in a TLS connection of its own.
-const OPAQUE_FORM: &str = "maille-tcp";
+const OPAQUE_ALPN: &str = "maille-tcp";
 /// For a connect on the same host, and out of the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// When an endpoint goes, so many requests at once find another one. With Envoy's own three the rest would fail.
-const ELSEWHERE: u32 = 100;
+const MIN_RETRY_CONCURRENCY: u32 = 100;
 /// Percent of the failures that ejection is about.
-const ALL: u32 = 100;
+const ENFORCE_PERCENT: u32 = 100;
 /// With a smaller share of healthy endpoints, in percent, all of them are called: it is the least share that Envoy knows. With its own fifty, requests would
 /// go to new pods that are not ready yet as soon as there are more of these than others.
-const NEXT_TO_NONE: f64 = 1.0;
+const PANIC_THRESHOLD: f64 = 1.0;
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<Translated> {
+pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
     match &*name {
         PASSTHROUGH => Some(original_destination(name)),
-        NOWHERE => Some(nowhere(name)),
+        BLACKHOLE => Some(blackhole(name)),
         text => {
-            if let Some(application) = Application::parse(text) {
-                return own(mesh, name, &application);
+            if let Some(application) = AppClusterName::parse(text) {
+                return local_application(mesh, name, &application);
             }
-            let (port, opaque) = match text.strip_suffix(OPAQUE) {
+            let (port, opaque) = match text.strip_suffix(OPAQUE_SUFFIX) {
                 Some(port) => (port, true),
                 None => (text, false),
             };
             match PodPort::parse(port) {
                 Some(pod) => pod::cluster(mesh, name, &pod, opaque),
-                None => service(mesh, name.clone(), &ServicePort::parse(port)?, opaque),
+                None => service(mesh, name.clone(), &ServicePortRef::parse(port)?, opaque),
             }
         }
     }
 }
 
 /// These bounds alone: Envoy has its own, 1,024 of each, where it is told of none.
-fn bounded_by(mut thresholds: Thresholds) -> CircuitBreakers {
-    let bounds = [
+fn unlimited_by_default(mut thresholds: Thresholds) -> CircuitBreakers {
+    let limits = [
         &mut thresholds.max_connections,
         &mut thresholds.max_pending_requests,
         &mut thresholds.max_requests,
     ];
-    for bound in bounds {
-        *bound = bound.or(number(u32::MAX));
+    for limit in limits {
+        *limit = limit.or(uint32(u32::MAX));
     }
     CircuitBreakers {
         thresholds: vec![thresholds],
@@ -89,37 +94,42 @@ fn bounded_by(mut thresholds: Thresholds) -> CircuitBreakers {
 }
 
 /// What it may be asked at once. A request that never left goes elsewhere whatever was said of retries, but Envoy has only one budget for both.
-fn bounds(policy: &Policy) -> CircuitBreakers {
+fn circuit_breakers(policy: &PortPolicy) -> CircuitBreakers {
     let mut thresholds = thresholds(policy).unwrap_or_default();
-    let written = policy.retries.as_ref().and_then(|retries| retries.budget);
-    if written.is_none() {
-        thresholds.retry_budget = Some(budget(Some(RetryBudget {
+    let configured = policy.retries.as_ref().and_then(|retries| retries.budget);
+    if configured.is_none() {
+        thresholds.retry_budget = Some(retry_budget(Some(RetryBudget {
             percent: BUDGET_PERCENT,
-            min_concurrency: Some(ELSEWHERE),
+            min_concurrency: Some(MIN_RETRY_CONCURRENCY),
         })));
     }
-    bounded_by(thresholds)
+    unlimited_by_default(thresholds)
 }
 
 /// A port of a service.
-fn service(mesh: &Mesh, name: Arc<str>, port: &ServicePort, opaque: bool) -> Option<Translated> {
+fn service(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+    opaque: bool,
+) -> Option<TranslatedResource> {
     let protocol = protocol_of(mesh, port)?;
     if opaque && !may_be_opaque(protocol) {
         return None;
     }
     let policy = policy(mesh, port);
-    Some(of(name, port, port.resource(), &policy, opaque))
+    Some(eds_cluster(name, port, port.resource(), &policy, opaque))
 }
 
 /// A cluster that is called as `policy` says, counts as `port`, and takes only who stands behind that service.
-pub(super) fn of(
+pub(super) fn eds_cluster(
     name: Arc<str>,
-    port: &ServicePort,
+    port: &ServicePortRef,
     endpoints: Arc<str>,
-    policy: &Policy,
+    policy: &PortPolicy,
     opaque: bool,
-) -> Translated {
-    let counts_as = match opaque {
+) -> TranslatedResource {
+    let stat_name = match opaque {
         true => opaque_cluster(port),
         false => port.to_string(),
     };
@@ -127,115 +137,122 @@ pub(super) fn of(
         eds_config: chain::ads(),
         service_name: endpoints.to_string(),
     };
-    let alpn: &[&str] = if opaque { &[OPAQUE_FORM] } else { &[] };
+    let alpn: &[&str] = if opaque { &[OPAQUE_ALPN] } else { &[] };
     let cluster = Cluster {
         name: name.to_string(),
-        alt_stat_name: match *name == *counts_as {
+        alt_stat_name: match *name == *stat_name {
             true => String::new(),
-            false => counts_as,
+            false => stat_name,
         },
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
         eds_cluster_config: Some(eds),
         connect_timeout: Some(duration(policy.connect_timeout)),
-        lb_policy: nearest(&policy.balancer) as i32,
-        circuit_breakers: Some(bounds(policy)),
+        lb_policy: closest_lb_policy(&policy.balancer) as i32,
+        circuit_breakers: Some(circuit_breakers(policy)),
         common_lb_config: Some(CommonLbConfig {
             healthy_panic_threshold: Some(Percent {
-                value: NEXT_TO_NONE,
+                value: PANIC_THRESHOLD,
             }),
             // Envoy would keep for up to a second that an endpoint has become healthy, or is not any more.
-            update_merge_window: Some(chain::time(Duration::ZERO)),
+            update_merge_window: Some(chain::proto_duration(Duration::ZERO)),
         }),
         outlier_detection: policy.ejection.as_ref().map(|ejection| OutlierDetection {
-            enforcing_consecutive_gateway_failure: number(ALL),
+            enforcing_consecutive_gateway_failure: uint32(ENFORCE_PERCENT),
             // By itself Envoy ejects who fails more often than the others, too, though never in a row.
-            enforcing_success_rate: number(0),
-            ..outliers(ejection)
+            enforcing_success_rate: uint32(0),
+            ..to_outlier_detection(ejection)
         }),
         transport_socket_matches: vec![
             TransportSocketMatch {
                 name: "mesh".to_owned(),
-                r#match: Some(meshed()),
+                r#match: Some(mtls_match()),
                 transport_socket: Some(upstream(&port.service, alpn)),
             },
             TransportSocketMatch {
                 name: "clear".to_owned(),
                 r#match: Some(Struct::default()),
-                transport_socket: Some(clear()),
+                transport_socket: Some(raw_buffer()),
             },
         ],
         typed_extension_protocol_options: if opaque {
             BTreeMap::new()
         } else {
-            spoken(follow())
+            protocol_options(downstream_protocol())
         },
         ..Default::default()
     };
-    let peers = names::peers(&port.service);
+    let peers = names::peers_secret(&port.service);
     let links = vec![
         (TypeUrl::Endpoints, endpoints.clone()),
         (TypeUrl::Secret, peers),
     ];
     let resource = Resource::new(name, &cluster).with_endpoints(endpoints);
-    Translated::new(resource, links)
+    TranslatedResource::new(resource, links)
 }
 
 /// The application behind an Envoy.
-fn own(mesh: &Mesh, name: Arc<str>, application: &Application) -> Option<Translated> {
+fn local_application(
+    mesh: &Mesh,
+    name: Arc<str>,
+    application: &AppClusterName,
+) -> Option<TranslatedResource> {
     let workload = &application.workload;
-    let instance = registered(mesh, workload)?;
-    let address = self::application(instance, application.port)?;
-    let known = protocols(Some(instance), spec(mesh, workload));
-    let options = match known.get(&application.port)? {
-        Protocol::Http1 => Some(explicit(ProtocolConfig::HttpProtocolOptions(
+    let instance = envoy_instance(mesh, workload)?;
+    let address = self::application_address(instance, application.port)?;
+    let declared = protocols(Some(instance), spec(mesh, workload));
+    let options = match declared.get(&application.port)? {
+        Protocol::Http1 => Some(explicit_protocol(ProtocolConfig::HttpProtocolOptions(
             Http1ProtocolOptions {},
         ))),
-        Protocol::Http2 | Protocol::Grpc => Some(explicit(ProtocolConfig::Http2ProtocolOptions(
-            Http2ProtocolOptions {
+        Protocol::Http2 | Protocol::Grpc => Some(explicit_protocol(
+            ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions {
                 allow_connect: true,
-            },
-        ))),
-        Protocol::Detect | Protocol::Http => Some(follow()),
+            }),
+        )),
+        Protocol::Detect | Protocol::Http => Some(downstream_protocol()),
         Protocol::Tcp | Protocol::Tls => None,
     };
     let cluster = Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static as i32)),
-        load_assignment: Some(one_endpoint(&name, address)),
-        typed_extension_protocol_options: options.map(spoken).unwrap_or_default(),
-        ..plain(&name)
+        load_assignment: Some(single_endpoint(&name, address)),
+        typed_extension_protocol_options: options.map(protocol_options).unwrap_or_default(),
+        ..base_cluster(&name)
     };
-    Some(Translated::new(Resource::new(name, &cluster), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &cluster),
+        Vec::new(),
+    ))
 }
 
-fn original_destination(name: Arc<str>) -> Translated {
+fn original_destination(name: Arc<str>) -> TranslatedResource {
     let kind = ClusterDiscoveryType::Type(DiscoveryType::OriginalDst as i32);
     let cluster = Cluster {
         cluster_discovery_type: Some(kind),
         lb_policy: LbPolicy::ClusterProvided as i32,
-        ..plain(&name)
+        ..base_cluster(&name)
     };
-    Translated::new(Resource::new(name, &cluster), Vec::new())
+    TranslatedResource::new(Resource::new(name, &cluster), Vec::new())
 }
 
-fn nowhere(name: Arc<str>) -> Translated {
+fn blackhole(name: Arc<str>) -> TranslatedResource {
     let kind = ClusterDiscoveryType::Type(DiscoveryType::Static as i32);
     let cluster = Cluster {
         cluster_discovery_type: Some(kind),
-        ..plain(&name)
+        ..base_cluster(&name)
     };
-    Translated::new(Resource::new(name, &cluster), Vec::new())
+    TranslatedResource::new(Resource::new(name, &cluster), Vec::new())
 }
 
-fn plain(name: &str) -> Cluster {
+fn base_cluster(name: &str) -> Cluster {
     Cluster {
         name: name.to_owned(),
-        connect_timeout: Some(chain::time(CONNECT_TIMEOUT)),
-        circuit_breakers: Some(bounded_by(Thresholds::default())),
+        connect_timeout: Some(chain::proto_duration(CONNECT_TIMEOUT)),
+        circuit_breakers: Some(unlimited_by_default(Thresholds::default())),
         ..Default::default()
     }
 }
 
-fn one_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment {
+fn single_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment {
     let endpoint = Endpoint {
         address: upstream::address(address),
         ..Default::default()
@@ -254,7 +271,7 @@ fn one_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment {
 }
 
 /// HTTP as it came in. Over TLS the ALPN then says which.
-fn follow() -> UpstreamProtocolOptions {
+fn downstream_protocol() -> UpstreamProtocolOptions {
     UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
         http_protocol_options: None,
         http2_protocol_options: Some(Http2ProtocolOptions {
@@ -263,13 +280,13 @@ fn follow() -> UpstreamProtocolOptions {
     })
 }
 
-fn explicit(protocol: ProtocolConfig) -> UpstreamProtocolOptions {
+fn explicit_protocol(protocol: ProtocolConfig) -> UpstreamProtocolOptions {
     UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
         protocol_config: Some(protocol),
     })
 }
 
-fn spoken(options: UpstreamProtocolOptions) -> BTreeMap<String, Any> {
+fn protocol_options(options: UpstreamProtocolOptions) -> BTreeMap<String, Any> {
     let options = HttpProtocolOptions {
         upstream_protocol_options: Some(options),
         ..Default::default()

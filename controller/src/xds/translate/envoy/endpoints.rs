@@ -9,9 +9,9 @@ use xds_api::envoy::config::endpoint::v3::{Endpoint as EnvoyEndpoint, LbEndpoint
 use xds_api::google::protobuf::{Struct, Value, value};
 
 use super::super::upstream::{self, address};
-use super::super::{Translated, locality};
-use crate::model::{Endpoint, Health, Mesh, MeshMode};
-use crate::xds::names::ServicePort;
+use super::super::{TranslatedResource, locality};
+use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
+use crate::xds::names::ServicePortRef;
 
 /// Where Envoy looks for what decides between transport sockets.
 const SOCKET_MATCH: &str = "envoy.transport_socket_match";
@@ -20,24 +20,24 @@ const SOCKET_MATCH: &str = "envoy.transport_socket_match";
 pub(in crate::xds::translate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
-    here: &str,
-) -> Option<Translated> {
-    locality::endpoints(mesh, name, port, here, lb_endpoint)
+    port: &ServicePortRef,
+    client_locality: &str,
+) -> Option<TranslatedResource> {
+    locality::endpoints(mesh, name, port, client_locality, lb_endpoint)
 }
 
 /// What marks an endpoint that is called over mutual TLS.
-pub(super) fn meshed() -> Struct {
-    let mark = Value {
+pub(super) fn mtls_match() -> Struct {
+    let marker = Value {
         kind: Some(value::Kind::StringValue("tls".to_owned())),
     };
     Struct {
-        fields: BTreeMap::from([("maille".to_owned(), mark)]),
+        fields: BTreeMap::from([("maille".to_owned(), marker)]),
     }
 }
 
 /// Nothing where the health is not known yet: such an endpoint gets no traffic.
-pub(super) fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
+pub(super) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
     let health = match endpoint.health {
         Health::Unknown => return None,
         Health::Healthy => HealthStatus::Healthy,
@@ -45,7 +45,7 @@ pub(super) fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
     };
     let is_meshed = endpoint.mesh != MeshMode::None;
     let host = EnvoyEndpoint {
-        address: address(upstream::at(endpoint)?),
+        address: address(upstream::dial_address(endpoint)?),
         hostname: if is_meshed {
             upstream::sni(endpoint.port)
         } else {
@@ -53,7 +53,7 @@ pub(super) fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
         },
     };
     let metadata = is_meshed.then(|| Metadata {
-        filter_metadata: BTreeMap::from([(SOCKET_MATCH.to_owned(), meshed())]),
+        filter_metadata: BTreeMap::from([(SOCKET_MATCH.to_owned(), mtls_match())]),
         ..Default::default()
     });
     Some(LbEndpoint {

@@ -29,7 +29,7 @@ use xds_api::envoy::r#type::matcher::v3::{RegexMatcher, StringMatcher};
 
 use super::super::any::pack;
 use super::super::cors;
-use super::chain::{ads, filter, no, time, yes};
+use super::chain::{ads, disabled, enabled, filter, proto_duration};
 use prost::Name;
 use xds_api::envoy::extensions::filters::http::cors::v3::Cors;
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
@@ -37,9 +37,9 @@ use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
 const NAME: &str = "envoy.filters.network.http_connection_manager";
 /// What some application takes for `x-forwarded-client-cert`: to lighttpd every character that is no letter and no digit is the same as `-`. Names come in
 /// small letters.
-const SPELLINGS: &str = "x[^a-z0-9]forwarded[^a-z0-9]client[^a-z0-9]cert";
+const XFCC_PATTERN: &str = "x[^a-z0-9]forwarded[^a-z0-9]client[^a-z0-9]cert";
 /// What can be told of them to an Envoy that takes headers out only by their whole names: to CGI's heirs (WSGI, Rack) `_` is the same as `-`.
-const FORGED: [&str; 7] = [
+const XFCC_VARIANTS: [&str; 7] = [
     "x-forwarded-client_cert",
     "x-forwarded_client-cert",
     "x-forwarded_client_cert",
@@ -51,7 +51,7 @@ const FORGED: [&str; 7] = [
 
 /// A client's side: `routes` by RDS. What the application says of its caller's certificate is taken away. `cors`: whether a route tells browsers of other
 /// sites.
-pub(super) fn outgoing(stat_prefix: &str, routes: &str, cors: bool) -> Filter {
+pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, cors: bool) -> Filter {
     let rds = Rds {
         config_source: ads(),
         route_config_name: routes.to_owned(),
@@ -61,21 +61,21 @@ pub(super) fn outgoing(stat_prefix: &str, routes: &str, cors: bool) -> Filter {
         config_type: Some(http_filter::ConfigType::TypedConfig(pack(&Cors {}))),
     });
     let filters = cors.into_iter().collect();
-    let manager = manager(stat_prefix, RouteSpecifier::Rds(rds), filters);
+    let manager = connection_manager(stat_prefix, RouteSpecifier::Rds(rds), filters);
     filter(NAME, &manager)
 }
 
 /// A server's side: all requests go to the application, once the rules allow it. The peer's identity goes with them. `recent`: see `inbound::translate`.
-pub(super) fn incoming(
+pub(super) fn inbound_filter(
     stat_prefix: &str,
     cluster: &str,
-    rules: Vec<HttpFilter>,
+    rbac_filters: Vec<HttpFilter>,
     access_log: Vec<AccessLog>,
-    recent: bool,
+    modern: bool,
 ) -> Filter {
-    let (extensions, removed) = match recent {
-        true => (vec![unforged()], Vec::new()),
-        false => (Vec::new(), FORGED.map(str::to_owned).to_vec()),
+    let (extensions, removed) = match modern {
+        true => (vec![strip_xfcc_variants()], Vec::new()),
+        false => (Vec::new(), XFCC_VARIANTS.map(str::to_owned).to_vec()),
     };
     let route = Route {
         r#match: Some(RouteMatch {
@@ -85,7 +85,7 @@ pub(super) fn incoming(
         action: Some(Action::Route(RouteAction {
             cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
             // The caller's side keeps the time.
-            timeout: Some(time(Duration::ZERO)),
+            timeout: Some(proto_duration(Duration::ZERO)),
             ..Default::default()
         })),
         request_headers_to_remove: removed,
@@ -99,22 +99,26 @@ pub(super) fn incoming(
             routes: vec![route],
         }],
     };
-    let mut manager = manager(stat_prefix, RouteSpecifier::RouteConfig(routes), rules);
+    let mut manager = connection_manager(
+        stat_prefix,
+        RouteSpecifier::RouteConfig(routes),
+        rbac_filters,
+    );
     manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet as i32;
     manager.set_current_client_cert_details = Some(SetCurrentClientCertDetails { uri: true });
     manager.early_header_mutation_extensions = extensions;
     // Rules on paths are about the path that the application understands.
-    manager.normalize_path = yes();
+    manager.normalize_path = enabled();
     manager.merge_slashes = true;
     manager.access_log = access_log;
     filter(NAME, &manager)
 }
 
 /// Takes every spelling of the caller's header out of a request. It must be early: Envoy's own header has one of them.
-fn unforged() -> TypedExtensionConfig {
+fn strip_xfcc_variants() -> TypedExtensionConfig {
     let name = StringMatcher {
         match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
-            regex: SPELLINGS.to_owned(),
+            regex: XFCC_PATTERN.to_owned(),
         })),
         ..StringMatcher::default()
     };
@@ -133,7 +137,7 @@ fn unforged() -> TypedExtensionConfig {
 }
 
 /// A filter whose rules come by ECDS.
-pub(super) fn rules(name: String) -> HttpFilter {
+pub(super) fn rbac_filter(name: String) -> HttpFilter {
     HttpFilter {
         name,
         config_type: Some(http_filter::ConfigType::ConfigDiscovery(
@@ -146,7 +150,7 @@ pub(super) fn rules(name: String) -> HttpFilter {
     }
 }
 
-fn manager(
+fn connection_manager(
     stat_prefix: &str,
     routes: RouteSpecifier,
     mut filters: Vec<HttpFilter>,
@@ -168,8 +172,8 @@ fn manager(
         }),
         server_header_transformation: ServerHeaderTransformation::PassThrough as i32,
         // Streams may be silent for as long as they like; the mesh has no opinion on that.
-        stream_idle_timeout: Some(time(Duration::ZERO)),
-        generate_request_id: no(),
+        stream_idle_timeout: Some(proto_duration(Duration::ZERO)),
+        generate_request_id: disabled(),
         skip_xff_append: true,
         upgrade_configs: vec![UpgradeConfig {
             upgrade_type: "websocket".to_owned(),

@@ -10,41 +10,43 @@ use xds_api::maille::v1::Protocol;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::any::number;
-use super::super::declared::served;
+use super::super::any::uint32;
+use super::super::declared::port_protocols;
 use super::super::protocol::{may_be_http, may_be_opaque};
 use super::super::upstream::sni;
-use super::super::workload::{access_log, mtls, overrides, protocols, spec};
-use super::super::{Link, Translated, revoked};
-use super::access_log::Log;
-use super::tls::{from_anybody, from_callers};
-use super::{NOWHERE, allowed_peers, application_cluster, authorization, chain, http, registered};
+use super::super::workload::{access_log, mtls_mode, overrides, protocols, spec};
+use super::super::{ResourceRef, TranslatedResource, revoked};
+use super::access_log::AccessLogBuilder;
+use super::tls::{accept_allowed_peers, accept_trust_domain};
+use super::{
+    BLACKHOLE, allowed_peers, application_cluster, authorization, chain, envoy_instance, http,
+};
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
-use crate::xds::names::{self, Callers};
+use crate::xds::names::{self, AllowedPeersName};
 
 /// The forms of a mesh connection, by ALPN.
-const HTTP_FORMS: [&str; 2] = ["h2", "http/1.1"];
-const OPAQUE_FORM: &str = "maille-tcp";
-const ANY_FORM: [&str; 3] = [HTTP_FORMS[0], HTTP_FORMS[1], OPAQUE_FORM];
+const HTTP_ALPNS: [&str; 2] = ["h2", "http/1.1"];
+const OPAQUE_ALPN: &str = "maille-tcp";
+const ALL_ALPNS: [&str; 3] = [HTTP_ALPNS[0], HTTP_ALPNS[1], OPAQUE_ALPN];
 /// What connections are counted under that are denied for they have no name.
-const DENIED: &str = "denied";
+const DENIED_STAT_PREFIX: &str = "denied";
 
 /// How the log names connections with and without TLS of the mesh.
-const MESH: &str = "mesh";
-const CLEAR: &str = "none";
+const TLS_MESH: &str = "mesh";
+const TLS_NONE: &str = "none";
 
 /// One port of the workload.
-struct Port<'a> {
+struct InboundPort<'a> {
     mesh: &'a Mesh,
     workload: &'a Name,
     number: u16,
     protocol: Protocol,
     /// Whether meshed clients may send requests. If only a Service declares the port opaque, a
     /// client can still detect HTTP when it calls another Service or the pod's address.
-    takes_mesh_requests: bool,
+    accepts_mesh_http: bool,
     access_log: AccessLog,
-    recent: bool,
+    modern: bool,
 }
 
 /// `recent`: for an Envoy since 1.40. An older one refuses a listener with an access log of ours, and one before 1.36 what takes headers out by an expression.
@@ -52,9 +54,9 @@ pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
     workload: &Name,
-    recent: bool,
-) -> Option<Translated> {
-    let instance = registered(mesh, workload)?;
+    modern: bool,
+) -> Option<TranslatedResource> {
+    let instance = envoy_instance(mesh, workload)?;
     let listeners = instance.envoy.as_ref()?;
     let mesh_port = listeners
         .mesh
@@ -64,22 +66,22 @@ pub(super) fn translate(
         .port();
     let labels = mesh.merged_labels(workload);
     let overrides = overrides(mesh, workload, &labels);
-    let access_log = match recent {
+    let access_log = match modern {
         true => access_log(mesh, workload, &labels),
         false => AccessLog::None,
     };
-    let own = protocols(Some(instance), spec(mesh, workload));
-    let ports: Vec<Port> = served(mesh, workload, &labels)
+    let declared = protocols(Some(instance), spec(mesh, workload));
+    let ports: Vec<InboundPort> = port_protocols(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
-        .map(|(number, protocol)| Port {
+        .map(|(number, protocol)| InboundPort {
             mesh,
             workload,
             number,
             protocol,
-            takes_mesh_requests: own.get(&number).copied().is_none_or(may_be_http),
+            accepts_mesh_http: declared.get(&number).copied().is_none_or(may_be_http),
             access_log,
-            recent,
+            modern,
         })
         .collect();
 
@@ -87,8 +89,8 @@ pub(super) fn translate(
     let mut detected = Vec::new();
     for port in &ports {
         chains.extend(port.mesh_chains(mesh_port));
-        if mtls(mesh, &overrides, Some(port.number)) == MtlsMode::Permissive {
-            chains.extend(port.clear_chains());
+        if mtls_mode(mesh, &overrides, Some(port.number)) == MtlsMode::Permissive {
+            chains.extend(port.plaintext_chains());
             detected.extend((port.protocol == Protocol::Detect).then_some(port.number));
         }
     }
@@ -96,7 +98,7 @@ pub(super) fn translate(
         // Envoy takes no listener without chains, and there is nothing to take in.
         return None;
     }
-    let mut listener = chain::bound(&listeners.mesh)?;
+    let mut listener = chain::bound_listener(&listeners.mesh)?;
     listener.name = name.to_string();
     listener.traffic_direction = TrafficDirection::Inbound as i32;
     listener.filter_chains = chains;
@@ -108,51 +110,54 @@ pub(super) fn translate(
         let inspector = chain::http_inspector(Some(&detected));
         listener.listener_filters.push(inspector);
     }
-    chain::wait_for_first_bytes(&mut listener);
+    chain::set_detect_timeout(&mut listener);
     let links = links(mesh, &ports);
-    Some(Translated::new(Resource::new(name, &listener), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        links,
+    ))
 }
 
-impl Port<'_> {
+impl InboundPort<'_> {
     fn mesh_chains(&self, mesh_port: u16) -> Vec<FilterChain> {
-        let chain = |form: &str, alpn: &[&str], trusted, filters| FilterChain {
-            name: format!("mesh {form} {}", self.number),
+        let chain = |kind: &str, alpn: &[&str], socket, filters| FilterChain {
+            name: format!("mesh {kind} {}", self.number),
             filter_chain_match: Some(FilterChainMatch {
-                destination_port: number(u32::from(mesh_port)),
+                destination_port: uint32(u32::from(mesh_port)),
                 transport_protocol: "tls".to_owned(),
                 server_names: vec![sni(self.number)],
-                application_protocols: owned(alpn),
+                application_protocols: to_strings(alpn),
                 ..Default::default()
             }),
-            transport_socket: Some(trusted),
+            transport_socket: Some(socket),
             filters,
-            metadata: revoked::mark(self.mesh),
+            metadata: revoked::revocation_marker(self.mesh),
         };
-        let http = self.takes_mesh_requests.then(|| {
-            let forms = match self.protocol {
+        let http = self.accepts_mesh_http.then(|| {
+            let alpns = match self.protocol {
                 // A caller that knows nothing of the port takes a client that is slow to speak for an opaque one.
-                Protocol::Http => &ANY_FORM[..],
-                _ => &HTTP_FORMS[..],
+                Protocol::Http => &ALL_ALPNS[..],
+                _ => &HTTP_ALPNS[..],
             };
-            let anybody = from_anybody(self.mesh, forms);
-            chain("http", forms, anybody, vec![self.http(MESH)])
+            let socket = accept_trust_domain(self.mesh, alpns);
+            chain("http", alpns, socket, vec![self.http_filter(TLS_MESH)])
         });
         let opaque = may_be_opaque(self.protocol).then(|| {
-            let callers = from_callers(&self.callers(), &[OPAQUE_FORM]);
-            let log = self.log(MESH).connections();
-            let filters = self.opaque(&self.cluster(), &self.cluster(), log);
-            chain("tcp", &[OPAQUE_FORM], callers, filters)
+            let callers = accept_allowed_peers(&self.callers(), &[OPAQUE_ALPN]);
+            let log = self.log(TLS_MESH).connections();
+            let filters = self.tcp_filters(&self.cluster(), &self.cluster(), log);
+            chain("tcp", &[OPAQUE_ALPN], callers, filters)
         });
         http.into_iter().chain(opaque).collect()
     }
 
     /// What is redirected from the port itself.
-    fn clear_chains(&self) -> Vec<FilterChain> {
-        let chain = |form: &str, protocols: &[&str], filters| FilterChain {
-            name: format!("clear {form} {}", self.number),
+    fn plaintext_chains(&self) -> Vec<FilterChain> {
+        let chain = |kind: &str, protocols: &[&str], filters| FilterChain {
+            name: format!("clear {kind} {}", self.number),
             filter_chain_match: Some(FilterChainMatch {
-                destination_port: number(u32::from(self.number)),
-                application_protocols: owned(protocols),
+                destination_port: uint32(u32::from(self.number)),
+                application_protocols: to_strings(protocols),
                 ..Default::default()
             }),
             filters,
@@ -160,20 +165,23 @@ impl Port<'_> {
         };
         // Only an undeclared port is looked into; elsewhere the first byte goes through at once.
         let inspected = match self.protocol {
-            Protocol::Detect => &chain::HTTP[..],
+            Protocol::Detect => &chain::HTTP_PROTOCOLS[..],
             _ => &[],
         };
-        let http =
-            may_be_http(self.protocol).then(|| chain("http", inspected, vec![self.http(CLEAR)]));
+        let http = may_be_http(self.protocol)
+            .then(|| chain("http", inspected, vec![self.http_filter(TLS_NONE)]));
         let opaque = may_be_opaque(self.protocol).then(|| {
             // Who comes in clear has no name for a handshake to ask. Where the rules come to deny all of them, it is right that this chain ends.
-            let filters = match allowed_peers::nameless_may(self.mesh, self.workload, self.number) {
-                true => {
-                    let log = self.log(CLEAR).connections();
-                    self.opaque(&self.cluster(), &self.cluster(), log)
-                }
-                false => self.opaque(DENIED, NOWHERE, self.log(CLEAR).refused()),
-            };
+            let filters =
+                match allowed_peers::allows_plaintext(self.mesh, self.workload, self.number) {
+                    true => {
+                        let log = self.log(TLS_NONE).connections();
+                        self.tcp_filters(&self.cluster(), &self.cluster(), log)
+                    }
+                    false => {
+                        self.tcp_filters(DENIED_STAT_PREFIX, BLACKHOLE, self.log(TLS_NONE).denied())
+                    }
+                };
             chain("tcp", &[], filters)
         });
         http.into_iter().chain(opaque).collect()
@@ -183,48 +191,55 @@ impl Port<'_> {
         application_cluster(self.workload, self.number)
     }
 
-    fn http(&self, tls: &'static str) -> Filter {
+    fn http_filter(&self, tls: &'static str) -> Filter {
         let rules = authorization::names(self.workload, self.number, true);
-        let rules = rules.map(|name| http::rules(name.to_string())).to_vec();
+        let rules = rules
+            .map(|name| http::rbac_filter(name.to_string()))
+            .to_vec();
         let log = self.log(tls).requests();
-        http::incoming(&self.cluster(), &self.cluster(), rules, log, self.recent)
+        http::inbound_filter(&self.cluster(), &self.cluster(), rules, log, self.modern)
     }
 
-    fn log(&self, tls: &'static str) -> Log {
-        Log {
-            form: self.access_log,
+    fn log(&self, tls: &'static str) -> AccessLogBuilder {
+        AccessLogBuilder {
+            format: self.access_log,
             service: format!("{}:{}", self.workload, self.number),
             tls,
         }
     }
 
-    fn callers(&self) -> Callers {
-        Callers {
+    fn callers(&self) -> AllowedPeersName {
+        AllowedPeersName {
             workload: self.workload.clone(),
             port: self.number,
         }
     }
 
-    fn opaque(&self, stat_prefix: &str, cluster: &str, log: Vec<v3::AccessLog>) -> Vec<Filter> {
+    fn tcp_filters(
+        &self,
+        stat_prefix: &str,
+        cluster: &str,
+        log: Vec<v3::AccessLog>,
+    ) -> Vec<Filter> {
         let rules = authorization::names(self.workload, self.number, false);
         let mut filters = rules
             .map(|name| authorization::network_filter(name.to_string()))
             .to_vec();
-        filters.push(chain::logged(stat_prefix, cluster, log));
+        filters.push(chain::logged_tcp_proxy(stat_prefix, cluster, log));
         filters
     }
 }
 
-fn owned(texts: &[&str]) -> Vec<String> {
+fn to_strings(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|&text| text.to_owned()).collect()
 }
 
-fn links(mesh: &Mesh, ports: &[Port]) -> Vec<Link> {
-    let mut links = vec![(TypeUrl::Secret, names::roots(mesh.trust_domain()))];
+fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
+    let mut links = vec![(TypeUrl::Secret, names::roots_secret(mesh.trust_domain()))];
     for port in ports {
         links.push((TypeUrl::Cluster, port.cluster().into()));
         let mut rules = Vec::new();
-        if port.takes_mesh_requests {
+        if port.accepts_mesh_http {
             rules.extend(authorization::names(port.workload, port.number, true));
         }
         if may_be_opaque(port.protocol) {

@@ -10,47 +10,51 @@ use xds_api::maille::v1::Protocol;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::any::number;
-use super::super::l4_route::{by_name, is_routed, spoken};
+use super::super::any::uint32;
+use super::super::l4_route::{effective_protocol, has_tcp_route, tls_routes_by_sni};
 use super::super::protocol::{may_be_http, may_be_opaque};
 use super::super::upstream::address;
 use super::super::workload::spec;
-use super::super::{Link, Translated};
-use super::chain::{self, no, yes};
-use super::{NOWHERE, PASSTHROUGH, http, opaque_cluster, registered, split};
+use super::super::{ResourceRef, TranslatedResource};
+use super::chain::{self, disabled, enabled};
+use super::{BLACKHOLE, PASSTHROUGH, envoy_instance, http, opaque_cluster, split};
 use crate::model::vip::ranges;
 use crate::model::{Mesh, Name};
-use crate::xds::names::{self, ServicePort};
+use crate::xds::names::{self, ServicePortRef};
 
 /// Where redirected connections arrive: each goes to the listener at the address that it was made to; what is meant for no service leaves the mesh,
 /// but for addresses that exist only in it, and for this listener itself.
-pub(super) fn redirected(mesh: &Mesh, name: Arc<str>, workload: &Name) -> Option<Translated> {
-    let listeners = registered(mesh, workload)?.envoy.as_ref()?;
-    let mut listener = chain::bound(&listeners.outbound)?;
-    let own: SocketAddr = listeners.outbound.first()?.parse().ok()?;
+pub(super) fn redirect_listener(
+    mesh: &Mesh,
+    name: Arc<str>,
+    workload: &Name,
+) -> Option<TranslatedResource> {
+    let listeners = envoy_instance(mesh, workload)?.envoy.as_ref()?;
+    let mut listener = chain::bound_listener(&listeners.outbound)?;
+    let bind_addr: SocketAddr = listeners.outbound.first()?.parse().ok()?;
     listener.name = name.to_string();
     listener.traffic_direction = TrafficDirection::Outbound as i32;
-    listener.use_original_dst = yes();
-    let nowhere = |name: &str, condition| FilterChain {
+    listener.use_original_dst = enabled();
+    let blackhole = |name: &str, condition| FilterChain {
         name: name.to_owned(),
         filter_chain_match: Some(condition),
-        filters: vec![chain::opaque(NOWHERE, NOWHERE)],
+        filters: vec![chain::tcp_proxy(BLACKHOLE, BLACKHOLE)],
         ..Default::default()
     };
     let (v4, v6) = vip_ranges(mesh);
     let ranges = vec![
-        chain::range(v4.network().into(), v4.prefix_len()),
-        chain::range(v6.network().into(), v6.prefix_len()),
+        chain::cidr_range(v4.network().into(), v4.prefix_len()),
+        chain::cidr_range(v6.network().into(), v6.prefix_len()),
     ];
     listener.filter_chains = vec![
-        nowhere(
+        blackhole(
             "itself",
             FilterChainMatch {
-                destination_port: number(u32::from(own.port())),
+                destination_port: uint32(u32::from(bind_addr.port())),
                 ..Default::default()
             },
         ),
-        nowhere(
+        blackhole(
             "no service",
             FilterChainMatch {
                 prefix_ranges: ranges,
@@ -60,44 +64,50 @@ pub(super) fn redirected(mesh: &Mesh, name: Arc<str>, workload: &Name) -> Option
     ];
     listener.default_filter_chain = Some(FilterChain {
         name: PASSTHROUGH.to_owned(),
-        filters: vec![chain::opaque(PASSTHROUGH, PASSTHROUGH)],
+        filters: vec![chain::tcp_proxy(PASSTHROUGH, PASSTHROUGH)],
         ..Default::default()
     });
-    Some(Translated::new(Resource::new(name, &listener), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        Vec::new(),
+    ))
 }
 
 /// Translates the listener of a Service port at one of the Service's addresses.
 pub(super) fn at_address(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
-    at: SocketAddr,
+    port: &ServicePortRef,
+    addr: SocketAddr,
     client: Option<&str>,
-) -> Option<Translated> {
-    towards(mesh, name, port, client, unbound(at))
+) -> Option<TranslatedResource> {
+    service_listener(mesh, name, port, client, virtual_listener(addr))
 }
 
 /// A listener whose connections come from `redirected`.
-pub(super) fn unbound(at: SocketAddr) -> Listener {
+pub(super) fn virtual_listener(addr: SocketAddr) -> Listener {
     Listener {
-        address: address(at),
-        bind_to_port: no(),
+        address: address(addr),
+        bind_to_port: disabled(),
         ..Default::default()
     }
 }
 
 /// An explicit listener of a workload's description.
-pub(super) fn explicit(
+pub(super) fn explicit_listener(
     mesh: &Mesh,
     name: Arc<str>,
     workload: &Name,
     listen: SocketAddr,
-) -> Option<Translated> {
-    registered(mesh, workload)?;
+) -> Option<TranslatedResource> {
+    envoy_instance(mesh, workload)?;
     let spec = spec(mesh, workload)?;
-    let upstream = spec.upstreams.iter().find(|one| one.listen == listen)?;
+    let upstream = spec
+        .upstreams
+        .iter()
+        .find(|upstream| upstream.listen == listen)?;
     let namespace = upstream.service.namespace.as_deref();
-    let port = ServicePort::new(
+    let port = ServicePortRef::new(
         namespace.unwrap_or(&workload.namespace),
         &upstream.service.name,
         upstream.service.port,
@@ -106,40 +116,43 @@ pub(super) fn explicit(
         address: address(listen),
         ..Default::default()
     };
-    towards(mesh, name, &port, Some(&workload.namespace), listener)
+    service_listener(mesh, name, &port, Some(&workload.namespace), listener)
 }
 
 /// Completes a listener for one port of a service.
-fn towards(
+fn service_listener(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
+    port: &ServicePortRef,
     client: Option<&str>,
     mut listener: Listener,
-) -> Option<Translated> {
-    let protocol = spoken(mesh, port, client)?;
+) -> Option<TranslatedResource> {
+    let protocol = effective_protocol(mesh, port, client)?;
     let target = port.to_string();
-    let mut links: Vec<Link> = Vec::new();
+    let mut links: Vec<ResourceRef> = Vec::new();
     let http = may_be_http(protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
         // A change of it ends connections: a route of another namespace's is for that one's clients alone.
-        let telling = mesh.telling_browsers(&port.service);
-        let own = [Some(port.service.namespace.as_str()), client];
-        let cors = own.into_iter().flatten().any(|one| telling.contains(one));
-        http::outgoing(&target, &target, cors)
+        let cors_namespaces = mesh.namespaces_with_cors(&port.service);
+        let namespaces = [Some(port.service.namespace.as_str()), client];
+        let cors = namespaces
+            .into_iter()
+            .flatten()
+            .any(|namespace| cors_namespaces.contains(namespace));
+        http::outbound_filter(&target, &target, cors)
     });
-    let named = by_name(mesh, port, client);
-    let opaque = (may_be_opaque(protocol) && named.is_empty()).then(|| {
-        let (filter, link) = opaque(mesh, port, client);
+    let tls_routes = tls_routes_by_sni(mesh, port, client);
+    let opaque = (may_be_opaque(protocol) && tls_routes.is_empty()).then(|| {
+        let (filter, link) = tcp_filter(mesh, port, client);
         links.push(link);
         filter
     });
-    complete(&mut listener, &name, protocol, http, opaque);
-    if !named.is_empty() {
+    set_filter_chains(&mut listener, &name, protocol, http, opaque);
+    if !tls_routes.is_empty() {
         listener.listener_filters = vec![chain::tls_inspector(None)];
     }
-    for (route, server_names) in named {
-        let split = names::Split {
+    for (route, server_names) in tls_routes {
+        let split = names::SplitName {
             port: port.clone(),
             route: Some(route.clone()),
         };
@@ -154,11 +167,14 @@ fn towards(
             ..chain(&format!("tls {route}"), split::filter(&split))
         });
     }
-    Some(Translated::new(Resource::new(name, &listener), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        links,
+    ))
 }
 
 /// Gives a listener its name and its ways: for HTTP, and for what is none.
-pub(super) fn complete(
+pub(super) fn set_filter_chains(
     listener: &mut Listener,
     name: &str,
     protocol: Protocol,
@@ -171,15 +187,15 @@ pub(super) fn complete(
     listener.traffic_direction = TrafficDirection::Outbound as i32;
     if protocol == Protocol::Detect {
         listener.listener_filters = vec![chain::http_inspector(None)];
-        chain::wait_for_first_bytes(listener);
-        let seen = |mut chain: FilterChain| {
+        chain::set_detect_timeout(listener);
+        let match_http = |mut chain: FilterChain| {
             chain.filter_chain_match = Some(FilterChainMatch {
-                application_protocols: chain::HTTP.map(str::to_owned).to_vec(),
+                application_protocols: chain::HTTP_PROTOCOLS.map(str::to_owned).to_vec(),
                 ..Default::default()
             });
             chain
         };
-        listener.filter_chains = http.into_iter().map(seen).collect();
+        listener.filter_chains = http.into_iter().map(match_http).collect();
         listener.default_filter_chain = opaque;
     } else {
         listener.filter_chains = http.into_iter().chain(opaque).collect();
@@ -195,9 +211,9 @@ fn chain(name: &str, filter: Filter) -> FilterChain {
 }
 
 /// What passes all bytes on, and what it needs. A `TCPRoute` comes by ECDS.
-fn opaque(mesh: &Mesh, port: &ServicePort, client: Option<&str>) -> (Filter, Link) {
-    if is_routed(mesh, port, client) {
-        let split = names::Split {
+fn tcp_filter(mesh: &Mesh, port: &ServicePortRef, client: Option<&str>) -> (Filter, ResourceRef) {
+    if has_tcp_route(mesh, port, client) {
+        let split = names::SplitName {
             port: port.clone(),
             route: None,
         };
@@ -206,11 +222,11 @@ fn opaque(mesh: &Mesh, port: &ServicePort, client: Option<&str>) -> (Filter, Lin
     }
     let cluster = opaque_cluster(port);
     let link = (TypeUrl::Cluster, cluster.as_str().into());
-    (chain::opaque(&port.to_string(), &cluster), link)
+    (chain::tcp_proxy(&port.to_string(), &cluster), link)
 }
 
 fn vip_ranges(mesh: &Mesh) -> (Ipv4Net, Ipv6Net) {
     let settings = mesh.settings();
-    let written = settings.map(|entry| entry.object.spec.vip_range.clone());
-    ranges(&written.unwrap_or_default())
+    let configured = settings.map(|entry| entry.object.spec.vip_range.clone());
+    ranges(&configured.unwrap_or_default())
 }

@@ -6,32 +6,39 @@ use std::sync::Arc;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::pods::{self, Called};
+use super::super::pods::{self, PodTarget};
 use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::{Link, Translated};
+use super::super::{ResourceRef, TranslatedResource};
 use super::{chain, cluster, http, opaque_cluster, outbound};
 use crate::model::Mesh;
 use crate::xds::names::PodPort;
 
 /// Nothing is bound, as at a virtual address.
-pub(super) fn listener(mesh: &Mesh, name: Arc<str>, at: SocketAddr) -> Option<Translated> {
-    let port = pods::at(mesh, at)?;
-    let called = Called::new(mesh, &port)?;
-    let service = called.service?.to_string();
+pub(super) fn listener(
+    mesh: &Mesh,
+    name: Arc<str>,
+    addr: SocketAddr,
+) -> Option<TranslatedResource> {
+    let port = pods::pod_port_at(mesh, addr)?;
+    let pod_target = PodTarget::new(mesh, &port)?;
+    let service = pod_target.service?.to_string();
     let target = port.to_string();
-    let mut links: Vec<Link> = Vec::new();
-    let http = may_be_http(called.protocol).then(|| {
+    let mut links: Vec<ResourceRef> = Vec::new();
+    let http = may_be_http(pod_target.protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
-        http::outgoing(&service, &target, false)
+        http::outbound_filter(&service, &target, false)
     });
-    let opaque = may_be_opaque(called.protocol).then(|| {
+    let opaque = may_be_opaque(pod_target.protocol).then(|| {
         let cluster = opaque_cluster(&port);
         links.push((TypeUrl::Cluster, cluster.as_str().into()));
-        chain::opaque(&service, &cluster)
+        chain::tcp_proxy(&service, &cluster)
     });
-    let mut listener = outbound::unbound(at);
-    outbound::complete(&mut listener, &name, called.protocol, http, opaque);
-    Some(Translated::new(Resource::new(name, &listener), links))
+    let mut listener = outbound::virtual_listener(addr);
+    outbound::set_filter_chains(&mut listener, &name, pod_target.protocol, http, opaque);
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        links,
+    ))
 }
 
 /// `opaque`: the one that carries opaque connections.
@@ -40,13 +47,15 @@ pub(super) fn cluster(
     name: Arc<str>,
     port: &PodPort,
     opaque: bool,
-) -> Option<Translated> {
-    let called = Called::new(mesh, port)?;
-    let service = called.service.as_ref()?;
-    if opaque && !may_be_opaque(called.protocol) {
+) -> Option<TranslatedResource> {
+    let pod_target = PodTarget::new(mesh, port)?;
+    let service = pod_target.service.as_ref()?;
+    if opaque && !may_be_opaque(pod_target.protocol) {
         return None;
     }
-    let policy = called.policy(mesh, port);
+    let policy = pod_target.policy(mesh, port);
     let endpoints = port.to_string().into();
-    Some(cluster::of(name, service, endpoints, &policy, opaque))
+    Some(cluster::eds_cluster(
+        name, service, endpoints, &policy, opaque,
+    ))
 }

@@ -11,16 +11,16 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::resource::Resource;
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::upstream::identities;
-use super::tls::uri;
+use super::tls::uri_san;
 use crate::model::{Mesh, Name};
 use crate::pki;
 use crate::xds::names;
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<Translated> {
-    if name == names::roots(mesh.trust_domain()) {
-        return context(mesh, name, Vec::new());
+pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
+    if name == names::roots_secret(mesh.trust_domain()) {
+        return validation_context(mesh, name, Vec::new());
     }
     let (namespace, service) = name.strip_prefix("peers/")?.split_once('/')?;
     let service = Name::new(namespace, service);
@@ -29,22 +29,22 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<Translated> {
         .ports
         .iter()
         .flat_map(|port| mesh.endpoints(&service, port.port));
-    let exact = |identity| uri(MatchPattern::Exact(identity));
+    let exact = |identity| uri_san(MatchPattern::Exact(identity));
     let expected = identities(mesh, endpoints).into_iter().map(exact);
-    context(mesh, name, expected.collect())
+    validation_context(mesh, name, expected.collect())
 }
 
 /// The roots, and names one of which a certificate must have; none means any.
-pub(super) fn context(
+pub(super) fn validation_context(
     mesh: &Mesh,
     name: Arc<str>,
     names: Vec<SubjectAltNameMatcher>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     if mesh.roots().is_empty() {
         return None;
     }
     let trusted = DataSource {
-        specifier: Some(Specifier::InlineBytes(pki::bundle(mesh).into())),
+        specifier: Some(Specifier::InlineBytes(pki::trust_bundle(mesh).into())),
     };
     let context = CertificateValidationContext {
         trusted_ca: Some(trusted),
@@ -55,5 +55,8 @@ pub(super) fn context(
         name: name.to_string(),
         r#type: Some(secret::Type::ValidationContext(context)),
     };
-    Some(Translated::new(Resource::new(name, &secret), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &secret),
+        Vec::new(),
+    ))
 }

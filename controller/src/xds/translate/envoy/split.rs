@@ -9,29 +9,29 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::any::pack;
-use super::super::l4_route::Split;
+use super::super::l4_route::TcpSplit;
 use super::super::protocol::{may_be_opaque, protocol_of};
 use super::{chain, opaque_cluster};
 use crate::model::Mesh;
 use crate::xds::names;
 
 /// The filter that comes so.
-pub(super) fn filter(split: &names::Split) -> Filter {
-    chain::discovered(split.to_string(), TcpProxy::type_url())
+pub(super) fn filter(split: &names::SplitName) -> Filter {
+    chain::ecds_filter(split.to_string(), TcpProxy::type_url())
 }
 
 pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
-    names::Split { port, route }: &names::Split,
+    names::SplitName { port, route }: &names::SplitName,
     client: Option<&str>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     protocol_of(mesh, port).filter(|protocol| may_be_opaque(*protocol))?;
     let split = match route {
-        Some(route) => Split::named(mesh, route, opaque_cluster),
-        None => Split::of(mesh, port, client, opaque_cluster),
+        Some(route) => TcpSplit::for_tls_route(mesh, route, opaque_cluster),
+        None => TcpSplit::for_port(mesh, port, client, opaque_cluster),
     };
     let proxy = TcpProxy {
         stat_prefix: port.to_string(),
@@ -44,5 +44,8 @@ pub(super) fn translate(
     };
     let clusters = split.clusters.into_iter();
     let links = clusters.map(|name| (TypeUrl::Cluster, name)).collect();
-    Some(Translated::new(Resource::new(name, &extension), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &extension),
+        links,
+    ))
 }

@@ -24,21 +24,21 @@ use xds_api::envoy::extensions::http::early_header_mutation::header_mutation::v3
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 
 use super::*;
-use crate::model::tests::{Log, instance, puts};
+use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{Command, EnvoyListeners, Kind};
 use crate::xds::translate::native::tests::sample;
 
 /// The native dialect's sample with roots, and an Envoy `web-4` beside a workload.
-pub(crate) fn mesh() -> Log {
+pub(crate) fn mesh() -> TestLog {
     let mut log = sample();
-    trust(&mut log);
+    set_roots(&mut log);
     log.run(Command::Register(envoy("web-4")))
-        .accepted()
+        .into_result()
         .unwrap();
     log
 }
 
-fn trust(log: &mut Log) {
+fn set_roots(log: &mut TestLog) {
     let trust = crate::model::command::SetTrust {
         roots: vec![crate::model::Root {
             certificate: vec![7; 100].into(),
@@ -46,38 +46,45 @@ fn trust(log: &mut Log) {
         }],
         ..Default::default()
     };
-    log.run(Command::SetTrust(trust)).accepted().unwrap();
+    log.run(Command::SetTrust(trust)).into_result().unwrap();
 }
 
 fn envoy(name: &str) -> Instance {
-    let mut one = instance(name, 1);
-    one.name = Name::new("shop", name);
-    one.addresses = vec!["10.0.0.4".to_owned()];
-    one.identity = "spiffe://test.mesh/ns/shop/sa/envoy".to_owned();
-    one.mesh = 2;
-    one.envoy = Some(EnvoyListeners {
+    let mut registered = instance(name, 1);
+    registered.name = Name::new("shop", name);
+    registered.addresses = vec!["10.0.0.4".to_owned()];
+    registered.identity = "spiffe://test.mesh/ns/shop/sa/envoy".to_owned();
+    registered.mesh = 2;
+    registered.envoy = Some(EnvoyListeners {
         mesh: vec!["0.0.0.0:4743".to_owned(), "[::]:4743".to_owned()],
         outbound: vec!["127.0.0.1:4740".to_owned()],
     });
-    one
+    registered
 }
 
-fn read<M: Message + Default>(log: &Log, kind: TypeUrl, name: &str) -> M {
+fn decode_resource<M: Message + Default>(log: &TestLog, kind: TypeUrl, name: &str) -> M {
     let found = translate(log.state.mesh(), kind, &name.into(), None).unwrap();
     M::decode(found.resource.body().clone()).unwrap()
 }
 
 /// Everything that is reached from what one workload's Envoy begins with.
-fn reached(log: &Log, own: &str) -> BTreeMap<(TypeUrl, Arc<str>), Option<Translated>> {
+fn reachable(
+    log: &TestLog,
+    workload: &str,
+) -> BTreeMap<(TypeUrl, Arc<str>), Option<TranslatedResource>> {
     let mesh = log.state.mesh();
-    let mut open: Vec<Link> = roots(mesh).into_iter().collect();
-    open.extend(own_roots(mesh, &Name::new("shop", own)));
+    let mut pending: Vec<ResourceRef> = wildcard_resources(mesh).into_iter().collect();
+    pending.extend(workload_listeners(mesh, &Name::new("shop", workload)));
     let mut found = BTreeMap::new();
-    while let Some((kind, name)) = open.pop() {
+    while let Some((kind, name)) = pending.pop() {
         if !found.contains_key(&(kind, name.clone())) {
-            let made = translate(mesh, kind, &name, None);
-            open.extend(made.iter().flat_map(|made| made.links.iter().cloned()));
-            found.insert((kind, name), made);
+            let translated = translate(mesh, kind, &name, None);
+            pending.extend(
+                translated
+                    .iter()
+                    .flat_map(|translated| translated.links.iter().cloned()),
+            );
+            found.insert((kind, name), translated);
         }
     }
     found
@@ -85,11 +92,11 @@ fn reached(log: &Log, own: &str) -> BTreeMap<(TypeUrl, Arc<str>), Option<Transla
 
 /// Level 1's bytes: a change of any of them re-sends that resource to every Envoy in the middle of an upgrade.
 #[test]
-fn the_bytes_of_level_1_do_not_change() {
+fn level_1_bytes_are_stable() {
     let mut text = String::new();
-    for ((kind, name), made) in reached(&mesh(), "web-4") {
-        let version = made.map_or("(missing)".to_owned(), |made| {
-            made.resource.version().to_string()
+    for ((kind, name), translated) in reachable(&mesh(), "web-4") {
+        let version = translated.map_or("(missing)".to_owned(), |translated| {
+            translated.resource.version().to_string()
         });
         writeln!(text, "{} {name} {version}", kind.short()).unwrap();
     }
@@ -97,10 +104,10 @@ fn the_bytes_of_level_1_do_not_change() {
 }
 
 #[test]
-fn everything_that_is_referred_to_is_there() {
-    let missing: Vec<_> = reached(&mesh(), "web-4")
+fn all_referenced_resources_exist() {
+    let missing: Vec<_> = reachable(&mesh(), "web-4")
         .into_iter()
-        .filter(|(_, made)| made.is_none())
+        .filter(|(_, translated)| translated.is_none())
         .map(|(link, _)| link)
         .collect();
     assert_eq!(missing, []);
@@ -108,40 +115,41 @@ fn everything_that_is_referred_to_is_there() {
 
 /// Rule D6 of what an xDS server must keep: an Envoy whose listener changes may wait for its routes again.
 #[test]
-fn d6_a_route_that_changes_leaves_the_listeners_bytes_alone() {
+fn route_change_does_not_change_listeners() {
     let mut log = mesh();
-    let versions = |log: &Log, kind: TypeUrl| {
-        let all = reached(log, "web-4").into_iter();
-        all.filter(|((one, _), _)| *one == kind)
-            .map(|((_, name), made)| (name, made.unwrap().resource.version().to_string()))
+    let versions = |log: &TestLog, kind: TypeUrl| {
+        let all = reachable(log, "web-4").into_iter();
+        all.filter(|((item, _), _)| *item == kind)
+            .map(|((_, name), translated)| {
+                (name, translated.unwrap().resource.version().to_string())
+            })
             .collect::<BTreeMap<_, _>>()
     };
     let listeners = versions(&log, TypeUrl::Listener);
     let routes = versions(&log, TypeUrl::Route);
     let route = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: new, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: web, port: 80}], rules: [{matches: [{path: {type: PathPrefix, value: /new}}], backendRefs: [{name: web-v2, port: 80}]}]}\n";
-    log.run(puts(route)).accepted().unwrap();
+    log.run(puts(route)).into_result().unwrap();
     assert_ne!(versions(&log, TypeUrl::Route), routes);
     assert_eq!(versions(&log, TypeUrl::Listener), listeners);
 }
 
 #[test]
-fn a_workload_without_an_envoy_has_no_listeners_of_its_own() {
-    let own: Vec<_> = reached(&mesh(), "web-1")
+fn workload_without_envoy_has_no_workload_listeners() {
+    let owned: Vec<_> = reachable(&mesh(), "web-1")
         .into_iter()
-        .filter(|((kind, name), made)| {
-            made.is_some() && crate::xds::names::owner(*kind, name).is_some()
+        .filter(|((kind, name), translated)| {
+            translated.is_some() && crate::xds::names::owner(*kind, name).is_some()
         })
         .map(|(link, _)| link)
         .collect();
-    assert_eq!(own, []);
+    assert_eq!(owned, []);
 }
 
 #[test]
-fn chains_of_the_mesh_port_are_told_apart_by_sni_and_alpn_and_clear_ones_are_for_permissive_ports()
-{
+fn inbound_filter_chains_follow_protocol_and_mtls_mode() {
     let mut log = mesh();
-    let chains = |log: &Log| {
-        let listener: Listener = read(log, TypeUrl::Listener, "in/shop/web-4");
+    let chains = |log: &TestLog| {
+        let listener: Listener = decode_resource(log, TypeUrl::Listener, "in/shop/web-4");
         let names = listener
             .filter_chains
             .iter()
@@ -150,14 +158,14 @@ fn chains_of_the_mesh_port_are_told_apart_by_sni_and_alpn_and_clear_ones_are_for
     };
     assert_eq!(chains(&log), ["mesh http 8080"]);
     let permissive = "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default, namespace: maille-system}\nspec: {}\n";
-    log.run(puts(permissive)).accepted().unwrap();
+    log.run(puts(permissive)).into_result().unwrap();
     assert_eq!(chains(&log), ["mesh http 8080", "clear http 8080"]);
     let mut detected = envoy("web-4");
     detected.generation = 2;
     detected.ports[0].protocol = 0;
     // No service leads there that declares HTTP.
     detected.labels.clear();
-    log.run(Command::Register(detected)).accepted().unwrap();
+    log.run(Command::Register(detected)).into_result().unwrap();
     let expected = [
         "mesh http 8080",
         "mesh tcp 8080",
@@ -168,30 +176,32 @@ fn chains_of_the_mesh_port_are_told_apart_by_sni_and_alpn_and_clear_ones_are_for
 }
 
 #[test]
-fn an_endpoint_is_called_at_its_mesh_port_and_named_after_its_target_port() {
+fn endpoint_uses_mesh_port_and_target_port_in_sni() {
     let log = mesh();
-    let assignment: ClusterLoadAssignment = read(&log, TypeUrl::Endpoints, "shop/web:80");
+    let assignment: ClusterLoadAssignment =
+        decode_resource(&log, TypeUrl::Endpoints, "shop/web:80");
     let text = format!("{assignment:?}");
     assert!(
         text.contains("8080.maille") && text.contains("4743"),
         "{text}"
     );
-    let unmeshed: ClusterLoadAssignment = read(&log, TypeUrl::Endpoints, "shop/db:5432");
+    let unmeshed: ClusterLoadAssignment = decode_resource(&log, TypeUrl::Endpoints, "shop/db:5432");
     let text = format!("{unmeshed:?}");
     assert!(!text.contains("maille") && text.contains("5432"), "{text}");
 }
 
 #[test]
-fn a_service_is_taken_only_from_the_identities_behind_it() {
+fn peer_secret_accepts_only_the_services_identities() {
     let mut log = mesh();
-    let names = |log: &Log, service: &str| {
-        let secret: Secret = read(log, TypeUrl::Secret, &format!("peers/shop/{service}"));
+    let names = |log: &TestLog, service: &str| {
+        let secret: Secret =
+            decode_resource(log, TypeUrl::Secret, &format!("peers/shop/{service}"));
         let Some(secret::Type::ValidationContext(context)) = secret.r#type else {
             panic!("{secret:?}")
         };
         let names = context.match_typed_subject_alt_names.into_iter();
         names
-            .map(|one| format!("{:?}", one.matcher.unwrap().match_pattern.unwrap()))
+            .map(|item| format!("{:?}", item.matcher.unwrap().match_pattern.unwrap()))
             .collect::<BTreeSet<_>>()
     };
     let both = ["envoy", "web"]
@@ -202,21 +212,23 @@ fn a_service_is_taken_only_from_the_identities_behind_it() {
         names(&log, "db"),
         ["Exact(\"spiffe://test.mesh/nobody\")".to_owned()].into()
     );
-    let end = crate::model::command::EndInstances {
-        ends: vec![crate::model::command::InstanceEnd {
+    let end = crate::model::command::RemoveInstances {
+        removals: vec![crate::model::command::InstanceRemoval {
             name: Name::new("shop", "web-4"),
             generation: 1,
         }],
     };
-    log.run(Command::EndInstances(end)).accepted().unwrap();
+    log.run(Command::RemoveInstances(end))
+        .into_result()
+        .unwrap();
     assert_eq!(names(&log, "web").len(), 1);
 }
 
 #[test]
-fn opaque_connections_have_a_cluster_of_their_own_with_the_same_endpoints() {
+fn opaque_cluster_is_separate_but_shares_endpoints() {
     let log = mesh();
-    let http: Cluster = read(&log, TypeUrl::Cluster, "shop/web:81");
-    let opaque: Cluster = read(&log, TypeUrl::Cluster, "shop/web:81/tcp");
+    let http: Cluster = decode_resource(&log, TypeUrl::Cluster, "shop/web:81");
+    let opaque: Cluster = decode_resource(&log, TypeUrl::Cluster, "shop/web:81/tcp");
     let endpoints = |cluster: &Cluster| cluster.eds_cluster_config.clone().unwrap().service_name;
     assert_eq!(endpoints(&http), endpoints(&opaque));
     assert!(
@@ -231,33 +243,33 @@ fn opaque_connections_have_a_cluster_of_their_own_with_the_same_endpoints() {
 }
 
 #[test]
-fn an_envoy_has_no_bounds_but_those_that_are_written() {
+fn circuit_breakers_are_unlimited_unless_configured() {
     let log = mesh();
-    let bounds = |name: &str| {
-        let cluster: Cluster = read(&log, TypeUrl::Cluster, name);
+    let limits = |name: &str| {
+        let cluster: Cluster = decode_resource(&log, TypeUrl::Cluster, name);
         let all = cluster.circuit_breakers.unwrap().thresholds[0];
         [
             all.max_connections,
             all.max_pending_requests,
             all.max_requests,
         ]
-        .map(|bound| bound.unwrap().value)
+        .map(|limit| limit.unwrap().value)
     };
-    assert_eq!(bounds("shop/web:80"), [100, u32::MAX, 1000]);
-    let unwritten = [
+    assert_eq!(limits("shop/web:80"), [100, u32::MAX, 1000]);
+    let unconfigured = [
         "shop/api:80",
         "shop/web:81/tcp",
         "app/shop/web-4:8080",
         PASSTHROUGH,
     ];
-    for name in unwritten {
-        assert_eq!(bounds(name), [u32::MAX; 3], "{name}");
+    for name in unconfigured {
+        assert_eq!(limits(name), [u32::MAX; 3], "{name}");
     }
 }
 
 #[test]
-fn an_envoy_ejects_only_who_fails_in_a_row() {
-    let cluster: Cluster = read(&mesh(), TypeUrl::Cluster, "shop/web:80");
+fn outlier_ejection_uses_only_consecutive_failures() {
+    let cluster: Cluster = decode_resource(&mesh(), TypeUrl::Cluster, "shop/web:80");
     let ejection = cluster.outlier_detection.unwrap();
     assert_eq!(ejection.consecutive_5xx.unwrap().value, 5);
     // Absent it would be a hundred percent.
@@ -265,8 +277,8 @@ fn an_envoy_ejects_only_who_fails_in_a_row() {
 }
 
 /// What the only chain of `shop/web-4` does with requests.
-fn manager(log: &Log) -> HttpConnectionManager {
-    manager_of(&read(log, TypeUrl::Listener, "in/shop/web-4"))
+fn manager(log: &TestLog) -> HttpConnectionManager {
+    manager_of(&decode_resource(log, TypeUrl::Listener, "in/shop/web-4"))
 }
 
 fn manager_of(listener: &Listener) -> HttpConnectionManager {
@@ -278,7 +290,7 @@ fn manager_of(listener: &Listener) -> HttpConnectionManager {
 }
 
 /// What is taken out of requests behind Envoy's own headers.
-fn removed(manager: &HttpConnectionManager) -> BTreeSet<&String> {
+fn removed_headers(manager: &HttpConnectionManager) -> BTreeSet<&String> {
     let Some(RouteSpecifier::RouteConfig(routes)) = &manager.route_specifier else {
         panic!("the routes come otherwise")
     };
@@ -287,7 +299,7 @@ fn removed(manager: &HttpConnectionManager) -> BTreeSet<&String> {
 }
 
 #[test]
-fn no_spelling_of_the_callers_header_reaches_the_application_but_envoys_own() {
+fn all_spellings_of_forged_xfcc_are_stripped() {
     let manager = manager(&mesh());
     let [extension] = &manager.early_header_mutation_extensions[..] else {
         panic!("{manager:?}")
@@ -318,18 +330,18 @@ fn no_spelling_of_the_callers_header_reaches_the_application_but_envoys_own() {
         assert!(!is_removed(name), "{name}");
     }
     // Envoy's own is there by then.
-    assert!(removed(&manager).is_empty());
+    assert!(removed_headers(&manager).is_empty());
 }
 
 #[test]
-fn an_envoy_before_1_40_is_told_forged_names_one_by_one() {
+fn envoy_before_1_40_strips_xfcc_variants_by_name() {
     let log = mesh();
-    let made = unlogged(log.state.mesh(), &"in/shop/web-4".into()).unwrap();
-    let listener = Listener::decode(made.resource.body().clone()).unwrap();
+    let translated = legacy_inbound(log.state.mesh(), &"in/shop/web-4".into()).unwrap();
+    let listener = Listener::decode(translated.resource.body().clone()).unwrap();
     let manager = manager_of(&listener);
     // One before 1.36 would refuse the whole listener.
     assert!(manager.early_header_mutation_extensions.is_empty());
-    let removed = removed(&manager);
+    let removed = removed_headers(&manager);
     // Each of three dashes may be a `_`, and one must.
     assert_eq!(removed.len(), 7);
     for name in removed {
@@ -339,21 +351,21 @@ fn an_envoy_before_1_40_is_told_forged_names_one_by_one() {
 }
 
 /// The same without the sample's own rules.
-fn ungoverned() -> Log {
+fn without_policies() -> TestLog {
     let mut log = mesh();
     let policies = log.state.mesh().authorization_policies();
     let names: Vec<_> = policies.keys().cloned().collect();
     for name in names {
         log.delete(Kind::AuthorizationPolicy, &name.namespace, &name.name)
-            .accepted()
+            .into_result()
             .unwrap();
     }
     log
 }
 
 /// The rules of `shop/web-4:8080`, and what would hold if it were more than a rehearsal; `None`: anybody may.
-fn rules(log: &Log, form: &str) -> [Option<Rbac>; 2] {
-    let name: Arc<str> = format!("authz/shop/web-4:8080/{form}").into();
+fn rules(log: &TestLog, variant: &str) -> [Option<Rbac>; 2] {
+    let name: Arc<str> = format!("authz/shop/web-4:8080/{variant}").into();
     let found = translate(log.state.mesh(), TypeUrl::Extension, &name, None).unwrap();
     let extension = TypedExtensionConfig::decode(found.resource.body().clone()).unwrap();
     let any = extension.typed_config.unwrap();
@@ -373,18 +385,18 @@ fn policy(spec: &str) -> String {
 }
 
 #[test]
-fn rules_become_filters() {
+fn authorization_rules_become_rbac_filters() {
     let mut text = String::new();
     let mut check = |spec: &str| {
         let mut log = mesh();
-        log.run(puts(&policy(spec))).accepted().unwrap();
-        for form in ["http/deny", "http/allow", "tcp/deny", "tcp/allow"] {
-            let [rules, _] = rules(&log, form);
+        log.run(puts(&policy(spec))).into_result().unwrap();
+        for variant in ["http/deny", "http/allow", "tcp/deny", "tcp/allow"] {
+            let [rules, _] = rules(&log, variant);
             let ours = rules.map(|mut rules| {
                 rules.policies.retain(|name, _| name.starts_with("shop/zz"));
                 rules
             });
-            writeln!(text, "{spec}\n  {form}: {ours:?}").unwrap();
+            writeln!(text, "{spec}\n  {variant}: {ours:?}").unwrap();
         }
     };
     check(
@@ -397,13 +409,13 @@ fn rules_become_filters() {
 }
 
 #[test]
-fn a_rehearsal_becomes_shadow_rules_in_the_same_words() {
-    let told = |spec: &str, form: &str| {
-        let mut log = ungoverned();
-        log.run(puts(&policy(spec))).accepted().unwrap();
-        rules(&log, form)
+fn audit_policy_becomes_identical_shadow_rules() {
+    let rules_for = |spec: &str, variant: &str| {
+        let mut log = without_policies();
+        log.run(puts(&policy(spec))).into_result().unwrap();
+        rules(&log, variant)
     };
-    for (spec, own) in [
+    for (spec, suffix) in [
         (
             "action: Deny, rules: [{to: [{paths: ['/private*']}]}]",
             "deny",
@@ -413,11 +425,14 @@ fn a_rehearsal_becomes_shadow_rules_in_the_same_words() {
             "allow",
         ),
     ] {
-        for form in ["http/deny", "http/allow", "tcp/deny", "tcp/allow"] {
-            let [held, none] = told(&format!("{{{spec}}}"), form);
-            assert_eq!((held.is_some(), none), (form.ends_with(own), None));
-            let rehearsed = told(&format!("{{audit: true, {spec}}}"), form);
-            assert_eq!(rehearsed, [None, held], "{spec} {form}");
+        for variant in ["http/deny", "http/allow", "tcp/deny", "tcp/allow"] {
+            let [enforced, none] = rules_for(&format!("{{{spec}}}"), variant);
+            assert_eq!(
+                (enforced.is_some(), none),
+                (variant.ends_with(suffix), None)
+            );
+            let audited = rules_for(&format!("{{audit: true, {spec}}}"), variant);
+            assert_eq!(audited, [None, enforced], "{spec} {variant}");
         }
     }
 }

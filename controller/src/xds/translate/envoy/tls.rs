@@ -25,63 +25,65 @@ use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
 use super::super::any::pack;
-use super::chain::{ads, time, yes};
+use super::chain::{ads, enabled, proto_duration};
 use crate::model::{Mesh, Name};
-use crate::xds::names::{self, Callers};
+use crate::xds::names::{self, AllowedPeersName};
 
 /// The cluster of the local agent, in every bootstrap.
-const AGENT: &str = "agent";
+const AGENT_CLUSTER: &str = "agent";
 /// The name of an Envoy's own certificate at its agent.
-const OWN: &str = "own";
+const OWN_CERTIFICATE: &str = "own";
 const TLS: &str = "envoy.transport_sockets.tls";
 /// How soon an Envoy asks its agent again: Envoy's own pauses grow to half a minute.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// For connections to a service's meshed endpoints.
 pub(super) fn upstream(service: &Name, alpn: &[&str]) -> TransportSocket {
-    let peers = by_ads(&names::peers(service));
+    let peers = ads_secret(&names::peers_secret(service));
     let peers = ValidationContextType::ValidationContextSdsSecretConfig(peers);
     let context = UpstreamTlsContext {
-        common_tls_context: Some(common(peers, alpn)),
+        common_tls_context: Some(common_context(peers, alpn)),
         auto_host_sni: true,
     };
     socket(TLS, &context)
 }
 
 /// For connections to the mesh port from whoever has a certificate of this mesh.
-pub(super) fn from_anybody(mesh: &Mesh, alpn: &[&str]) -> TransportSocket {
+pub(super) fn accept_trust_domain(mesh: &Mesh, alpn: &[&str]) -> TransportSocket {
     let domain = format!("spiffe://{}/", mesh.trust_domain());
-    let anybody_of_ours = CertificateValidationContext {
-        match_typed_subject_alt_names: vec![uri(MatchPattern::Prefix(domain))],
+    let in_trust_domain = CertificateValidationContext {
+        match_typed_subject_alt_names: vec![uri_san(MatchPattern::Prefix(domain))],
         ..Default::default()
     };
-    let trusted = CombinedCertificateValidationContext {
-        default_validation_context: Some(anybody_of_ours),
-        validation_context_sds_secret_config: Some(by_ads(&names::roots(mesh.trust_domain()))),
+    let validation = CombinedCertificateValidationContext {
+        default_validation_context: Some(in_trust_domain),
+        validation_context_sds_secret_config: Some(ads_secret(&names::roots_secret(
+            mesh.trust_domain(),
+        ))),
     };
-    let trusted = ValidationContextType::CombinedValidationContext(trusted);
-    downstream(trusted, alpn)
+    let validation = ValidationContextType::CombinedValidationContext(validation);
+    downstream(validation, alpn)
 }
 
 /// For connections to the mesh port from those whom a port's rules let in.
-pub(super) fn from_callers(callers: &Callers, alpn: &[&str]) -> TransportSocket {
-    let callers = by_ads(&callers.to_string());
-    let trusted = ValidationContextType::ValidationContextSdsSecretConfig(callers);
-    downstream(trusted, alpn)
+pub(super) fn accept_allowed_peers(callers: &AllowedPeersName, alpn: &[&str]) -> TransportSocket {
+    let callers = ads_secret(&callers.to_string());
+    let validation = ValidationContextType::ValidationContextSdsSecretConfig(callers);
+    downstream(validation, alpn)
 }
 
-fn by_ads(name: &str) -> SdsSecretConfig {
+fn ads_secret(name: &str) -> SdsSecretConfig {
     SdsSecretConfig {
         name: name.to_owned(),
         sds_config: ads(),
     }
 }
 
-fn downstream(trusted: ValidationContextType, alpn: &[&str]) -> TransportSocket {
+fn downstream(validation: ValidationContextType, alpn: &[&str]) -> TransportSocket {
     let context = DownstreamTlsContext {
-        common_tls_context: Some(common(trusted, alpn)),
-        require_client_certificate: yes(),
+        common_tls_context: Some(common_context(validation, alpn)),
+        require_client_certificate: enabled(),
         // A resumed session is not asked for its certificate again, and outlives it.
         session_ticket_keys_type: Some(SessionTicketKeysType::DisableStatelessSessionResumption(
             true,
@@ -92,12 +94,12 @@ fn downstream(trusted: ValidationContextType, alpn: &[&str]) -> TransportSocket 
 }
 
 /// Plain text.
-pub(super) fn clear() -> TransportSocket {
+pub(super) fn raw_buffer() -> TransportSocket {
     socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
 }
 
 /// A name in a certificate, of the kind that SPIFFE ids are.
-pub(super) fn uri(pattern: MatchPattern) -> SubjectAltNameMatcher {
+pub(super) fn uri_san(pattern: MatchPattern) -> SubjectAltNameMatcher {
     SubjectAltNameMatcher {
         san_type: SanType::Uri as i32,
         matcher: Some(StringMatcher {
@@ -107,7 +109,7 @@ pub(super) fn uri(pattern: MatchPattern) -> SubjectAltNameMatcher {
     }
 }
 
-fn common(trusted: ValidationContextType, alpn: &[&str]) -> CommonTlsContext {
+fn common_context(validation: ValidationContextType, alpn: &[&str]) -> CommonTlsContext {
     let version = TlsProtocol::TlSv13 as i32;
     CommonTlsContext {
         tls_params: Some(TlsParameters {
@@ -115,25 +117,25 @@ fn common(trusted: ValidationContextType, alpn: &[&str]) -> CommonTlsContext {
             tls_maximum_protocol_version: version,
         }),
         tls_certificate_sds_secret_configs: vec![SdsSecretConfig {
-            name: OWN.to_owned(),
-            sds_config: Some(agent()),
+            name: OWN_CERTIFICATE.to_owned(),
+            sds_config: Some(agent_source()),
         }],
-        validation_context_type: Some(trusted),
+        validation_context_type: Some(validation),
         alpn_protocols: alpn.iter().map(|&protocol| protocol.to_owned()).collect(),
         tls_certificate_provider_instance: None,
     }
 }
 
-fn agent() -> ConfigSource {
+fn agent_source() -> ConfigSource {
     let retry = RetryPolicy {
         retry_back_off: Some(BackoffStrategy {
-            base_interval: Some(time(FIRST_PAUSE)),
-            max_interval: Some(time(LONGEST_PAUSE)),
+            base_interval: Some(proto_duration(INITIAL_BACKOFF)),
+            max_interval: Some(proto_duration(MAX_BACKOFF)),
         }),
     };
     let service = GrpcService {
         target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
-            cluster_name: AGENT.to_owned(),
+            cluster_name: AGENT_CLUSTER.to_owned(),
             retry_policy: Some(retry),
         })),
     };
@@ -145,7 +147,7 @@ fn agent() -> ConfigSource {
     ConfigSource {
         config_source_specifier: Some(ConfigSourceSpecifier::ApiConfigSource(source)),
         // Nothing is served before the certificate is there, however long that takes.
-        initial_fetch_timeout: Some(time(Duration::ZERO)),
+        initial_fetch_timeout: Some(proto_duration(Duration::ZERO)),
         resource_api_version: ApiVersion::V3 as i32,
     }
 }

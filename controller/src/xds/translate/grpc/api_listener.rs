@@ -8,15 +8,19 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::h
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::any::{ads, pack};
 use super::super::protocol::{may_be_http, protocol_of};
-use super::hcm::manager;
+use super::hcm::connection_manager;
 use crate::model::Mesh;
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 
 /// Nothing where the port is declared to be something else than HTTP.
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>, port: &ServicePort) -> Option<Translated> {
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+) -> Option<TranslatedResource> {
     if !may_be_http(protocol_of(mesh, port)?) {
         return None;
     }
@@ -28,10 +32,16 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>, port: &ServicePort) -> Opti
     let listener = Listener {
         name: name.to_string(),
         api_listener: Some(ApiListener {
-            api_listener: Some(pack(&manager(RouteSpecifier::Rds(rds), Vec::new()))),
+            api_listener: Some(pack(&connection_manager(
+                RouteSpecifier::Rds(rds),
+                Vec::new(),
+            ))),
         }),
         ..Default::default()
     };
     let links = vec![(TypeUrl::Route, routes)];
-    Some(Translated::new(Resource::new(name, &listener), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        links,
+    ))
 }

@@ -10,59 +10,64 @@ use xds_api::envoy::config::cluster::v3::{CircuitBreakers, Cluster, OutlierDetec
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::Translated;
-use super::super::any::{ads, here, number};
-use super::super::cluster_policy::outliers;
+use super::super::TranslatedResource;
+use super::super::any::{ads, self_source, uint32};
+use super::super::cluster_policy::to_outlier_detection;
 use super::super::policy::policy;
 use super::super::protocol::protocol_of;
 use super::super::upstream::identities;
 use super::tls::upstream;
-use super::{NOWHERE, called};
+use super::{BLACKHOLE, upstream_endpoints};
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::Ejection;
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 
 /// gRPC ejects whose failures are more than this share, in percent: who has failed throughout an interval.
-const NEARLY_ALL: u32 = 99;
+const FAILURE_THRESHOLD: u32 = 99;
 /// The only endpoint is never ejected.
-const SEVERAL: u32 = 2;
+const MIN_HOSTS: u32 = 2;
 /// Percent of those that are to be ejected.
-const EVERY: u32 = 100;
+const ENFORCE_PERCENT: u32 = 100;
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>, port: &ServicePort) -> Option<Translated> {
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+) -> Option<TranslatedResource> {
     protocol_of(mesh, port)?;
     let policy = policy(mesh, port);
-    let called = called(mesh, port);
-    let lb_policy = match policy.balancer.algorithm.hashes() {
+    let selected = upstream_endpoints(mesh, port);
+    let lb_policy = match policy.balancer.algorithm.uses_hash() {
         true => LbPolicy::RingHash,
         false => LbPolicy::RoundRobin,
     };
-    let bound = |limit: u32| CircuitBreakers {
+    let breakers = |limit: u32| CircuitBreakers {
         thresholds: vec![Thresholds {
-            max_requests: number(limit),
+            max_requests: uint32(limit),
             ..Default::default()
         }],
     };
     let cluster = Cluster {
         lb_policy: lb_policy as i32,
-        circuit_breakers: policy.limits.max_requests.map(bound),
-        outlier_detection: policy.ejection.as_ref().map(failing),
-        transport_socket: (!called.clear).then(|| upstream(identities(mesh, called.endpoints))),
-        ..plain(&name)
+        circuit_breakers: policy.limits.max_requests.map(breakers),
+        outlier_detection: policy.ejection.as_ref().map(outlier_detection),
+        transport_socket: (!selected.plaintext)
+            .then(|| upstream(identities(mesh, selected.endpoints))),
+        ..base_cluster(&name)
     };
     Some(translated(name, &cluster))
 }
 
 /// Requests that have nowhere to go fail at once: for a cluster that is missing gRPC waits.
-pub(super) fn nowhere(mesh: &Mesh) -> Translated {
+pub(super) fn blackhole(mesh: &Mesh) -> TranslatedResource {
     let cluster = Cluster {
         transport_socket: Some(upstream(identities(mesh, []))),
-        ..plain(NOWHERE)
+        ..base_cluster(BLACKHOLE)
     };
-    translated(NOWHERE.into(), &cluster)
+    translated(BLACKHOLE.into(), &cluster)
 }
 
-fn plain(name: &str) -> Cluster {
+fn base_cluster(name: &str) -> Cluster {
     Cluster {
         name: name.to_owned(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
@@ -70,30 +75,30 @@ fn plain(name: &str) -> Cluster {
             eds_config: ads(),
             service_name: String::new(),
         }),
-        lrs_server: Some(here()),
+        lrs_server: Some(self_source()),
         ..Default::default()
     }
 }
 
-fn translated(name: Arc<str>, cluster: &Cluster) -> Translated {
+fn translated(name: Arc<str>, cluster: &Cluster) -> TranslatedResource {
     let links = vec![(TypeUrl::Endpoints, name.clone())];
     let resource = Resource::new(name.clone(), cluster).with_endpoints(name);
-    Translated::new(resource, links)
+    TranslatedResource::new(resource, links)
 }
 
 /// gRPC counts no errors in a row: who has failed in all of as many calls within an interval is ejected.
-fn failing(ejection: &Ejection) -> OutlierDetection {
-    let general = outliers(ejection);
+fn outlier_detection(ejection: &Ejection) -> OutlierDetection {
+    let general = to_outlier_detection(ejection);
     OutlierDetection {
         interval: general.interval,
         base_ejection_time: general.base_ejection_time,
         max_ejection_time: general.max_ejection_time,
         max_ejection_percent: general.max_ejection_percent,
-        enforcing_success_rate: number(0),
-        failure_percentage_threshold: number(NEARLY_ALL),
-        enforcing_failure_percentage: number(EVERY),
-        failure_percentage_minimum_hosts: number(SEVERAL),
-        failure_percentage_request_volume: number(ejection.consecutive_errors),
+        enforcing_success_rate: uint32(0),
+        failure_percentage_threshold: uint32(FAILURE_THRESHOLD),
+        enforcing_failure_percentage: uint32(ENFORCE_PERCENT),
+        failure_percentage_minimum_hosts: uint32(MIN_HOSTS),
+        failure_percentage_request_volume: uint32(ejection.consecutive_errors),
         ..Default::default()
     }
 }

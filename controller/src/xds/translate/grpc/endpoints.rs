@@ -10,43 +10,45 @@ use xds_api::envoy::config::endpoint::v3::{
 };
 use xds_api::resource::Resource;
 
-use super::super::any::number;
+use super::super::any::uint32;
 use super::super::protocol::protocol_of;
-use super::super::{Translated, locality, upstream};
-use super::{NOWHERE, called};
-use crate::model::{Endpoint, Health, Mesh, MeshMode};
-use crate::xds::names::ServicePort;
+use super::super::{TranslatedResource, locality, upstream};
+use super::{BLACKHOLE, upstream_endpoints};
+use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
+use crate::xds::names::ServicePortRef;
 
 /// As clients at `here` see them.
 pub(in crate::xds::translate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
-    here: &str,
-) -> Option<Translated> {
+    port: &ServicePortRef,
+    client_locality: &str,
+) -> Option<TranslatedResource> {
     protocol_of(mesh, port)?;
-    let mut endpoints = called(mesh, port).endpoints;
+    let mut endpoints = upstream_endpoints(mesh, port).endpoints;
     // The workloads of a host share its mesh port, and gRPC refuses all endpoints where one address stands twice.
-    let mut known = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     // Draining endpoints come last, so that none displaces a ready one at the same address.
-    endpoints.sort_by_key(|one| one.draining);
-    let may_serve = |one: &Endpoint| one.health == Health::Healthy || one.draining;
-    endpoints.retain(|one| may_serve(one) && known.insert(upstream::at(one)));
-    let groups = locality::seen(mesh, port, here, endpoints, lb_endpoint);
+    endpoints.sort_by_key(|endpoint| endpoint.draining);
+    let may_serve =
+        |endpoint: &ServiceEndpoint| endpoint.health == Health::Healthy || endpoint.draining;
+    endpoints
+        .retain(|endpoint| may_serve(endpoint) && seen.insert(upstream::dial_address(endpoint)));
+    let groups = locality::prioritized(mesh, port, client_locality, endpoints, lb_endpoint);
     Some(assignment(name, groups.into_iter().map(weighted).collect()))
 }
 
 /// Nobody.
-pub(super) fn nowhere() -> Translated {
-    assignment(NOWHERE.into(), Vec::new())
+pub(super) fn blackhole() -> TranslatedResource {
+    assignment(BLACKHOLE.into(), Vec::new())
 }
 
-fn assignment(name: Arc<str>, endpoints: Vec<LocalityLbEndpoints>) -> Translated {
+fn assignment(name: Arc<str>, endpoints: Vec<LocalityLbEndpoints>) -> TranslatedResource {
     let assignment = ClusterLoadAssignment {
         cluster_name: name.to_string(),
         endpoints,
     };
-    Translated::new(Resource::new(name, &assignment), Vec::new())
+    TranslatedResource::new(Resource::new(name, &assignment), Vec::new())
 }
 
 /// Places of one priority share the requests by how many endpoints they have.
@@ -54,18 +56,18 @@ fn weighted(group: LocalityLbEndpoints) -> LocalityLbEndpoints {
     LocalityLbEndpoints {
         // gRPC takes no place without a name, but an empty one.
         locality: Some(group.locality.unwrap_or_default()),
-        load_balancing_weight: number(u32::try_from(group.lb_endpoints.len()).unwrap_or(u32::MAX)),
+        load_balancing_weight: uint32(u32::try_from(group.lb_endpoints.len()).unwrap_or(u32::MAX)),
         ..group
     }
 }
 
-fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
+fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
     let hostname = match endpoint.mesh {
         MeshMode::None => String::new(),
         _ => upstream::sni(endpoint.port),
     };
     let host = EnvoyEndpoint {
-        address: upstream::address(upstream::at(endpoint)?),
+        address: upstream::address(upstream::dial_address(endpoint)?),
         hostname,
     };
     Some(LbEndpoint {

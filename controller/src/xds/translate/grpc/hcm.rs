@@ -18,7 +18,7 @@ pub(super) fn filter(name: &str, config: Any) -> HttpFilter {
 }
 
 /// Requests pass the filters, then the routes apply.
-pub(super) fn manager(
+pub(super) fn connection_manager(
     routes: RouteSpecifier,
     mut filters: Vec<HttpFilter>,
 ) -> HttpConnectionManager {

@@ -21,15 +21,15 @@ use xds_api::type_url::TypeUrl;
 
 use super::super::grpc_route::POST;
 use super::super::matching::{METHOD, route_match};
-use super::super::{Translated, route};
-use super::NOWHERE;
+use super::super::{TranslatedResource, route};
+use super::BLACKHOLE;
 use crate::model::Mesh;
 use crate::model::kinds::http_route::Match;
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
 /// What gRPC can retry on.
-const RETRIED: [&str; 5] = [
+const RETRYABLE_CODES: [&str; 5] = [
     "cancelled",
     "deadline-exceeded",
     "internal",
@@ -37,7 +37,7 @@ const RETRIED: [&str; 5] = [
     "unavailable",
 ];
 /// Before a retry. The C core may forget a call whose pause is a millisecond, and it hangs until its deadline (grpc/grpc#41036).
-const SHORTEST_PAUSE: Duration = Duration {
+const MIN_BACKOFF: Duration = Duration {
     seconds: 0,
     nanos: 10_000_000,
 };
@@ -45,33 +45,38 @@ const SHORTEST_PAUSE: Duration = Duration {
 pub(in super::super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
+    port: &ServicePortRef,
     client: Option<&str>,
-) -> Option<Translated> {
+) -> Option<TranslatedResource> {
     let (mut configuration, mut clusters) =
-        route::configuration(Dialect::Grpc, mesh, &name, port, client)?;
+        route::route_config(Dialect::Grpc, mesh, &name, port, client)?;
     for host in &mut configuration.virtual_hosts {
         let routes = std::mem::take(&mut host.routes).into_iter();
-        host.routes = routes.flat_map(|one| understood(one, &clusters)).collect();
+        host.routes = routes
+            .flat_map(|entry| adapt_route(entry, &clusters))
+            .collect();
         if host.routes.is_empty() {
             // No route may match; but gRPC refuses to be told of none.
             host.routes.push(Route {
                 r#match: Some(route_match(&Match::default())),
-                action: Some(refused()),
+                action: Some(unavailable()),
                 ..Default::default()
             });
         }
-        if host.routes.iter().any(leads_nowhere) {
-            clusters.insert(NOWHERE.into());
+        if host.routes.iter().any(uses_blackhole) {
+            clusters.insert(BLACKHOLE.into());
         }
     }
     let links = clusters.into_iter().map(|name| (TypeUrl::Cluster, name));
     let links = links.collect();
-    Some(Translated::new(Resource::new(name, &configuration), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &configuration),
+        links,
+    ))
 }
 
 /// A route in gRPC's terms; nothing where no request of gRPC can match it.
-pub(super) fn understood(route: Route, clusters: &BTreeSet<Arc<str>>) -> Vec<Route> {
+pub(super) fn adapt_route(route: Route, clusters: &BTreeSet<Arc<str>>) -> Vec<Route> {
     let condition = route.r#match.unwrap_or_default();
     let (methods, headers): (Vec<_>, Vec<_>) = condition
         .headers
@@ -80,12 +85,12 @@ pub(super) fn understood(route: Route, clusters: &BTreeSet<Arc<str>>) -> Vec<Rou
     if !condition.query_parameters.is_empty() || !methods.iter().all(is_post) {
         return Vec::new();
     }
-    let Some(path) = condition.path_specifier.and_then(path) else {
+    let Some(path) = condition.path_specifier.and_then(adapt_path) else {
         return Vec::new();
     };
     let action = match route.action {
         Some(Action::Route(action)) => forward(action, clusters),
-        _ => refused(),
+        _ => unavailable(),
     };
     vec![Route {
         r#match: Some(RouteMatch {
@@ -106,11 +111,11 @@ fn is_post(header: &HeaderMatcher) -> bool {
 }
 
 /// Paths have two segments: a prefix of one is a service, of two a method.
-fn path(specifier: PathSpecifier) -> Option<PathSpecifier> {
+fn adapt_path(specifier: PathSpecifier) -> Option<PathSpecifier> {
     let segments = |path: &str| {
-        let all: Vec<&str> = path.split('/').skip(1).collect();
-        let sound = !all.is_empty() && all.iter().all(|segment| !segment.is_empty());
-        sound.then_some(all.len())
+        let parts: Vec<&str> = path.split('/').skip(1).collect();
+        let is_valid = !parts.is_empty() && parts.iter().all(|segment| !segment.is_empty());
+        is_valid.then_some(parts.len())
     };
     match specifier {
         PathSpecifier::PathSeparatedPrefix(prefix) => match segments(&prefix)? {
@@ -127,35 +132,35 @@ fn path(specifier: PathSpecifier) -> Option<PathSpecifier> {
 
 /// A client ends calls on such a route with UNAVAILABLE. So it does with a direct response or a redirection, but for grpc-java, which
 /// refuses all routes of the port because of them.
-fn refused() -> Action {
+fn unavailable() -> Action {
     Action::NonForwardingAction(NonForwardingAction {})
 }
 
 fn forward(action: RouteAction, clusters: &BTreeSet<Arc<str>>) -> Action {
-    let known = |name: String| match clusters.contains(name.as_str()) {
+    let or_blackhole = |name: String| match clusters.contains(name.as_str()) {
         true => name,
-        false => NOWHERE.to_owned(),
+        false => BLACKHOLE.to_owned(),
     };
     let specifier = action.cluster_specifier.map(|specifier| match specifier {
-        ClusterSpecifier::Cluster(name) => ClusterSpecifier::Cluster(known(name)),
+        ClusterSpecifier::Cluster(name) => ClusterSpecifier::Cluster(or_blackhole(name)),
         ClusterSpecifier::WeightedClusters(weighted) => {
-            let share = |one: ClusterWeight| ClusterWeight {
-                name: known(one.name),
-                ..one
+            let share = |cluster: ClusterWeight| ClusterWeight {
+                name: or_blackhole(cluster.name),
+                ..cluster
             };
             ClusterSpecifier::WeightedClusters(WeightedCluster {
                 clusters: weighted.clusters.into_iter().map(share).collect(),
             })
         }
     });
-    let attempt = action
+    let per_try_timeout = action
         .retry_policy
         .as_ref()
         .and_then(|policy| policy.per_try_timeout);
     let retry_policy = action.retry_policy.and_then(retry);
     // gRPC has no limit for an attempt; where there is one attempt alone, that is the call.
-    let alone = attempt.filter(|_| retry_policy.is_none());
-    let limit = limit([action.timeout, alone]);
+    let single_attempt = per_try_timeout.filter(|_| retry_policy.is_none());
+    let limit = shortest_timeout([action.timeout, single_attempt]);
     Action::Route(RouteAction {
         cluster_specifier: specifier,
         timeout: action.timeout,
@@ -169,7 +174,7 @@ fn forward(action: RouteAction, clusters: &BTreeSet<Arc<str>>) -> Action {
 }
 
 /// The limit of a whole call: the shorter one.
-fn limit(limits: [Option<Duration>; 2]) -> Option<Duration> {
+fn shortest_timeout(limits: [Option<Duration>; 2]) -> Option<Duration> {
     let limits = limits.into_iter().flatten();
     let limits = limits.filter(|limit| *limit != Duration::default());
     limits.min_by_key(|limit| (limit.seconds, limit.nanos))
@@ -177,41 +182,44 @@ fn limit(limits: [Option<Duration>; 2]) -> Option<Duration> {
 
 /// gRPC refuses a policy of no retries.
 fn retry(policy: RetryPolicy) -> Option<RetryPolicy> {
-    let known = policy.retry_on.split(',');
-    let known: Vec<&str> = known.filter(|token| RETRIED.contains(token)).collect();
+    let codes = policy.retry_on.split(',');
+    let codes: Vec<&str> = codes
+        .filter(|token| RETRYABLE_CODES.contains(token))
+        .collect();
     let retries = policy.num_retries.map_or(0, |number| number.value);
-    let any = !known.is_empty() && retries > 0;
-    any.then(|| RetryPolicy {
-        retry_on: known.join(","),
+    let is_enabled = !codes.is_empty() && retries > 0;
+    is_enabled.then(|| RetryPolicy {
+        retry_on: codes.join(","),
         num_retries: policy.num_retries,
-        retry_back_off: policy.retry_back_off.map(patient),
+        retry_back_off: policy.retry_back_off.map(clamp_backoff),
         ..Default::default()
     })
 }
 
-fn patient(back_off: RetryBackOff) -> RetryBackOff {
-    let longer = |pause: Option<Duration>| {
-        let pauses = pause
-            .map(|pause| [pause, SHORTEST_PAUSE])
+fn clamp_backoff(back_off: RetryBackOff) -> RetryBackOff {
+    let clamp = |interval: Option<Duration>| {
+        let intervals = interval
+            .map(|interval| [interval, MIN_BACKOFF])
             .into_iter()
             .flatten();
-        pauses.max_by_key(|pause| (pause.seconds, pause.nanos))
+        intervals.max_by_key(|interval| (interval.seconds, interval.nanos))
     };
     RetryBackOff {
-        base_interval: longer(back_off.base_interval),
-        max_interval: longer(back_off.max_interval),
+        base_interval: clamp(back_off.base_interval),
+        max_interval: clamp(back_off.max_interval),
     }
 }
 
-fn leads_nowhere(route: &Route) -> bool {
+fn uses_blackhole(route: &Route) -> bool {
     let Some(Action::Route(action)) = &route.action else {
         return false;
     };
     match &action.cluster_specifier {
-        Some(ClusterSpecifier::WeightedClusters(weighted)) => {
-            weighted.clusters.iter().any(|one| one.name == NOWHERE)
-        }
-        Some(ClusterSpecifier::Cluster(name)) => name == NOWHERE,
+        Some(ClusterSpecifier::WeightedClusters(weighted)) => weighted
+            .clusters
+            .iter()
+            .any(|cluster| cluster.name == BLACKHOLE),
+        Some(ClusterSpecifier::Cluster(name)) => name == BLACKHOLE,
         None => false,
     }
 }

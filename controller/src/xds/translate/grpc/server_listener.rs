@@ -18,12 +18,12 @@ use xds_api::resource::Resource;
 use super::super::any::pack;
 use super::super::matching::route_match;
 use super::super::workload::instance;
-use super::super::{Translated, rbac, upstream};
-use super::hcm::{filter as http_filter, manager};
+use super::super::{TranslatedResource, rbac, upstream};
+use super::hcm::{connection_manager, filter as http_filter};
 use super::tls::downstream;
 use crate::model::kinds::http_route::Match;
 use crate::model::{Mesh, MeshMode, Name};
-use crate::xds::names::Authorization;
+use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
 
 /// Nothing for a workload that is not registered as a gRPC program, and for a port that it does not have.
@@ -31,13 +31,13 @@ pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
     workload: &Name,
-    at: SocketAddr,
-) -> Option<Translated> {
-    let instance = instance(mesh, workload).filter(|one| one.mesh() == MeshMode::Grpc)?;
-    instance.port(at.port())?;
-    let manager = manager(
-        RouteSpecifier::RouteConfig(own(&name)),
-        rules(mesh, workload, at.port()),
+    addr: SocketAddr,
+) -> Option<TranslatedResource> {
+    let instance = instance(mesh, workload).filter(|instance| instance.mesh() == MeshMode::Grpc)?;
+    instance.port(addr.port())?;
+    let manager = connection_manager(
+        RouteSpecifier::RouteConfig(local_routes(&name)),
+        rbac_filters(mesh, workload, addr.port()),
     );
     let filter = Filter {
         name: "envoy.filters.network.http_connection_manager".to_owned(),
@@ -45,7 +45,7 @@ pub(super) fn translate(
     };
     let listener = Listener {
         name: name.to_string(),
-        address: upstream::address(at),
+        address: upstream::address(addr),
         filter_chains: vec![FilterChain {
             filters: vec![filter],
             transport_socket: Some(downstream()),
@@ -53,11 +53,14 @@ pub(super) fn translate(
         }],
         ..Default::default()
     };
-    Some(Translated::new(Resource::new(name, &listener), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        Vec::new(),
+    ))
 }
 
 /// Every request is for the program itself.
-fn own(name: &str) -> RouteConfiguration {
+fn local_routes(name: &str) -> RouteConfiguration {
     let route = Route {
         r#match: Some(route_match(&Match::default())),
         action: Some(Action::NonForwardingAction(NonForwardingAction {})),
@@ -74,15 +77,15 @@ fn own(name: &str) -> RouteConfiguration {
 }
 
 /// Denials, then allowances; none where everybody may.
-fn rules(mesh: &Mesh, workload: &Name, port: u16) -> Vec<HttpFilter> {
-    let half = |denies| {
-        let half = Authorization {
+fn rbac_filters(mesh: &Mesh, workload: &Name, port: u16) -> Vec<HttpFilter> {
+    let authz = |denies| {
+        let authz = AuthzName {
             workload: workload.clone(),
             port,
             is_http: true,
-            denies,
+            is_deny: denies,
         };
-        let rules = Some(rbac::half(mesh, &half, Dialect::Grpc)?);
+        let rules = Some(rbac::enforced_rules(mesh, &authz, Dialect::Grpc)?);
         let name = if denies { "deny" } else { "allow" };
         let filter = HttpRbac {
             rules,
@@ -90,5 +93,5 @@ fn rules(mesh: &Mesh, workload: &Name, port: u16) -> Vec<HttpFilter> {
         };
         Some(http_filter(name, pack(&filter)))
     };
-    [true, false].into_iter().filter_map(half).collect()
+    [true, false].into_iter().filter_map(authz).collect()
 }

@@ -21,45 +21,47 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 
 use super::*;
 use crate::model::kinds::http_route::Match;
-use crate::model::tests::{Log, instance, puts};
+use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{Command, Instance, Name};
 use crate::xds::translate::matching::route_match;
 use crate::xds::translate::native::tests::sample;
 
-const SERVING: &str = "serve/shop/api-1/0.0.0.0:50051";
+const SERVER_LISTENER: &str = "serve/shop/api-1/0.0.0.0:50051";
 
 /// The native dialect's sample, and a gRPC server `api-1` behind the service `api`.
-fn mesh() -> Log {
+fn mesh() -> TestLog {
     let mut log = sample();
     register(&mut log, server("api-1"));
     let port = "apiVersion: v1\nkind: Service\nmetadata: {name: api, namespace: shop}\nspec: {selector: {app: api}, ports: [{port: 80, targetPort: 50051, appProtocol: grpc}]}\n";
-    log.run(puts(port)).accepted().unwrap();
+    log.run(puts(port)).into_result().unwrap();
     log
 }
 
 fn server(name: &str) -> Instance {
-    let mut one = instance(name, 1);
-    one.name = Name::new("shop", name);
-    one.addresses = vec!["10.0.0.9".to_owned()];
-    one.labels = [("app".to_owned(), "api".to_owned())].into();
-    one.ports[0].port = 50051;
-    one.identity = "spiffe://test.mesh/ns/shop/sa/api".to_owned();
-    one.mesh = 3;
-    one
+    let mut registered = instance(name, 1);
+    registered.name = Name::new("shop", name);
+    registered.addresses = vec!["10.0.0.9".to_owned()];
+    registered.labels = [("app".to_owned(), "api".to_owned())].into();
+    registered.ports[0].port = 50051;
+    registered.identity = "spiffe://test.mesh/ns/shop/sa/api".to_owned();
+    registered.mesh = 3;
+    registered
 }
 
-fn register(log: &mut Log, one: Instance) {
-    log.run(Command::Register(one)).accepted().unwrap();
+fn register(log: &mut TestLog, registered: Instance) {
+    log.run(Command::Register(registered))
+        .into_result()
+        .unwrap();
 }
 
-fn put(log: &mut Log, kind: &str, version: &str, name: &str, spec: &str) {
+fn put(log: &mut TestLog, kind: &str, version: &str, name: &str, spec: &str) {
     let text = format!(
         "apiVersion: {version}\nkind: {kind}\nmetadata: {{name: {name}, namespace: shop}}\nspec: {spec}\n"
     );
-    log.run(puts(&text)).accepted().unwrap();
+    log.run(puts(&text)).into_result().unwrap();
 }
 
-fn read<M: Message + Default>(log: &Log, kind: TypeUrl, name: &str) -> M {
+fn decode_resource<M: Message + Default>(log: &TestLog, kind: TypeUrl, name: &str) -> M {
     let found = translate(log.state.mesh(), kind, &name.into(), None).unwrap();
     M::decode(found.resource.body().clone()).unwrap()
 }
@@ -73,17 +75,24 @@ fn tls<M: Message + Default + MessageName>(socket: Option<TransportSocket>) -> M
 }
 
 /// Everything that is reached from some listeners.
-fn reached(log: &Log, listeners: &[&str]) -> BTreeMap<(TypeUrl, Arc<str>), Option<Translated>> {
-    let open = listeners.iter();
-    let mut open: Vec<(TypeUrl, Arc<str>)> = open
+fn reachable(
+    log: &TestLog,
+    listeners: &[&str],
+) -> BTreeMap<(TypeUrl, Arc<str>), Option<TranslatedResource>> {
+    let pending = listeners.iter();
+    let mut pending: Vec<(TypeUrl, Arc<str>)> = pending
         .map(|name| (TypeUrl::Listener, Arc::from(*name)))
         .collect();
     let mut found = BTreeMap::new();
-    while let Some((kind, name)) = open.pop() {
+    while let Some((kind, name)) = pending.pop() {
         if !found.contains_key(&(kind, name.clone())) {
-            let made = translate(log.state.mesh(), kind, &name, None);
-            open.extend(made.iter().flat_map(|made| made.links.iter().cloned()));
-            found.insert((kind, name), made);
+            let translated = translate(log.state.mesh(), kind, &name, None);
+            pending.extend(
+                translated
+                    .iter()
+                    .flat_map(|translated| translated.links.iter().cloned()),
+            );
+            found.insert((kind, name), translated);
         }
     }
     found
@@ -91,17 +100,17 @@ fn reached(log: &Log, listeners: &[&str]) -> BTreeMap<(TypeUrl, Arc<str>), Optio
 
 /// Level 1's bytes: a change of any of them re-sends that resource to every program in the middle of an upgrade.
 #[test]
-fn the_bytes_of_level_1_do_not_change() {
+fn level_1_bytes_are_stable() {
     let mut text = String::new();
     let listeners = [
         "web.shop.mesh:80",
         "web.shop.mesh:81",
         "api.shop.mesh:80",
-        SERVING,
+        SERVER_LISTENER,
     ];
-    for ((kind, name), made) in reached(&mesh(), &listeners) {
-        let version = made.map_or("(missing)".to_owned(), |made| {
-            made.resource.version().to_string()
+    for ((kind, name), translated) in reachable(&mesh(), &listeners) {
+        let version = translated.map_or("(missing)".to_owned(), |translated| {
+            translated.resource.version().to_string()
         });
         writeln!(text, "{} {name} {version}", kind.short()).unwrap();
     }
@@ -109,7 +118,7 @@ fn the_bytes_of_level_1_do_not_change() {
 }
 
 #[test]
-fn what_is_not_there_or_not_http_has_no_listener() {
+fn missing_or_non_http_port_has_no_listener() {
     let log = mesh();
     for name in [
         "db.shop.mesh:5432",
@@ -126,25 +135,32 @@ fn what_is_not_there_or_not_http_has_no_listener() {
 }
 
 /// The routes of `api` with these rules: name, path and method conditions, what is done.
-fn routes(log: &Log, port: &str) -> Vec<String> {
-    let routes: RouteConfiguration = read(log, TypeUrl::Route, port);
-    let routes = routes.virtual_hosts.into_iter().flat_map(|one| one.routes);
+fn routes(log: &TestLog, port: &str) -> Vec<String> {
+    let routes: RouteConfiguration = decode_resource(log, TypeUrl::Route, port);
+    let routes = routes
+        .virtual_hosts
+        .into_iter()
+        .flat_map(|item| item.routes);
     let line = |route: Route| {
         let condition = route.r#match.unwrap();
         let path = format!("{:?}", condition.path_specifier.unwrap());
-        let headers: Vec<_> = condition.headers.into_iter().map(|one| one.name).collect();
-        let done = match route.action.unwrap() {
+        let headers: Vec<_> = condition
+            .headers
+            .into_iter()
+            .map(|item| item.name)
+            .collect();
+        let outcome = match route.action.unwrap() {
             Action::Route(_) => "forwarded",
             Action::NonForwardingAction(_) => "refused",
             other => panic!("{other:?}"),
         };
-        format!("{path} {} {done}", headers.join(","))
+        format!("{path} {} {outcome}", headers.join(","))
     };
     routes.map(line).collect()
 }
 
 #[test]
-fn only_conditions_that_a_call_can_meet_are_kept() {
+fn only_matches_that_a_call_can_meet_are_kept() {
     let mut log = mesh();
     let mut check = |matches: &str, filters: &str, expected: &[&str]| {
         let spec = format!(
@@ -191,8 +207,8 @@ fn only_conditions_that_a_call_can_meet_are_kept() {
     );
 }
 
-fn action(log: &Log) -> RouteAction {
-    let routes: RouteConfiguration = read(log, TypeUrl::Route, "shop/api:80");
+fn action(log: &TestLog) -> RouteAction {
+    let routes: RouteConfiguration = decode_resource(log, TypeUrl::Route, "shop/api:80");
     match routes.virtual_hosts[0].routes[0].action.clone().unwrap() {
         Action::Route(action) => action,
         other => panic!("{other:?}"),
@@ -200,7 +216,7 @@ fn action(log: &Log) -> RouteAction {
 }
 
 #[test]
-fn timeouts_and_retries_are_those_that_grpc_has() {
+fn timeouts_and_retries_are_limited_to_grpc_features() {
     let mut log = mesh();
     let mut check = |policy: &str, timeouts: &str, limit: Option<i64>, retries: &str| {
         let spec = format!("{{targetRef: {{kind: Service, name: api}}, {policy}}}");
@@ -224,9 +240,9 @@ fn timeouts_and_retries_are_those_that_grpc_has() {
         let action = action(&log);
         let found = action
             .max_stream_duration
-            .and_then(|one| one.max_stream_duration);
-        assert_eq!(found.map(|one| one.seconds), limit, "{policy} {timeouts}");
-        let found = action.retry_policy.map(|one| one.retry_on);
+            .and_then(|item| item.max_stream_duration);
+        assert_eq!(found.map(|item| item.seconds), limit, "{policy} {timeouts}");
+        let found = action.retry_policy.map(|item| item.retry_on);
         assert_eq!(found.unwrap_or_default(), retries, "{policy} {timeouts}");
     };
     check("timeout: 10s", "", Some(10), "");
@@ -242,7 +258,7 @@ fn timeouts_and_retries_are_those_that_grpc_has() {
 }
 
 #[test]
-fn no_pause_before_a_retry_is_so_short_that_the_c_core_forgets_the_call() {
+fn retry_backoff_is_at_least_the_minimum_for_the_c_core() {
     let mut log = mesh();
     let retries = "retries: {attempts: 1, on: [unavailable], backoff: {base: 1ms, max: 20ms}}";
     let spec = format!("{{targetRef: {{kind: Service, name: api}}, {retries}}}");
@@ -253,13 +269,13 @@ fn no_pause_before_a_retry_is_so_short_that_the_c_core_forgets_the_call() {
         "api",
         &spec,
     );
-    let pauses = action(&log).retry_policy.unwrap().retry_back_off.unwrap();
-    assert_eq!(pauses.base_interval.unwrap().nanos, 10_000_000);
-    assert_eq!(pauses.max_interval.unwrap().nanos, 20_000_000);
+    let backoff = action(&log).retry_policy.unwrap().retry_back_off.unwrap();
+    assert_eq!(backoff.base_interval.unwrap().nanos, 10_000_000);
+    assert_eq!(backoff.max_interval.unwrap().nanos, 20_000_000);
 }
 
 #[test]
-fn a_share_of_a_missing_service_fails_at_once() {
+fn share_of_a_missing_service_fails_immediately() {
     let share = |name: &str| ClusterWeight {
         name: name.to_owned(),
         ..Default::default()
@@ -271,36 +287,40 @@ fn a_share_of_a_missing_service_fails_at_once() {
         })),
         ..Default::default()
     });
-    let told = Route {
+    let input = Route {
         r#match: Some(route_match(&Match::default())),
         action: Some(action),
         ..Default::default()
     };
-    let understood = route::understood(told, &["shop/api:80".into()].into());
-    let Some(Action::Route(action)) = understood[0].action.clone() else {
-        panic!("{understood:?}")
+    let adapted = route::adapt_route(input, &["shop/api:80".into()].into());
+    let Some(Action::Route(action)) = adapted[0].action.clone() else {
+        panic!("{adapted:?}")
     };
     let specifier = action.cluster_specifier;
     let Some(ClusterSpecifier::WeightedClusters(weighted)) = specifier else {
         panic!("{specifier:?}")
     };
-    let names: Vec<_> = weighted.clusters.into_iter().map(|one| one.name).collect();
-    assert_eq!(names, ["shop/api:80", NOWHERE]);
+    let names: Vec<_> = weighted
+        .clusters
+        .into_iter()
+        .map(|item| item.name)
+        .collect();
+    assert_eq!(names, ["shop/api:80", BLACKHOLE]);
     for kind in [TypeUrl::Cluster, TypeUrl::Endpoints] {
-        assert!(translate(mesh().state.mesh(), kind, &NOWHERE.into(), None).is_some());
+        assert!(translate(mesh().state.mesh(), kind, &BLACKHOLE.into(), None).is_some());
     }
 }
 
 /// Whom a client of `api` calls, over what, and whom it expects there.
-fn callees(log: &Log) -> (Vec<String>, Option<Vec<String>>) {
-    let assignment: ClusterLoadAssignment = read(log, TypeUrl::Endpoints, "shop/api:80");
+fn upstreams(log: &TestLog) -> (Vec<String>, Option<Vec<String>>) {
+    let assignment: ClusterLoadAssignment = decode_resource(log, TypeUrl::Endpoints, "shop/api:80");
     let mut lines = Vec::new();
     for group in assignment.endpoints {
         assert!(group.locality.is_some());
         let weight = group.load_balancing_weight.unwrap().value;
         assert_eq!(weight as usize, group.lb_endpoints.len());
-        for one in group.lb_endpoints {
-            let text = format!("{one:?}");
+        for item in group.lb_endpoints {
+            let text = format!("{item:?}");
             let port = ["4743", "50051"]
                 .into_iter()
                 .find(|port| text.contains(port));
@@ -312,22 +332,22 @@ fn callees(log: &Log) -> (Vec<String>, Option<Vec<String>>) {
             lines.push(format!("{} {sni}", port.unwrap()));
         }
     }
-    let cluster: Cluster = read(log, TypeUrl::Cluster, "shop/api:80");
+    let cluster: Cluster = decode_resource(log, TypeUrl::Cluster, "shop/api:80");
     let names = cluster.transport_socket.map(|socket| {
         let context: UpstreamTlsContext = tls(Some(socket));
         let common = context.common_tls_context.unwrap();
-        let Some(ValidationContextType::CombinedValidationContext(trusted)) =
+        let Some(ValidationContextType::CombinedValidationContext(validation)) =
             common.validation_context_type
         else {
             panic!("{common:?}")
         };
-        let names = trusted
+        let names = validation
             .default_validation_context
             .unwrap()
             .match_subject_alt_names
             .into_iter();
         names
-            .map(|one| format!("{:?}", one.match_pattern.unwrap()))
+            .map(|item| format!("{:?}", item.match_pattern.unwrap()))
             .collect()
     });
     (lines, names)
@@ -341,61 +361,65 @@ fn workloads_behind_one_mesh_port_are_one_endpoint() {
         native.mesh = 1;
         register(&mut log, native);
     }
-    let (lines, _) = callees(&log);
+    let (lines, _) = upstreams(&log);
     assert_eq!(lines, ["50051 sni", "4743 sni"]);
 }
 
 #[test]
-fn beside_endpoints_in_the_mesh_those_outside_are_left_out() {
+fn unmeshed_endpoints_are_omitted_if_any_is_meshed() {
     let id = |name: &str| format!("Exact(\"spiffe://test.mesh/ns/shop/sa/{name}\")");
     let mut log = mesh();
     assert_eq!(
-        callees(&log),
+        upstreams(&log),
         (vec!["50051 sni".to_owned()], Some(vec![id("api")]))
     );
     let mut native = server("api-2");
     native.mesh = 1;
     native.identity = "spiffe://test.mesh/ns/shop/sa/native".to_owned();
     register(&mut log, native);
-    let outside = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: api-0, namespace: shop, labels: {app: api}}\nspec: {addresses: [192.0.2.1]}\n";
-    log.run(puts(outside)).accepted().unwrap();
-    let (lines, names) = callees(&log);
+    let unmeshed = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: api-0, namespace: shop, labels: {app: api}}\nspec: {addresses: [192.0.2.1]}\n";
+    log.run(puts(unmeshed)).into_result().unwrap();
+    let (lines, names) = upstreams(&log);
     assert_eq!(lines, ["50051 sni", "4743 sni"]);
     assert_eq!(names, Some(vec![id("api"), id("native")]));
-    let end = |name: &str| crate::model::command::InstanceEnd {
+    let end = |name: &str| crate::model::command::InstanceRemoval {
         name: Name::new("shop", name),
         generation: 1,
     };
     let ends = vec![end("api-1"), end("api-2")];
-    let end = crate::model::command::EndInstances { ends };
-    log.run(Command::EndInstances(end)).accepted().unwrap();
-    assert_eq!(callees(&log), (vec!["50051 ".to_owned()], None));
+    let end = crate::model::command::RemoveInstances { removals: ends };
+    log.run(Command::RemoveInstances(end))
+        .into_result()
+        .unwrap();
+    assert_eq!(upstreams(&log), (vec!["50051 ".to_owned()], None));
 }
 
 #[test]
-fn where_there_is_nobody_nobody_is_expected() {
+fn empty_cluster_accepts_no_identity() {
     let mut log = mesh();
-    let end = crate::model::command::EndInstances {
-        ends: vec![crate::model::command::InstanceEnd {
+    let end = crate::model::command::RemoveInstances {
+        removals: vec![crate::model::command::InstanceRemoval {
             name: Name::new("shop", "api-1"),
             generation: 1,
         }],
     };
-    log.run(Command::EndInstances(end)).accepted().unwrap();
-    let nobody = vec!["Exact(\"spiffe://test.mesh/nobody\")".to_owned()];
-    assert_eq!(callees(&log), (Vec::new(), Some(nobody)));
+    log.run(Command::RemoveInstances(end))
+        .into_result()
+        .unwrap();
+    let unmatchable = vec!["Exact(\"spiffe://test.mesh/nobody\")".to_owned()];
+    assert_eq!(upstreams(&log), (Vec::new(), Some(unmatchable)));
 }
 
 /// The filters of the server, and whether it must be told who calls.
-fn serving(log: &Log) -> (Vec<String>, bool) {
-    let listener: Listener = read(log, TypeUrl::Listener, SERVING);
+fn server_filters(log: &TestLog) -> (Vec<String>, bool) {
+    let listener: Listener = decode_resource(log, TypeUrl::Listener, SERVER_LISTENER);
     let [chain] = listener.filter_chains.try_into().unwrap();
     let context: DownstreamTlsContext = tls(chain.transport_socket);
     let Some(filter::ConfigType::TypedConfig(any)) = chain.filters[0].config_type.clone() else {
         panic!("a filter has a configuration")
     };
     let manager = HttpConnectionManager::decode(any.value).unwrap();
-    let names = manager.http_filters.into_iter().map(|one| one.name);
+    let names = manager.http_filters.into_iter().map(|item| item.name);
     (
         names.collect(),
         context.require_client_certificate.unwrap().value,
@@ -403,11 +427,11 @@ fn serving(log: &Log) -> (Vec<String>, bool) {
 }
 
 #[test]
-fn a_server_has_its_rules_and_asks_for_a_certificate() {
+fn server_has_rbac_filters_and_requires_a_client_certificate() {
     let mut log = mesh();
     let router = "envoy.filters.http.router";
     assert_eq!(
-        serving(&log),
+        server_filters(&log),
         (vec!["deny".to_owned(), router.to_owned()], true)
     );
     let spec = "{action: Allow, rules: [{from: [{namespaces: [shop]}]}]}";
@@ -418,8 +442,11 @@ fn a_server_has_its_rules_and_asks_for_a_certificate() {
         "zz",
         spec,
     );
-    assert_eq!(serving(&log).0, ["deny", "allow", router]);
+    assert_eq!(server_filters(&log).0, ["deny", "allow", router]);
     let permissive = "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default, namespace: maille-system}\nspec: {}\n";
-    log.run(puts(permissive)).accepted().unwrap();
-    assert!(serving(&log).1, "whatever else is permitted elsewhere");
+    log.run(puts(permissive)).into_result().unwrap();
+    assert!(
+        server_filters(&log).1,
+        "whatever else is permitted elsewhere"
+    );
 }

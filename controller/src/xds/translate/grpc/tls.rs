@@ -27,7 +27,7 @@ pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
         ..StringMatcher::default()
     };
     let context = UpstreamTlsContext {
-        common_tls_context: Some(common(identities.into_iter().map(exact).collect())),
+        common_tls_context: Some(common_context(identities.into_iter().map(exact).collect())),
         auto_host_sni: true,
     };
     socket(&context)
@@ -37,7 +37,7 @@ pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
 /// is not, grpc-go does not even ask for it, and a denied identity would come in as nobody.
 pub(super) fn downstream() -> TransportSocket {
     let context = DownstreamTlsContext {
-        common_tls_context: Some(common(Vec::new())),
+        common_tls_context: Some(common_context(Vec::new())),
         require_client_certificate: Some(BoolValue { value: true }),
         ..Default::default()
     };
@@ -45,24 +45,24 @@ pub(super) fn downstream() -> TransportSocket {
 }
 
 /// gRPC refuses nearly every other field.
-fn common(names: Vec<StringMatcher>) -> CommonTlsContext {
+fn common_context(names: Vec<StringMatcher>) -> CommonTlsContext {
     let provider = || {
         Some(CertificateProviderPluginInstance {
             instance_name: PROVIDER.to_owned(),
         })
     };
-    let trusted = CertificateValidationContext {
+    let validation = CertificateValidationContext {
         match_subject_alt_names: names,
         ca_certificate_provider_instance: provider(),
         ..Default::default()
     };
-    let trusted = CombinedCertificateValidationContext {
-        default_validation_context: Some(trusted),
+    let validation = CombinedCertificateValidationContext {
+        default_validation_context: Some(validation),
         ..Default::default()
     };
     CommonTlsContext {
         tls_certificate_provider_instance: provider(),
-        validation_context_type: Some(ValidationContextType::CombinedValidationContext(trusted)),
+        validation_context_type: Some(ValidationContextType::CombinedValidationContext(validation)),
         ..Default::default()
     }
 }

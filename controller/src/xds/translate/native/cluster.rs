@@ -10,25 +10,33 @@ use xds_api::maille::v1::{self, Destination};
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::any::{ads, duration, metadata};
-use super::super::cluster_policy::{nearest, outliers, thresholds};
-use super::super::policy::{Policy, policy};
+use super::super::cluster_policy::{closest_lb_policy, thresholds, to_outlier_detection};
+use super::super::policy::{PortPolicy, policy};
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer};
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>, port: &ServicePort) -> Option<Translated> {
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+) -> Option<TranslatedResource> {
     mesh.services()
         .get(&port.service)?
         .object
         .spec
         .port(port.port)?;
-    Some(of(name, port, &policy(mesh, port)))
+    Some(eds_cluster(name, port, &policy(mesh, port)))
 }
 
 /// A cluster that is called as `policy` says, and counts as `port`.
-pub(super) fn of(name: Arc<str>, port: &ServicePort, policy: &Policy) -> Translated {
+pub(super) fn eds_cluster(
+    name: Arc<str>,
+    port: &ServicePortRef,
+    policy: &PortPolicy,
+) -> TranslatedResource {
     let destination = Destination {
         namespace: port.service.namespace.clone(),
         service: port.service.name.clone(),
@@ -45,16 +53,16 @@ pub(super) fn of(name: Arc<str>, port: &ServicePort, policy: &Policy) -> Transla
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
         eds_cluster_config: Some(eds),
         connect_timeout: Some(duration(policy.connect_timeout)),
-        lb_policy: nearest(&policy.balancer) as i32,
+        lb_policy: closest_lb_policy(&policy.balancer) as i32,
         circuit_breakers: thresholds(policy).map(|thresholds| CircuitBreakers {
             thresholds: vec![thresholds],
         }),
-        outlier_detection: policy.ejection.as_ref().map(outliers),
+        outlier_detection: policy.ejection.as_ref().map(to_outlier_detection),
         metadata: metadata(&destination),
         ..Default::default()
     };
     let resource = Resource::new(name.clone(), &cluster).with_endpoints(name.clone());
-    Translated::new(resource, vec![(TypeUrl::Endpoints, name)])
+    TranslatedResource::new(resource, vec![(TypeUrl::Endpoints, name)])
 }
 
 fn balancer(balancer: &Balancer) -> v1::Balancer {
@@ -71,6 +79,6 @@ fn hash_header(balancer: &Balancer) -> String {
     let header = balancer
         .hash_header
         .clone()
-        .filter(|_| balancer.algorithm.hashes());
+        .filter(|_| balancer.algorithm.uses_hash());
     header.unwrap_or_default()
 }

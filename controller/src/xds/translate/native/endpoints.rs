@@ -8,32 +8,32 @@ use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use xds_api::envoy::config::endpoint::v3::{self as envoy, LbEndpoint};
 use xds_api::maille::v1::{self, EndpointExtra};
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::any::metadata;
 use super::super::{locality, upstream};
-use crate::model::{Endpoint, Health, Mesh, MeshMode};
-use crate::xds::names::ServicePort;
+use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
+use crate::xds::names::ServicePortRef;
 
 /// As clients at `here` see them.
 pub(in crate::xds::translate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
-    here: &str,
-) -> Option<Translated> {
-    locality::endpoints(mesh, name, port, here, lb_endpoint)
+    port: &ServicePortRef,
+    client_locality: &str,
+) -> Option<TranslatedResource> {
+    locality::endpoints(mesh, name, port, client_locality, lb_endpoint)
 }
 
 /// Nothing where the health is not known yet: such an endpoint gets no traffic.
-pub(super) fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
+pub(super) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
     let health = match endpoint.health {
         Health::Unknown => return None,
         Health::Healthy => HealthStatus::Healthy,
         Health::Unhealthy => HealthStatus::Unhealthy,
     };
-    let at = SocketAddr::new(*endpoint.addresses.first()?, endpoint.port);
+    let addr = SocketAddr::new(*endpoint.addresses.first()?, endpoint.port);
     let host = envoy::Endpoint {
-        address: upstream::address(at),
+        address: upstream::address(addr),
         ..Default::default()
     };
     let extra = EndpointExtra {

@@ -8,7 +8,7 @@ use xds_api::maille::v1::Host;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::any::metadata;
 use crate::model::{Mesh, Name};
 use crate::xds::names::ListenerName;
@@ -16,7 +16,7 @@ use crate::xds::names::ListenerName;
 /// How long a resolver may keep an answer where the settings say nothing.
 pub(crate) const DEFAULT_TTL_SECONDS: u32 = 5;
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<Translated> {
+pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<TranslatedResource> {
     let spec = &mesh.services().get(service)?.object.spec;
     let addresses = mesh
         .vips()
@@ -35,13 +35,16 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<T
         ..Default::default()
     };
     let ports = || spec.ports.iter().map(|port| port.port);
-    let at =
+    let listeners_at =
         |address| ports().map(move |port| ListenerName::Address(SocketAddr::new(address, port)));
-    let links = addresses.iter().copied().flat_map(at);
+    let links = addresses.iter().copied().flat_map(listeners_at);
     let links = links
         .map(|name| (TypeUrl::Listener, name.resource()))
         .collect();
-    Some(Translated::new(Resource::new(name, &listener), links))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        links,
+    ))
 }
 
 fn ttl_seconds(mesh: &Mesh) -> u32 {

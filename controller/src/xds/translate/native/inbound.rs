@@ -7,30 +7,36 @@ use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
 use xds_api::resource::Resource;
 
-use super::super::Translated;
+use super::super::TranslatedResource;
 use super::super::any::metadata;
-use super::super::authorization::Rules;
-use super::super::declared::served;
-use super::super::workload::{access_log, identity, mtls, overrides, spec};
+use super::super::authorization::WorkloadRules;
+use super::super::declared::port_protocols;
+use super::super::workload::{access_log, identity, mtls_mode, overrides, spec};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::{self, Mesh, Name};
 
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>, workload: &Name) -> Option<Translated> {
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    workload: &Name,
+) -> Option<TranslatedResource> {
     let identity = identity(mesh, workload)?;
     let spec = spec(mesh, workload);
     let labels = mesh.merged_labels(workload);
-    let rules = Rules::of(mesh, workload, &labels);
+    let rules = WorkloadRules::new(mesh, workload, &labels);
     let overrides = overrides(mesh, workload, &labels);
-    let mtls = |port| match mtls(mesh, &overrides, port) {
+    let mtls = |port| match mtls_mode(mesh, &overrides, port) {
         MtlsMode::Permissive => v1::Mtls::Permissive as i32,
         MtlsMode::Strict => v1::Mtls::Strict as i32,
     };
 
-    let mut protocols = served(mesh, workload, &labels);
-    let named = rules
-        .named_ports()
-        .chain(overrides.iter().flat_map(|one| one.ports.iter().copied()));
-    for port in named.collect::<BTreeSet<u16>>() {
+    let mut protocols = port_protocols(mesh, workload, &labels);
+    let named_ports = rules.named_ports().chain(
+        overrides
+            .iter()
+            .flat_map(|entry| entry.ports.iter().copied()),
+    );
+    for port in named_ports.collect::<BTreeSet<u16>>() {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
     let ports = protocols.into_iter().map(|(port, protocol)| InboundPort {
@@ -47,7 +53,7 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>, workload: &Name) -> Option<
         identity,
         ports: ports.collect(),
         default_mtls: mtls(None),
-        default_rules: rules.elsewhere(),
+        default_rules: rules.for_other_ports(),
         default_deny: rules.denies_by_default(None),
         default_audited_by: rules.audited_by(None),
         upstreams: spec
@@ -64,19 +70,22 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>, workload: &Name) -> Option<
         metadata: metadata(&inbound),
         ..Default::default()
     };
-    Some(Translated::new(Resource::new(name, &listener), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &listener),
+        Vec::new(),
+    ))
 }
 
 fn upstreams(workload: &Name, spec: &WorkloadSpec) -> Vec<v1::Upstream> {
-    let upstream = |one: &model::kinds::workload::Upstream| v1::Upstream {
-        listen: one.listen.to_string(),
-        namespace: one
+    let upstream = |declared: &model::kinds::workload::Upstream| v1::Upstream {
+        listen: declared.listen.to_string(),
+        namespace: declared
             .service
             .namespace
             .clone()
             .unwrap_or_else(|| workload.namespace.clone()),
-        service: one.service.name.clone(),
-        port: u32::from(one.service.port),
+        service: declared.service.name.clone(),
+        port: u32::from(declared.service.port),
     };
     spec.upstreams.iter().map(upstream).collect()
 }

@@ -16,11 +16,11 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 use super::super::any::{ads, metadata, pack};
-use super::super::l4_route::{Split, by_name, spoken};
+use super::super::l4_route::{TcpSplit, effective_protocol, tls_routes_by_sni};
 use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::{Link, Translated};
+use super::super::{ResourceRef, TranslatedResource};
 use crate::model::Mesh;
-use crate::xds::names::ServicePort;
+use crate::xds::names::ServicePortRef;
 
 const HTTP_FILTER: &str = "envoy.filters.network.http_connection_manager";
 const TCP_FILTER: &str = "envoy.filters.network.tcp_proxy";
@@ -28,35 +28,40 @@ const TCP_FILTER: &str = "envoy.filters.network.tcp_proxy";
 pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
-    port: &ServicePort,
+    port: &ServicePortRef,
     client: Option<&str>,
-) -> Option<Translated> {
-    let protocol = spoken(mesh, port, client)?;
+) -> Option<TranslatedResource> {
+    let protocol = effective_protocol(mesh, port, client)?;
     let outbound = Outbound {
         namespace: port.service.namespace.clone(),
         service: port.service.name.clone(),
         port: u32::from(port.port),
         protocol: protocol as i32,
     };
-    let named = by_name(mesh, port, client)
+    let by_sni = tls_routes_by_sni(mesh, port, client)
         .into_iter()
         .map(|(route, names)| {
-            let split = Split::named(mesh, route, ServicePort::to_string);
+            let split = TcpSplit::for_tls_route(mesh, route, ServicePortRef::to_string);
             (names, split)
         });
-    let named: Vec<_> = named.collect();
-    let opaque = match named.is_empty() {
-        true => Opaque::All(Split::of(mesh, port, client, ServicePort::to_string)),
-        false => Opaque::ByName(named),
+    let by_sni: Vec<_> = by_sni.collect();
+    let opaque = match by_sni.is_empty() {
+        true => OpaqueRouting::All(TcpSplit::for_port(
+            mesh,
+            port,
+            client,
+            ServicePortRef::to_string,
+        )),
+        false => OpaqueRouting::BySni(by_sni),
     };
     Some(listener(name, outbound, port.resource(), opaque))
 }
 
 /// Where what is no HTTP goes.
-pub(super) enum Opaque {
-    All(Split),
+pub(super) enum OpaqueRouting {
+    All(TcpSplit),
     /// By the names that the application's own TLS asks for.
-    ByName(Vec<(Vec<String>, Split)>),
+    BySni(Vec<(Vec<String>, TcpSplit)>),
 }
 
 /// A listener that leads to the routes named `target`, and with what is no HTTP to where `opaque` says.
@@ -64,32 +69,36 @@ pub(super) fn listener(
     name: Arc<str>,
     outbound: Outbound,
     target: Arc<str>,
-    opaque: Opaque,
-) -> Translated {
+    opaque: OpaqueRouting,
+) -> TranslatedResource {
     let protocol = outbound.protocol();
-    let http = may_be_http(protocol).then(|| chain(HTTP_FILTER, http(&target)));
-    let mut links: Vec<Link> = Vec::new();
+    let http = may_be_http(protocol).then(|| chain(HTTP_FILTER, http_manager(&target)));
+    let mut links: Vec<ResourceRef> = Vec::new();
     links.extend(http.iter().map(|_| (TypeUrl::Route, target.clone())));
-    let mut pass = |split: Split| {
+    let mut tcp_chain = |split: TcpSplit| {
         let clusters = split.clusters.into_iter();
         links.extend(clusters.map(|name| (TypeUrl::Cluster, name)));
-        chain(TCP_FILTER, bytes(&target, split.specifier))
+        chain(TCP_FILTER, tcp_proxy(&target, split.specifier))
     };
     let mut filter_chains: Vec<FilterChain> = http.into_iter().collect();
     let mut default_filter_chain = None;
     match opaque {
-        Opaque::All(split) if may_be_opaque(protocol) => default_filter_chain = Some(pass(split)),
-        Opaque::All(_) => {}
-        Opaque::ByName(named) => filter_chains.extend(named.into_iter().map(|(names, split)| {
-            let filter_chain_match = FilterChainMatch {
-                server_names: names,
-                ..Default::default()
-            };
-            FilterChain {
-                filter_chain_match: Some(filter_chain_match),
-                ..pass(split)
-            }
-        })),
+        OpaqueRouting::All(split) if may_be_opaque(protocol) => {
+            default_filter_chain = Some(tcp_chain(split))
+        }
+        OpaqueRouting::All(_) => {}
+        OpaqueRouting::BySni(by_sni) => {
+            filter_chains.extend(by_sni.into_iter().map(|(names, split)| {
+                let filter_chain_match = FilterChainMatch {
+                    server_names: names,
+                    ..Default::default()
+                };
+                FilterChain {
+                    filter_chain_match: Some(filter_chain_match),
+                    ..tcp_chain(split)
+                }
+            }))
+        }
     }
     let listener = Listener {
         name: name.to_string(),
@@ -98,10 +107,10 @@ pub(super) fn listener(
         metadata: metadata(&outbound),
         ..Default::default()
     };
-    Translated::new(Resource::new(name, &listener), links)
+    TranslatedResource::new(Resource::new(name, &listener), links)
 }
 
-fn http(target: &str) -> Any {
+fn http_manager(target: &str) -> Any {
     let rds = Rds {
         config_source: ads(),
         route_config_name: target.to_owned(),
@@ -113,10 +122,10 @@ fn http(target: &str) -> Any {
     })
 }
 
-fn bytes(target: &str, to: ClusterSpecifier) -> Any {
+fn tcp_proxy(target: &str, specifier: ClusterSpecifier) -> Any {
     pack(&TcpProxy {
         stat_prefix: target.to_owned(),
-        cluster_specifier: Some(to),
+        cluster_specifier: Some(specifier),
         ..Default::default()
     })
 }

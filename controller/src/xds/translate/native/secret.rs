@@ -9,18 +9,18 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 };
 use xds_api::resource::Resource;
 
-use super::super::{Translated, revoked};
+use super::super::{TranslatedResource, revoked};
 use crate::model::Mesh;
 use crate::pki;
 use crate::xds::names;
 
 /// `roots/<trust domain>`, once there is a root.
-pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<Translated> {
-    if name != names::roots(mesh.trust_domain()) || mesh.roots().is_empty() {
+pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
+    if name != names::roots_secret(mesh.trust_domain()) || mesh.roots().is_empty() {
         return None;
     }
     let trusted = DataSource {
-        specifier: Some(Specifier::InlineBytes(pki::bundle(mesh).into())),
+        specifier: Some(Specifier::InlineBytes(pki::trust_bundle(mesh).into())),
     };
     let context = CertificateValidationContext {
         trusted_ca: Some(trusted),
@@ -31,5 +31,8 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<Translated> {
         name: name.to_string(),
         r#type: Some(secret::Type::ValidationContext(context)),
     };
-    Some(Translated::new(Resource::new(name, &secret), Vec::new()))
+    Some(TranslatedResource::new(
+        Resource::new(name, &secret),
+        Vec::new(),
+    ))
 }

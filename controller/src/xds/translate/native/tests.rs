@@ -16,7 +16,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::Secret;
 use xds_api::maille::v1;
 
 use super::*;
-use crate::model::tests::{Log, instance, puts};
+use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{Command, Name};
 
 mod pods;
@@ -32,36 +32,36 @@ pub(crate) fn sample_text() -> String {
 }
 
 /// The sample, with two sidecars.
-pub(crate) fn sample() -> Log {
-    let mut log = Log::new();
-    log.run(puts(&sample_text())).accepted().unwrap();
+pub(crate) fn sample() -> TestLog {
+    let mut log = TestLog::new();
+    log.run(puts(&sample_text())).into_result().unwrap();
     for (name, address, health, locality) in [
         ("web-1", "10.0.0.1", 1, "eu/a"),
         ("web-2", "10.0.0.2", 2, "eu/b"),
         ("web-3", "10.0.0.3", 0, "eu/b"),
     ] {
-        let mut one = instance(name, 1);
-        one.name = Name::new("shop", name);
-        one.addresses = vec![address.to_owned(), "fd00::7".to_owned()];
-        one.locality = locality.to_owned();
-        one.identity = "spiffe://test.mesh/ns/shop/sa/web".to_owned();
-        one.ports[0].health = health;
-        log.run(Command::Register(one)).accepted().unwrap();
+        let mut sidecar = instance(name, 1);
+        sidecar.name = Name::new("shop", name);
+        sidecar.addresses = vec![address.to_owned(), "fd00::7".to_owned()];
+        sidecar.locality = locality.to_owned();
+        sidecar.identity = "spiffe://test.mesh/ns/shop/sa/web".to_owned();
+        sidecar.ports[0].health = health;
+        log.run(Command::Register(sidecar)).into_result().unwrap();
     }
     log
 }
 
-fn body(log: &Log, kind: TypeUrl, name: &str) -> Option<bytes::Bytes> {
+fn body(log: &TestLog, kind: TypeUrl, name: &str) -> Option<bytes::Bytes> {
     let found = translate(log.state.mesh(), kind, &name.into(), None)?;
     assert_eq!(&**found.resource.name(), name);
     Some(found.resource.body().clone())
 }
 
 /// The metadata's message, taken out.
-fn own<M: MessageName + Default>(metadata: &mut Option<Metadata>) -> M {
-    let mut all = metadata.take().unwrap().typed_filter_metadata;
-    assert_eq!(all.len(), 1);
-    let any = all.remove("maille.v1").unwrap();
+fn take_metadata<M: MessageName + Default>(metadata: &mut Option<Metadata>) -> M {
+    let mut entries = metadata.take().unwrap().typed_filter_metadata;
+    assert_eq!(entries.len(), 1);
+    let any = entries.remove("maille.v1").unwrap();
     assert_eq!(any.type_url, M::type_url());
     M::decode(any.value).unwrap()
 }
@@ -88,18 +88,18 @@ fn chain(chain: FilterChain) -> String {
     )
 }
 
-fn listener<M: MessageName + Default + std::fmt::Debug>(log: &Log, name: &str) -> String {
+fn listener<M: MessageName + Default + std::fmt::Debug>(log: &TestLog, name: &str) -> String {
     let mut listener = Listener::decode(body(log, TypeUrl::Listener, name).unwrap()).unwrap();
     let mut text = format!(
         "{}\n{:#?}\n",
         listener.name,
-        own::<M>(&mut listener.metadata)
+        take_metadata::<M>(&mut listener.metadata)
     );
-    for one in listener.filter_chains {
-        writeln!(text, "chain: {}", chain(one)).unwrap();
+    for item in listener.filter_chains {
+        writeln!(text, "chain: {}", chain(item)).unwrap();
     }
-    if let Some(one) = listener.default_filter_chain {
-        writeln!(text, "default chain: {}", chain(one)).unwrap();
+    if let Some(item) = listener.default_filter_chain {
+        writeln!(text, "default chain: {}", chain(item)).unwrap();
     }
     text
 }
@@ -144,8 +144,9 @@ fn listeners() {
 fn routes() {
     let log = sample();
     let routes = |name: &str| {
-        let read = RouteConfiguration::decode(body(&log, TypeUrl::Route, name).unwrap()).unwrap();
-        format!("{read:#?}")
+        let decoded =
+            RouteConfiguration::decode(body(&log, TypeUrl::Route, name).unwrap()).unwrap();
+        format!("{decoded:#?}")
     };
     insta::assert_snapshot!("routes", routes("shop/web:80"));
     insta::assert_snapshot!("routes_default", routes("shop/api:80"));
@@ -155,9 +156,9 @@ fn routes() {
 fn clusters() {
     let log = sample();
     let cluster = |name: &str| {
-        let mut read = Cluster::decode(body(&log, TypeUrl::Cluster, name).unwrap()).unwrap();
-        let own = own::<v1::Destination>(&mut read.metadata);
-        format!("{read:#?}\n{own:#?}")
+        let mut decoded = Cluster::decode(body(&log, TypeUrl::Cluster, name).unwrap()).unwrap();
+        let destination = take_metadata::<v1::Destination>(&mut decoded.metadata);
+        format!("{decoded:#?}\n{destination:#?}")
     };
     insta::assert_snapshot!("cluster_default", cluster("shop/web:81"));
     insta::assert_snapshot!("cluster_policy", cluster("shop/web:80"));
@@ -169,19 +170,19 @@ fn endpoints() {
     let mut text = String::new();
     for name in ["shop/web:80", "shop/db:5432", "shop/api:80"] {
         let bytes = body(&log, TypeUrl::Endpoints, name).unwrap();
-        let read = ClusterLoadAssignment::decode(bytes).unwrap();
-        writeln!(text, "{}", read.cluster_name).unwrap();
-        for group in read.endpoints {
+        let decoded = ClusterLoadAssignment::decode(bytes).unwrap();
+        writeln!(text, "{}", decoded.cluster_name).unwrap();
+        for group in decoded.endpoints {
             writeln!(text, "  {:?}", group.locality).unwrap();
-            for mut one in group.lb_endpoints {
-                let extra = own::<v1::EndpointExtra>(&mut one.metadata);
-                let Some(HostIdentifier::Endpoint(host)) = one.host_identifier else {
+            for mut item in group.lb_endpoints {
+                let extra = take_metadata::<v1::EndpointExtra>(&mut item.metadata);
+                let Some(HostIdentifier::Endpoint(host)) = item.host_identifier else {
                     panic!()
                 };
                 writeln!(
                     text,
                     "    {:?} health {} {extra:?}",
-                    host.address, one.health_status
+                    host.address, item.health_status
                 )
                 .unwrap();
             }
@@ -201,15 +202,15 @@ fn roots() {
         }],
         ..Default::default()
     }))
-    .accepted()
+    .into_result()
     .unwrap();
-    let read = Secret::decode(body(&log, TypeUrl::Secret, "roots/test.mesh").unwrap()).unwrap();
-    insta::assert_snapshot!("roots", format!("{read:#?}"));
+    let decoded = Secret::decode(body(&log, TypeUrl::Secret, "roots/test.mesh").unwrap()).unwrap();
+    insta::assert_snapshot!("roots", format!("{decoded:#?}"));
     assert!(body(&log, TypeUrl::Secret, "roots/other.mesh").is_none());
 }
 
 #[test]
-fn what_is_not_there_has_no_resource() {
+fn unknown_names_have_no_resource() {
     let log = sample();
     let check = |kind, name: &str| assert!(body(&log, kind, name).is_none(), "{name}");
     for name in [
@@ -232,9 +233,9 @@ fn what_is_not_there_has_no_resource() {
 
 /// Level 1's bytes: a change of any of them re-sends that resource to every client in the middle of an upgrade.
 #[test]
-fn the_bytes_of_level_1_do_not_change() {
+fn level_1_bytes_are_stable() {
     let log = sample();
-    let cache = crate::xds::cache::Cache::new(&log.state);
+    let cache = crate::xds::cache::ResourceCache::new(&log.state);
     let published = cache.published();
     let mut text = String::new();
     for kind in TypeUrl::ALL {

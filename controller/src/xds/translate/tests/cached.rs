@@ -6,38 +6,40 @@ use serde_json::{Value, json};
 use super::*;
 use crate::model::slices::SERVICE_NAME_LABEL;
 use crate::model::{AnyObject, Health, InstancePort, MeshMode};
-use crate::xds::cache::Cache;
-use crate::xds::scope::{Client, Scope};
+use crate::xds::cache::ResourceCache;
+use crate::xds::scope::{ClientContext, Scope};
 
 pub(super) struct CachedMesh {
-    pub(super) log: Log,
-    cache: Cache,
+    pub(super) log: TestLog,
+    cache: ResourceCache,
 }
 
 impl CachedMesh {
     /// Creates the namespaces `shop` and `bank`.
     pub(super) fn new() -> Self {
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         log.set_level(2);
-        let cache = Cache::new(&log.state);
+        let cache = ResourceCache::new(&log.state);
         let mut mesh = Self { log, cache };
-        mesh.observe(|seen| seen.namespaces = vec!["shop".to_owned(), "bank".to_owned()]);
+        mesh.observe(|observation| {
+            observation.namespaces = vec!["shop".to_owned(), "bank".to_owned()]
+        });
         mesh
     }
 
     pub(super) fn observe(&mut self, fill: impl FnOnce(&mut Observe)) {
-        let mut seen = Observe::default();
-        fill(&mut seen);
-        assert_eq!(self.log.run(Command::Observe(seen)).skipped, 0);
+        let mut observation = Observe::default();
+        fill(&mut observation);
+        assert_eq!(self.log.run(Command::Observe(observation)).skipped, 0);
         self.cache.publish(&self.log.state);
     }
 
     pub(super) fn put_pods(&mut self, pods: impl Into<Vec<Instance>>) {
-        self.observe(|seen| seen.pods = pods.into());
+        self.observe(|observation| observation.pods = pods.into());
     }
 
     pub(super) fn remove_pod(&mut self, name: &str) {
-        self.observe(|seen| seen.gone_pods = vec![Name::new("shop", name)]);
+        self.observe(|observation| observation.deleted_pods = vec![Name::new("shop", name)]);
     }
 
     /// Puts an object named `<namespace>/<name>`.
@@ -54,16 +56,16 @@ impl CachedMesh {
                 .to_json(),
             source: source(name, 1),
         };
-        self.observe(|seen| seen.objects = vec![object]);
+        self.observe(|observation| observation.objects = vec![object]);
     }
 
     /// Puts a Service that leads port 80 to port 8080 of the pods, with `more` fields.
-    pub(super) fn put_service(&mut self, name: &str, more: Value) {
+    pub(super) fn put_service(&mut self, name: &str, extra: Value) {
         let mut spec = json!({
             "selector": {"app": "web"}, "clusterIPs": ["10.96.0.7"],
             "ports": [{"port": 80, "targetPort": 8080}],
         });
-        for (field, value) in more.as_object().unwrap() {
+        for (field, value) in extra.as_object().unwrap() {
             spec[field] = value.clone();
         }
         self.put(Kind::Service, name, spec);
@@ -76,11 +78,11 @@ impl CachedMesh {
         kind: TypeUrl,
         name: &str,
     ) -> Option<M> {
-        let client = Client {
+        let client = ClientContext {
             namespace: "shop",
-            place: "eu/a@one",
+            locality: "eu/a@one",
         };
-        let (scope, published) = (Scope::settled(dialect), self.cache.published());
+        let (scope, published) = (Scope::stable(dialect), self.cache.published());
         let found = self
             .cache
             .get_for(client, scope, &published, kind, &name.into())?;
@@ -89,7 +91,10 @@ impl CachedMesh {
 
     /// Returns whether every Envoy receives a listener of this name.
     pub(super) fn is_envoy_listener(&self, name: &str) -> bool {
-        let roots = self.cache.published().roots(Scope::settled(Dialect::Envoy));
+        let roots = self
+            .cache
+            .published()
+            .wildcards(Scope::stable(Dialect::Envoy));
         let listener = self.get::<Listener>(Dialect::Envoy, TypeUrl::Listener, name);
         roots.contains(&(TypeUrl::Listener, name.into())) && listener.is_some()
     }
@@ -105,7 +110,7 @@ pub(super) fn numbered_pod(number: u8) -> Instance {
 }
 
 /// Returns the EndpointSlice endpoint `listed-<number>` of `shop/web`, at `10.0.0.<number>`.
-pub(super) fn listed(number: u8, port: u32, health: Health) -> Instance {
+pub(super) fn slice_endpoint(number: u8, port: u32, health: Health) -> Instance {
     Instance {
         name: Name::new("shop", format!("listed-{number}")),
         addresses: vec![format!("10.0.0.{number}")],

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::capabilities::{Feature, Kept, TABLE, warnings};
+use crate::capabilities::{Feature, SupportLevel, TABLE, warnings};
 use crate::model::command::{SetTrust, WriteObjects};
 use crate::model::tests::instance;
 use crate::model::{AnyObject, EnvoyListeners, Revocation, Root};
-use crate::xds::cache::Cache;
+use crate::xds::cache::ResourceCache;
 use crate::xds::hashes::resource_hashes;
 
 /// Nobody has declared what is spoken at 81.
@@ -20,8 +20,8 @@ spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080, ap
 const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 
 /// The service, and behind it a client of each dialect.
-fn mesh() -> Log {
-    let mut log = Log::new();
+fn mesh() -> TestLog {
+    let mut log = TestLog::new();
     let trust = SetTrust {
         roots: vec![Root {
             certificate: vec![7; 100].into(),
@@ -29,11 +29,11 @@ fn mesh() -> Log {
         }],
         ..SetTrust::default()
     };
-    log.run(Command::SetTrust(trust)).accepted().unwrap();
-    log.put(WEB).accepted().unwrap();
+    log.run(Command::SetTrust(trust)).into_result().unwrap();
+    log.put(WEB).into_result().unwrap();
     for dialect in Dialect::ALL {
         let registered = Command::Register(client(dialect, "eu/a"));
-        log.run(registered).accepted().unwrap();
+        log.run(registered).into_result().unwrap();
     }
     log
 }
@@ -54,7 +54,7 @@ fn client(dialect: Dialect, locality: &str) -> Instance {
     }
 }
 
-fn text(kind: Kind, (namespace, name): (&str, &str), spec: &str) -> String {
+fn manifest(kind: Kind, (namespace, name): (&str, &str), spec: &str) -> String {
     let (version, kind) = (kind.api_version(), kind.name());
     format!(
         "---\napiVersion: {version}\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{{spec}}}\n"
@@ -70,36 +70,41 @@ fn route(kind: Kind, port: u16, rule: &str) -> Command {
     let spec = format!(
         "parentRefs: [{{kind: Service, name: web, port: {port}}}], {names}rules: [{{{rule}}}]"
     );
-    puts(&text(kind, ("shop", "web"), &spec))
+    puts(&manifest(kind, ("shop", "web"), &spec))
 }
 
 /// What does not say it, and what does. Nothing where it is about the client itself, who is told nothing of it.
 fn example(feature: Feature) -> Option<[Command; 2]> {
-    const TO: &str = "backendRefs: [{name: web, port: 80}]";
-    const OWN: &str = "backendRefs: [{name: web, port: 81}]";
-    let requests = |rule: &str| route(Kind::HttpRoute, 80, &format!("{rule}{TO}"));
-    let expressions = |texts: [&str; 2]| {
+    const HTTP_BACKEND: &str = "backendRefs: [{name: web, port: 80}]";
+    const TCP_BACKEND: &str = "backendRefs: [{name: web, port: 81}]";
+    let http_route = |rule: &str| route(Kind::HttpRoute, 80, &format!("{rule}{HTTP_BACKEND}"));
+    let regex_routes = |texts: [&str; 2]| {
         texts.map(|text| {
-            requests(&format!(
+            http_route(&format!(
                 "matches: [{{path: {{type: RegularExpression, value: '{text}'}}}}], "
             ))
         })
     };
-    let filter = |filter: &str| [requests(""), requests(&format!("filters: [{filter}], "))];
+    let filter = |filter: &str| {
+        [
+            http_route(""),
+            http_route(&format!("filters: [{filter}], ")),
+        ]
+    };
     let policies = |specs: [&str; 2]| {
         specs.map(|spec| {
             let spec = format!("targetRef: {{name: web}}, {spec}");
-            puts(&text(Kind::TrafficPolicy, ("shop", "web"), &spec))
+            puts(&manifest(Kind::TrafficPolicy, ("shop", "web"), &spec))
         })
     };
     let limited = |more: &str| policies(["timeout: 1s", &format!("timeout: 1s, {more}")]);
-    let retries = |[one, other]: [&str; 2]| {
+    let retries = |[first, other]: [&str; 2]| {
         let retries = |more: &str| format!("retries: {{attempts: 1, {more}}}");
-        policies([&retries(one), &retries(other)])
+        policies([&retries(first), &retries(other)])
     };
     let settings = |more: &str| {
         let name = ("maille-system", "default");
-        ["mtls: {mode: Strict}", more].map(|spec| puts(&text(Kind::MeshSettings, name, spec)))
+        ["mtls: {mode: Strict}", more].map(|spec| puts(&manifest(Kind::MeshSettings, name, spec)))
     };
     let added = |more: String| [puts(WEB), puts(&more)];
     let revoked = |subject: &str, ends_at| {
@@ -107,56 +112,59 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             subject: subject.to_owned(),
             spiffe_id: GUEST.to_owned(),
             reason: "stolen".to_owned(),
-            ends_at,
+            expires_at: ends_at,
             ..Revocation::default()
         };
         [puts(WEB), Command::Revoke(revocation)]
     };
     Some(match feature {
         Feature::Ports => added(WEB.replacen("8080", "9090", 1)),
-        Feature::Requests => [
-            requests(""),
-            requests("matches: [{path: {type: Exact, value: /a.B/C}}], "),
+        Feature::HttpMatches => [
+            http_route(""),
+            http_route("matches: [{path: {type: Exact, value: /a.B/C}}], "),
         ],
-        Feature::LongExpressions => expressions(["/a", "/a{1001}"]),
-        Feature::Weights => [requests(""), requests("timeouts: {request: 1s}, ")],
-        Feature::AttemptLimits => [requests(""), requests("timeouts: {backendRequest: 1s}, ")],
+        Feature::LongExpressions => regex_routes(["/a", "/a{1001}"]),
+        Feature::Weights => [http_route(""), http_route("timeouts: {request: 1s}, ")],
+        Feature::AttemptLimits => [
+            http_route(""),
+            http_route("timeouts: {backendRequest: 1s}, "),
+        ],
         Feature::Redirects => {
             let rule =
                 "filters: [{type: RequestRedirect, requestRedirect: {hostname: other.test}}]";
-            [requests(""), route(Kind::HttpRoute, 80, rule)]
+            [http_route(""), route(Kind::HttpRoute, 80, rule)]
         }
         Feature::Rewrites => filter("{type: URLRewrite, urlRewrite: {hostname: other.test}}"),
         Feature::HeaderChanges => {
             let change = "{type: RequestHeaderModifier, requestHeaderModifier: {remove: [x-user]}}";
             let rule = format!("backendRefs: [{{name: web, port: 80, filters: [{change}]}}]");
-            [requests(""), route(Kind::HttpRoute, 80, &rule)]
+            [http_route(""), route(Kind::HttpRoute, 80, &rule)]
         }
         Feature::Mirrors => {
             filter("{type: RequestMirror, requestMirror: {backendRef: {name: web, port: 81}}}")
         }
         Feature::Cors => filter("{type: CORS, cors: {allowOrigins: ['https://shop.example']}}"),
-        Feature::Calls => ["", "matches: [{method: {service: a.B}}], "]
-            .map(|rule| route(Kind::GrpcRoute, 81, &format!("{rule}{TO}"))),
-        Feature::TcpRoutes => [puts(WEB), route(Kind::TcpRoute, 81, OWN)],
-        Feature::TlsRoutes => [puts(WEB), route(Kind::TlsRoute, 81, OWN)],
+        Feature::GrpcRoutes => ["", "matches: [{method: {service: a.B}}], "]
+            .map(|rule| route(Kind::GrpcRoute, 81, &format!("{rule}{HTTP_BACKEND}"))),
+        Feature::TcpRoutes => [puts(WEB), route(Kind::TcpRoute, 81, TCP_BACKEND)],
+        Feature::TlsRoutes => [puts(WEB), route(Kind::TlsRoute, 81, TCP_BACKEND)],
         Feature::ConsumerRoutes => {
             let web = "name: web, namespace: shop, port: 80";
             let spec = format!(
                 "parentRefs: [{{kind: Service, {web}}}], rules: [{{timeouts: {{request: 1s}}, backendRefs: [{{{web}}}]}}]"
             );
-            added(text(Kind::HttpRoute, ("desk", "web"), &spec))
+            added(manifest(Kind::HttpRoute, ("desk", "web"), &spec))
         }
         Feature::DeniedPaths => {
             let spec = "action: Deny, rules: [{to: [{paths: ['/admin/*']}]}]";
-            added(text(Kind::AuthorizationPolicy, ("shop", "web"), spec))
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
         }
-        Feature::Authorization | Feature::Rehearsals => {
-            let audit = feature == Feature::Rehearsals;
+        Feature::Authorization | Feature::AuditMode => {
+            let audit = feature == Feature::AuditMode;
             let spec = format!(
                 "audit: {audit}, action: Deny, rules: [{{from: [{{namespaces: [guests]}}]}}]"
             );
-            added(text(Kind::AuthorizationPolicy, ("shop", "web"), &spec))
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), &spec))
         }
         Feature::PlainText => {
             settings("mtls: {mode: Strict, overrides: [{namespace: shop, mode: Permissive}]}")
@@ -165,12 +173,16 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         Feature::RevokedIdentities => revoked(GUEST, 0),
         Feature::RevokedCertificates => revoked(&"ab".repeat(32), 1_900_000_000),
         Feature::Upstreams => {
-            let all = |spec: &str| {
-                let one = |dialect: Dialect| text(Kind::Workload, ("shop", dialect.name()), spec);
-                puts(&Dialect::ALL.map(one).concat())
+            let workloads = |spec: &str| {
+                let first =
+                    |dialect: Dialect| manifest(Kind::Workload, ("shop", dialect.name()), spec);
+                puts(&Dialect::ALL.map(first).concat())
             };
             let upstream = "{listen: '127.0.0.1:7000', service: {name: web, port: 80}}";
-            [all(""), all(&format!("upstreams: [{upstream}]"))]
+            [
+                workloads(""),
+                workloads(&format!("upstreams: [{upstream}]")),
+            ]
         }
         Feature::Timeouts => policies(["timeout: 1s", "timeout: 2s"]),
         Feature::ConnectTimeouts => limited("connectTimeout: 2s"),
@@ -202,7 +214,7 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             "balancer: {type: leastRequest}",
             "balancer: {type: peakEwma}",
         ]),
-        Feature::Places => ["eu/a", "us/a"].map(|locality| {
+        Feature::Locality => ["eu/a", "us/a"].map(|locality| {
             Command::Register(Instance {
                 generation: 2,
                 ..client(Dialect::Native, locality)
@@ -215,23 +227,23 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
 }
 
 /// Hashes of all that clients of a dialect are told, by type.
-fn told(dialect: Dialect, log: &Log) -> BTreeMap<String, String> {
-    let cache = Cache::new(&log.state);
-    let mut all = resource_hashes(&cache, &cache.published());
-    all.retain(|kind, _| match kind.split_once(' ') {
-        Some((whose, _)) => whose == dialect.name(),
+fn dialect_hashes(dialect: Dialect, log: &TestLog) -> BTreeMap<String, String> {
+    let cache = ResourceCache::new(&log.state);
+    let mut hashes = resource_hashes(&cache, &cache.published());
+    hashes.retain(|kind, _| match kind.split_once(' ') {
+        Some((owner, _)) => owner == dialect.name(),
         None => dialect == Dialect::Native,
     });
-    all
+    hashes
 }
 
 /// Whether there is a port of `web` where every request ends with an error.
-fn refuses(dialect: Dialect, log: &Log) -> bool {
+fn rejects_all(dialect: Dialect, log: &TestLog) -> bool {
     let names = ["shop/web:80", "shop/web:81"].map(Arc::from);
     names.iter().any(|name| {
         let found = translate(dialect, log.state.mesh(), TypeUrl::Route, name, None).unwrap();
-        let read = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-        let mut routes = read.virtual_hosts.iter().flat_map(|host| &host.routes);
+        let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+        let mut routes = decoded.virtual_hosts.iter().flat_map(|host| &host.routes);
         routes.all(|route| match route.action {
             Some(Action::NonForwardingAction(_)) => dialect == Dialect::Grpc,
             Some(Action::DirectResponse(_)) => dialect != Dialect::Grpc,
@@ -241,35 +253,35 @@ fn refuses(dialect: Dialect, log: &Log) -> bool {
 }
 
 #[test]
-fn what_the_table_promises_is_what_is_sent() {
+fn capability_table_matches_the_resources_sent() {
     for row in &TABLE {
         let Some(example) = example(row.feature) else {
             continue;
         };
         let [without, with] = example.map(|command| {
             let mut log = mesh();
-            log.run(command).accepted().unwrap();
+            log.run(command).into_result().unwrap();
             log
         });
         for dialect in Dialect::ALL {
-            let is_told = told(dialect, &without) != told(dialect, &with);
-            let kept = row.feature.kept_by(dialect);
-            let is_refused = matches!(kept, Kept::Refused(_));
-            let expected = (kept.is_told() || is_refused, is_refused);
-            let found = (is_told, refuses(dialect, &with));
-            assert_eq!(found, expected, "{:?} {dialect:?}: {kept}", row.feature);
+            let is_changed = dialect_hashes(dialect, &without) != dialect_hashes(dialect, &with);
+            let support = row.feature.support(dialect);
+            let is_rejected = matches!(support, SupportLevel::Rejected(_));
+            let expected = (support.is_sent() || is_rejected, is_rejected);
+            let found = (is_changed, rejects_all(dialect, &with));
+            assert_eq!(found, expected, "{:?} {dialect:?}: {support}", row.feature);
         }
     }
 }
 
 #[test]
-fn what_is_not_kept_is_said_where_it_is_written() {
+fn unsupported_features_produce_a_warning_on_write() {
     let log = mesh();
-    let is_said = |write: &WriteObjects, text: &str| {
+    let warns = |write: &WriteObjects, text: &str| {
         let objects = write.puts.iter();
         let objects = objects.map(|put| AnyObject::from_json(put.key.kind(), &put.json).unwrap());
-        let mut said = objects.flat_map(|object| warnings(log.state.mesh(), &object));
-        said.any(|(_, one)| one.starts_with(text))
+        let mut messages = objects.flat_map(|object| warnings(log.state.mesh(), &object));
+        messages.any(|(_, warning)| warning.starts_with(text))
     };
     for row in &TABLE {
         // Whoever revokes is told by that.
@@ -278,10 +290,10 @@ fn what_is_not_kept_is_said_where_it_is_written() {
         else {
             continue;
         };
-        let kept = Dialect::ALL.map(|dialect| row.feature.kept_by(dialect));
-        for kept in kept.into_iter().filter(|kept| !kept.is_told()) {
-            let text = format!("{}: {kept}", row.what);
-            let found = (is_said(&without, &text), is_said(&with, &text));
+        let support = Dialect::ALL.map(|dialect| row.feature.support(dialect));
+        for support in support.into_iter().filter(|support| !support.is_sent()) {
+            let text = format!("{}: {support}", row.label);
+            let found = (warns(&without, &text), warns(&with, &text));
             assert_eq!(found, (false, true), "{text}");
         }
     }

@@ -3,14 +3,14 @@
 use xds_api::maille::v1::{Inbound, Protocol};
 
 use super::*;
-use crate::model::tests::observe::observed;
+use crate::model::tests::observe::k8s_service;
 use crate::model::{EnvoyListeners, InstancePort, MeshMode};
 
 /// Two pods, `native` and `envoy`, that say nothing themselves, and a service for each of these protocols; empty: it declares none.
-fn pods_behind(declared: &[&str]) -> Log {
+fn pods_behind(declared: &[&str]) -> TestLog {
     let services = declared.iter().zip(1..).map(|(protocol, number)| {
         let name = format!("web-{number}");
-        let mut service = observed(&name, &format!("10.96.0.{number}"), source(&name, 1));
+        let mut service = k8s_service(&name, &format!("10.96.0.{number}"), source(&name, 1));
         if !protocol.is_empty() {
             let port = format!(r#""targetPort":8080,"appProtocol":"{protocol}""#);
             service.json = service.json.replace(r#""targetPort":8080"#, &port);
@@ -30,26 +30,26 @@ fn pods_behind(declared: &[&str]) -> Log {
         ports: vec![port],
         ..pod("envoy", source("p2", 1))
     };
-    let mut log = Log::new();
-    let seen = Observe {
+    let mut log = TestLog::new();
+    let observation = Observe {
         term: 1,
         namespaces: vec!["shop".to_owned()],
         objects: services.collect(),
         pods: vec![pod("native", source("p1", 1)), envoy],
         ..Observe::default()
     };
-    assert_eq!(log.run(Command::Observe(seen)).skipped, 0);
+    assert_eq!(log.run(Command::Observe(observation)).skipped, 0);
     log
 }
 
-fn listener(dialect: Dialect, log: &Log, workload: &str) -> Listener {
+fn listener(dialect: Dialect, log: &TestLog, workload: &str) -> Listener {
     let name = format!("in/shop/{workload}").into();
     let found = translate(dialect, log.state.mesh(), TypeUrl::Listener, &name, None);
     Listener::decode(found.unwrap().resource.body().clone()).unwrap()
 }
 
 /// The ports that a native sidecar is told of.
-fn ports(log: &Log, workload: &str) -> Vec<(u32, Protocol)> {
+fn ports(log: &TestLog, workload: &str) -> Vec<(u32, Protocol)> {
     let metadata = listener(Dialect::Native, log, workload).metadata.unwrap();
     let inbound = metadata.typed_filter_metadata["maille.v1"].value.clone();
     let ports = Inbound::decode(inbound).unwrap().ports;
@@ -60,24 +60,28 @@ fn ports(log: &Log, workload: &str) -> Vec<(u32, Protocol)> {
 }
 
 /// What an Envoy takes from the mesh.
-fn forms(log: &Log, workload: &str) -> Vec<String> {
+fn mesh_chains(log: &TestLog, workload: &str) -> Vec<String> {
     let chains = listener(Dialect::Envoy, log, workload).filter_chains;
     let names = chains.iter().map(|chain| chain.name.as_str());
-    let forms = names.filter_map(|name| name.strip_prefix("mesh "));
-    forms.map(str::to_owned).collect()
+    let protocols = names.filter_map(|name| name.strip_prefix("mesh "));
+    protocols.map(str::to_owned).collect()
 }
 
 #[test]
-fn a_port_that_services_declare_as_http_takes_nothing_else() {
+fn port_declared_http_by_services_accepts_only_http() {
     let check = |declared: &[&str], only_http: bool| {
         let log = pods_behind(declared);
-        let told = only_http.then_some((8080, Protocol::Http));
-        assert_eq!(ports(&log, "native"), Vec::from_iter(told), "{declared:?}");
+        let expected_port = only_http.then_some((8080, Protocol::Http));
+        assert_eq!(
+            ports(&log, "native"),
+            Vec::from_iter(expected_port),
+            "{declared:?}"
+        );
         let expected = match only_http {
             true => vec!["http 8080"],
             false => vec!["http 8080", "tcp 8080"],
         };
-        assert_eq!(forms(&log, "envoy"), expected, "{declared:?}");
+        assert_eq!(mesh_chains(&log, "envoy"), expected, "{declared:?}");
     };
     for http in [
         "http",
@@ -97,25 +101,25 @@ fn a_port_that_services_declare_as_http_takes_nothing_else() {
 }
 
 #[test]
-fn a_caller_that_does_not_know_the_port_reaches_an_envoy_before_its_client_speaks() {
+fn envoy_http_port_also_accepts_the_opaque_alpn() {
     let chains = listener(Dialect::Envoy, &pods_behind(&["http"]), "envoy").filter_chains;
     let condition = chains[0].filter_chain_match.clone().unwrap();
-    let forms = ["h2", "http/1.1", "maille-tcp"];
-    assert_eq!(condition.application_protocols, forms);
+    let protocols = ["h2", "http/1.1", "maille-tcp"];
+    assert_eq!(condition.application_protocols, protocols);
 }
 
 #[test]
-fn what_a_workload_says_of_its_port_goes_before_what_services_do() {
+fn workload_protocol_overrides_service_protocol() {
     let service = "apiVersion: v1\nkind: Service\nmetadata: {name: db, namespace: shop}\nspec: {selector: {app: db}, ports: [{port: 80, appProtocol: http}]}\n";
-    let check = |own: &str, expected: Protocol| {
+    let check = |declaration: &str, expected: Protocol| {
         let workload = format!(
-            "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {{name: db, namespace: shop, labels: {{app: db}}}}\nspec: {{ports: [{{port: 80{own}}}]}}\n"
+            "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {{name: db, namespace: shop, labels: {{app: db}}}}\nspec: {{ports: [{{port: 80{declaration}}}]}}\n"
         );
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         log.put(&format!("{service}---\n{workload}"))
-            .accepted()
+            .into_result()
             .unwrap();
-        assert_eq!(ports(&log, "db"), [(80, expected)], "{own}");
+        assert_eq!(ports(&log, "db"), [(80, expected)], "{declaration}");
     };
     check(", appProtocol: grpc", Protocol::Grpc);
     check(", appProtocol: tcp", Protocol::Tcp);

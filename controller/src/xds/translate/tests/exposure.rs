@@ -3,23 +3,24 @@
 use serde_json::json;
 use xds_api::maille::v1::Outbound;
 
-use super::cached::{CachedMesh, listed, numbered_pod};
+use super::cached::{CachedMesh, numbered_pod, slice_endpoint};
 use super::*;
 use crate::model::{Health, State};
 
 /// Returns the destination that a native sidecar finds at an address.
-fn destination(mesh: &CachedMesh, at: &str) -> Option<String> {
-    let listener: Listener = mesh.get(Dialect::Native, TypeUrl::Listener, &format!("out/{at}"))?;
+fn destination(mesh: &CachedMesh, addr: &str) -> Option<String> {
+    let listener: Listener =
+        mesh.get(Dialect::Native, TypeUrl::Listener, &format!("out/{addr}"))?;
     let metadata = listener.metadata.unwrap().typed_filter_metadata;
     let outbound = Outbound::decode(metadata["maille.v1"].value.clone()).unwrap();
     Some(format!("{}:{}", outbound.service, outbound.port))
 }
 
 #[track_caller]
-fn check(mesh: &CachedMesh, at: &str, expected: Option<&str>) {
-    assert_eq!(destination(mesh, at).as_deref(), expected);
+fn check(mesh: &CachedMesh, addr: &str, expected: Option<&str>) {
+    assert_eq!(destination(mesh, addr).as_deref(), expected);
     assert_eq!(
-        mesh.is_envoy_listener(&format!("out/{at}")),
+        mesh.is_envoy_listener(&format!("out/{addr}")),
         expected.is_some()
     );
 }
@@ -110,12 +111,12 @@ fn envoys_get_a_bounded_number_of_node_port_listeners() {
 fn a_slice_endpoint_is_called_with_mtls_in_any_namespace() {
     let mut mesh = CachedMesh::new();
     mesh.put_service("shop/web", json!({}));
-    mesh.put_pods([listed(1, 8080, Health::Healthy)]);
+    mesh.put_pods([slice_endpoint(1, 8080, Health::Healthy)]);
     let uses_mtls = |mesh: &CachedMesh| {
-        let all: ClusterLoadAssignment = mesh
+        let assignment: ClusterLoadAssignment = mesh
             .get(Dialect::Envoy, TypeUrl::Endpoints, "shop/web:80")
             .unwrap();
-        all.endpoints[0].lb_endpoints[0].metadata.is_some()
+        assignment.endpoints[0].lb_endpoints[0].metadata.is_some()
     };
     assert!(!uses_mtls(&mesh));
     mesh.put_pods([Instance {
@@ -134,6 +135,6 @@ fn envoys_have_a_listener_for_a_pod_in_the_slice_of_a_headless_service() {
     );
     mesh.put_pods([numbered_pod(1)]);
     assert!(!mesh.is_envoy_listener("out/10.0.0.1:9090"));
-    mesh.put_pods([listed(1, 9090, Health::Healthy)]);
+    mesh.put_pods([slice_endpoint(1, 9090, Health::Healthy)]);
     check(&mesh, "10.0.0.1:9090", Some("web:80"));
 }

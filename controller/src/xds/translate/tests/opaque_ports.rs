@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use xds_api::maille::v1::{Inbound, Protocol};
 
-use super::cached::{CachedMesh, listed, numbered_pod};
+use super::cached::{CachedMesh, numbered_pod, slice_endpoint};
 use super::*;
 use crate::model::{EnvoyListeners, Health, InstancePort, MeshMode};
 
@@ -42,12 +42,12 @@ fn check(mesh: &CachedMesh, is_opaque: bool) {
     let chains: Vec<_> = envoy
         .filter_chains
         .iter()
-        .map(|one| &one.name[..])
+        .map(|item| &item.name[..])
         .collect();
     let inspects = envoy
         .listener_filters
         .iter()
-        .any(|one| one.name.ends_with("http_inspector"));
+        .any(|item| item.name.ends_with("http_inspector"));
     let mut expected = vec![
         "mesh http 8080",
         "mesh tcp 8080",
@@ -130,10 +130,10 @@ fn only_a_slice_in_the_servers_namespace_makes_a_port_opaque() {
     mesh.put_service("shop/web", unselecting);
     mesh.put_pods([Instance {
         name: Name::new("bank", "listed-1"),
-        ..listed(1, 8080, Health::Healthy)
+        ..slice_endpoint(1, 8080, Health::Healthy)
     }]);
     check(&mesh, false);
-    mesh.put_pods([listed(1, 8080, Health::Healthy)]);
+    mesh.put_pods([slice_endpoint(1, 8080, Health::Healthy)]);
     check(&mesh, true);
     mesh.put_service("shop/web", json!({"selector": {"app": "other"}}));
     check(&mesh, false);
@@ -145,7 +145,7 @@ fn a_policy_for_a_service_covers_the_pods_that_its_slices_list() {
     unselecting["selector"] = json!({"app": "other"});
     let mut mesh = with_server();
     mesh.put_service("shop/web", unselecting);
-    mesh.put_pods([listed(1, 8080, Health::Healthy)]);
+    mesh.put_pods([slice_endpoint(1, 8080, Health::Healthy)]);
     check(&mesh, true);
     let rules = json!([{"to": [{"paths": ["/admin"]}]}]);
     let policy = json!({"targetRef": {"name": "web"}, "action": "Deny", "rules": rules});

@@ -5,7 +5,7 @@ use xds_api::envoy::config::core::v3::HealthStatus;
 use xds_api::envoy::config::core::v3::address::Address;
 use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 
-use super::cached::{CachedMesh, listed, numbered_pod};
+use super::cached::{CachedMesh, numbered_pod, slice_endpoint};
 use super::*;
 use crate::model::{Health, MeshMode};
 
@@ -26,19 +26,22 @@ fn draining(number: u8) -> Instance {
 /// Checks that all clients receive exactly the endpoints with these numbers, as healthy.
 #[track_caller]
 fn check(mesh: &CachedMesh, expected: &[u8]) {
-    let expected: Vec<_> = expected.iter().map(|one| format!("10.0.0.{one}")).collect();
+    let expected: Vec<_> = expected
+        .iter()
+        .map(|item| format!("10.0.0.{item}"))
+        .collect();
     for dialect in Dialect::ALL {
-        let all: ClusterLoadAssignment = mesh
+        let assignment: ClusterLoadAssignment = mesh
             .get(dialect, TypeUrl::Endpoints, "shop/web:80")
             .unwrap();
         let mut found = Vec::new();
-        for one in all
+        for item in assignment
             .endpoints
             .into_iter()
             .flat_map(|group| group.lb_endpoints)
         {
-            assert_eq!(one.health_status(), HealthStatus::Healthy, "{dialect:?}");
-            let HostIdentifier::Endpoint(host) = one.host_identifier.unwrap();
+            assert_eq!(item.health_status(), HealthStatus::Healthy, "{dialect:?}");
+            let HostIdentifier::Endpoint(host) = item.host_identifier.unwrap();
             let Address::SocketAddress(socket) = host.address.unwrap().address.unwrap();
             found.push(socket.address);
         }
@@ -64,13 +67,13 @@ fn ready_endpoints_come_first_then_draining_ones_then_none() {
 
 #[test]
 fn a_local_service_falls_back_to_draining_endpoints_on_the_same_node() {
-    let on = |node: &str, pod| Instance {
+    let on_node = |node: &str, pod| Instance {
         node: node.to_owned(),
         ..pod
     };
     let mut mesh = CachedMesh::new();
     mesh.put_service("shop/web", json!({"internalTrafficPolicy": "Local"}));
-    mesh.put_pods([on("one", draining(1)), on("two", numbered_pod(2))]);
+    mesh.put_pods([on_node("one", draining(1)), on_node("two", numbered_pod(2))]);
     check(&mesh, &[1]);
 }
 
@@ -86,16 +89,16 @@ fn a_service_with_a_selector_also_has_the_endpoints_of_its_slices() {
     mesh.put_pods([unmeshed]);
     check(&mesh, &[1]);
     mesh.put_pods([
-        listed(1, 8080, Health::Healthy),
-        listed(2, 9090, Health::Healthy),
-        listed(3, 9090, Health::Unhealthy),
+        slice_endpoint(1, 8080, Health::Healthy),
+        slice_endpoint(2, 9090, Health::Healthy),
+        slice_endpoint(3, 9090, Health::Unhealthy),
     ]);
     check(&mesh, &[1, 2]);
     let web = Name::new("shop", "web");
     let ports = |mesh: &Mesh| -> Vec<u16> {
         mesh.endpoints(&web, 80)
             .iter()
-            .map(|one| one.port)
+            .map(|item| item.port)
             .collect()
     };
     assert_eq!(ports(mesh.log.state.mesh()), [8080, 8080, 9090, 9090]);

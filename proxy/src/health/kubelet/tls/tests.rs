@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::H2;
-use crate::config::{HttpQuestion, Scheme};
-use crate::fakes::Authority;
+use crate::config::{HttpGetAction, ProbeScheme};
+use crate::fakes::TestCa;
 use crate::health::targets::ProbeTargets;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,15 +16,15 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 async fn probe(address: SocketAddr) -> Result<(), String> {
-    let question = HttpQuestion {
+    let http_probe = HttpGetAction {
         port: address.port(),
         path: "/up?x=1".into(),
-        scheme: Scheme::Https,
+        scheme: ProbeScheme::Https,
         host: String::new(),
         headers: Vec::new(),
     };
     let targets = ProbeTargets::new(vec![address.ip()], Vec::new());
-    let result = crate::health::kubelet::http(&question, &targets).await;
+    let result = crate::health::kubelet::http(&http_probe, &targets).await;
     result.map_err(|failure| failure.to_string())
 }
 
@@ -43,9 +43,9 @@ async fn check_certificate(attempts: &[&str], expected_text: &str) {
     std::fs::write(directory.join("empty.cnf"), "").unwrap();
     let request = "req -x509 -config empty.cnf -nodes -subj /CN=app -keyout key.pem -out cert.pem";
     for options in attempts {
-        let made = openssl(directory, &format!("{request} {options}")).output();
-        let made = made.await.expect("openssl is missing; run tests/setup");
-        if made.status.success() {
+        let output = openssl(directory, &format!("{request} {options}")).output();
+        let output = output.await.expect("openssl is missing; run tests/setup");
+        if output.status.success() {
             break;
         }
     }
@@ -99,7 +99,7 @@ async fn probe_server(
     protocol: &[u8],
     serve: impl AsyncFnOnce(TlsStream<TcpStream>),
 ) -> Result<(), String> {
-    let (leaf, key) = Authority::new().issue("spiffe://else.test/x");
+    let (leaf, key) = TestCa::new().issue("spiffe://else.test/x");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -2,7 +2,7 @@
 
 use super::super::listener::check_weights;
 use super::super::strict::{
-    Invalid, Within, duration, invalid, not_empty, optional_duration, present, regex,
+    FieldContext, ValidationError, duration, invalid, not_empty, optional_duration, regex, required,
 };
 use super::super::unsupported;
 use super::{header_changes, header_value};
@@ -25,154 +25,162 @@ use xds_api::envoy::r#type::matcher::v3::RegexMatchAndSubstitute;
 use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
 
 /// Where a retry policy names no pauses: Envoy's own default, and ten times that as the limit.
-const BACKOFF: Duration = Duration::from_millis(25);
+const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 
-pub(super) fn forward(told: envoy::RouteAction) -> Result<Forward, Invalid> {
-    unsupported::check(&told)?;
-    let rewrite = match (told.prefix_rewrite.as_str(), told.regex_rewrite) {
+pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationError> {
+    unsupported::check(&proto)?;
+    let rewrite = match (proto.prefix_rewrite.as_str(), proto.regex_rewrite) {
         ("", None) => None,
         (prefix, None) => Some(PathRewrite::Prefix(prefix.into())),
         ("", Some(rewrite)) => Some(path_rewrite(rewrite).within("regex_rewrite")?),
         _ => return invalid("regex_rewrite", "cannot be combined with prefix_rewrite"),
     };
-    let host = match told.host_rewrite_specifier {
+    let host = match proto.host_rewrite_specifier {
         None => None,
         Some(HostRewriteSpecifier::HostRewriteLiteral(host)) => {
             Some(header_value(&host).within("host_rewrite_literal")?)
         }
     };
-    let timeout = optional_duration("timeout", told.timeout.as_ref())?;
-    let retry = told
+    let timeout = optional_duration("timeout", proto.timeout.as_ref())?;
+    let retry = proto
         .retry_policy
         .map_or_else(|| Ok(RetryPolicy::default()), retry);
-    let one = |(index, told)| mirror(told).within_item("request_mirror_policies", index);
-    let mirrors = told.request_mirror_policies.into_iter().enumerate();
+    let translate = |(index, proto)| mirror(proto).within_item("request_mirror_policies", index);
+    let mirrors = proto.request_mirror_policies.into_iter().enumerate();
     Ok(Forward {
-        backends: Arc::new(backends(told.cluster_specifier)?),
+        backends: Arc::new(backends(proto.cluster_specifier)?),
         timeout: timeout.filter(|timeout| !timeout.is_zero()),
         rewrite,
         host,
         retry: retry.within("retry_policy")?,
-        mirrors: mirrors.map(one).collect::<Result<_, _>>()?,
+        mirrors: mirrors.map(translate).collect::<Result<_, _>>()?,
     })
 }
 
-fn backends(told: Option<ClusterSpecifier>) -> Result<Backends, Invalid> {
-    match present("cluster_specifier", told)? {
+fn backends(proto: Option<ClusterSpecifier>) -> Result<Backends, ValidationError> {
+    match required("cluster_specifier", proto)? {
         ClusterSpecifier::Cluster(cluster) => {
             not_empty("cluster", &cluster)?;
             Ok(Backends::single(cluster))
         }
         ClusterSpecifier::WeightedClusters(weighted) => {
-            let one = |(index, told)| backend(told).within_item("clusters", index);
-            let all: Result<Vec<_>, _> =
-                weighted.clusters.into_iter().enumerate().map(one).collect();
-            all.and_then(|all| check_weights(Backends::new(all)))
+            let translate = |(index, proto)| backend(proto).within_item("clusters", index);
+            let entries: Result<Vec<_>, _> = weighted
+                .clusters
+                .into_iter()
+                .enumerate()
+                .map(translate)
+                .collect();
+            entries
+                .and_then(|entries| check_weights(Backends::new(entries)))
                 .within("weighted_clusters")
         }
     }
 }
 
-fn backend(told: ClusterWeight) -> Result<Backend, Invalid> {
+fn backend(proto: ClusterWeight) -> Result<Backend, ValidationError> {
     Ok(Backend {
-        cluster: told.name.into(),
-        weight: present("weight", told.weight)?.value,
+        cluster: proto.name.into(),
+        weight: required("weight", proto.weight)?.value,
         request_headers: header_changes(
             "request_headers",
-            &told.request_headers_to_add,
-            &told.request_headers_to_remove,
+            &proto.request_headers_to_add,
+            &proto.request_headers_to_remove,
         )?,
         response_headers: header_changes(
             "response_headers",
-            &told.response_headers_to_add,
-            &told.response_headers_to_remove,
+            &proto.response_headers_to_add,
+            &proto.response_headers_to_remove,
         )?,
     })
 }
 
-fn mirror(told: RequestMirrorPolicy) -> Result<Mirror, Invalid> {
-    const ALL: u32 = 1_000_000;
-    unsupported::check(&told)?;
-    not_empty("cluster", &told.cluster)?;
-    let part = told.runtime_fraction.map(|part| {
-        let part = present("default_value", part.default_value)?;
-        if part.denominator() != DenominatorType::Million || part.numerator > ALL {
+fn mirror(proto: RequestMirrorPolicy) -> Result<Mirror, ValidationError> {
+    const MILLION: u32 = 1_000_000;
+    unsupported::check(&proto)?;
+    not_empty("cluster", &proto.cluster)?;
+    let fraction = proto.runtime_fraction.map(|fraction| {
+        let fraction = required("default_value", fraction.default_value)?;
+        if fraction.denominator() != DenominatorType::Million || fraction.numerator > MILLION {
             return invalid(
                 "default_value",
                 "must be a fraction of at most 1 with the denominator MILLION",
             );
         }
-        Ok(part.numerator)
+        Ok(fraction.numerator)
     });
     Ok(Mirror {
-        cluster: told.cluster.into(),
-        per_million: part.transpose().within("runtime_fraction")?.unwrap_or(ALL),
+        cluster: proto.cluster.into(),
+        per_million: fraction
+            .transpose()
+            .within("runtime_fraction")?
+            .unwrap_or(MILLION),
     })
 }
 
-fn path_rewrite(told: RegexMatchAndSubstitute) -> Result<PathRewrite, Invalid> {
-    let pattern = present("pattern", told.pattern)?;
+fn path_rewrite(proto: RegexMatchAndSubstitute) -> Result<PathRewrite, ValidationError> {
+    let pattern = required("pattern", proto.pattern)?;
     let pattern = regex("pattern.regex", &pattern.regex)?;
-    let substitution = substitution(&told.substitution).within("substitution")?;
+    let substitution = substitution(&proto.substitution).within("substitution")?;
     Ok(PathRewrite::Regex(pattern, substitution.into()))
 }
 
 /// From `\N` and `\\` to the regex crate's `${N}` and `$$`.
-fn substitution(told: &str) -> Result<String, Invalid> {
-    let mut ours = String::with_capacity(told.len());
-    let mut rest = told.chars();
+fn substitution(proto: &str) -> Result<String, ValidationError> {
+    let mut output = String::with_capacity(proto.len());
+    let mut rest = proto.chars();
     while let Some(next) = rest.next() {
         match next {
-            '$' => ours.push_str("$$"),
+            '$' => output.push_str("$$"),
             '\\' => match rest.next() {
-                Some('\\') => ours.push('\\'),
+                Some('\\') => output.push('\\'),
                 Some(group) if group.is_ascii_digit() => {
-                    ours.push_str("${");
-                    ours.push(group);
-                    ours.push('}');
+                    output.push_str("${");
+                    output.push(group);
+                    output.push('}');
                 }
                 _ => {
-                    return Err(Invalid::new(format!(
-                        "{told:?}: \\ must be followed by a digit or \\"
+                    return Err(ValidationError::new(format!(
+                        "{proto:?}: \\ must be followed by a digit or \\"
                     )));
                 }
             },
-            other => ours.push(other),
+            other => output.push(other),
         }
     }
-    Ok(ours)
+    Ok(output)
 }
 
-fn retry(told: envoy::RetryPolicy) -> Result<RetryPolicy, Invalid> {
-    unsupported::check(&told)?;
-    let per_try = told.per_try_timeout.as_ref();
+fn retry(proto: envoy::RetryPolicy) -> Result<RetryPolicy, ValidationError> {
+    unsupported::check(&proto)?;
+    let per_try = proto.per_try_timeout.as_ref();
     let per_try = per_try
-        .map(|limit| duration("per_try_timeout", limit))
+        .map(|timeout| duration("per_try_timeout", timeout))
         .transpose()?
-        .filter(|limit| !limit.is_zero());
-    if told.retry_on.is_empty() {
+        .filter(|timeout| !timeout.is_zero());
+    if proto.retry_on.is_empty() {
         return Ok(RetryPolicy {
             per_try_timeout: per_try,
             ..RetryPolicy::default()
         });
     }
     let mut on = RetryOn::default();
-    for token in told.retry_on.split(',').map(str::trim) {
+    for token in proto.retry_on.split(',').map(str::trim) {
         let flag = retry_flag(&mut on, token);
-        *flag
-            .ok_or_else(|| Invalid::new(format!("unknown value {token:?}")).within("retry_on"))? =
-            true;
+        *flag.ok_or_else(|| {
+            ValidationError::new(format!("unknown value {token:?}")).within("retry_on")
+        })? = true;
     }
     let status =
         |(index, code): (usize, u32)| status(code).within_item("retriable_status_codes", index);
-    let codes = told.retriable_status_codes.into_iter().enumerate();
-    let back_off = told.retry_back_off.unwrap_or_default();
+    let codes = proto.retriable_status_codes.into_iter().enumerate();
+    let back_off = proto.retry_back_off.unwrap_or_default();
     let base = optional_duration(
         "retry_back_off.base_interval",
         back_off.base_interval.as_ref(),
     )?;
-    let base = base.unwrap_or(BACKOFF);
-    let longest = optional_duration(
+    let base = base.unwrap_or(DEFAULT_BACKOFF);
+    let max = optional_duration(
         "retry_back_off.max_interval",
         back_off.max_interval.as_ref(),
     )?;
@@ -180,10 +188,10 @@ fn retry(told: envoy::RetryPolicy) -> Result<RetryPolicy, Invalid> {
         safe_only: false,
         on,
         statuses: codes.map(status).collect::<Result<_, _>>()?,
-        limit: told.num_retries.map_or(1, |number| number.value),
+        max_retries: proto.num_retries.map_or(1, |number| number.value),
         per_try_timeout: per_try,
         backoff_base: base,
-        backoff_max: longest.unwrap_or(base * 10).max(base),
+        backoff_max: max.unwrap_or(base * 10).max(base),
     })
 }
 
@@ -204,19 +212,19 @@ fn retry_flag<'a>(on: &'a mut RetryOn, token: &str) -> Option<&'a mut bool> {
     })
 }
 
-pub(super) fn redirect(told: envoy::RedirectAction) -> Result<Redirect, Invalid> {
-    let status = match RedirectResponseCode::try_from(told.response_code) {
+pub(super) fn redirect(proto: envoy::RedirectAction) -> Result<Redirect, ValidationError> {
+    let status = match RedirectResponseCode::try_from(proto.response_code) {
         Ok(RedirectResponseCode::MovedPermanently) => StatusCode::MOVED_PERMANENTLY,
         Ok(RedirectResponseCode::Found) => StatusCode::FOUND,
         Ok(RedirectResponseCode::SeeOther) => StatusCode::SEE_OTHER,
         Ok(RedirectResponseCode::TemporaryRedirect) => StatusCode::TEMPORARY_REDIRECT,
         Ok(RedirectResponseCode::PermanentRedirect) => StatusCode::PERMANENT_REDIRECT,
         Err(_) => {
-            let text = format!("unknown value {}", told.response_code);
+            let text = format!("unknown value {}", proto.response_code);
             return invalid("response_code", text);
         }
     };
-    let scheme = match told.scheme_rewrite_specifier {
+    let scheme = match proto.scheme_rewrite_specifier {
         None => None,
         Some(SchemeRewriteSpecifier::SchemeRedirect(scheme)) => {
             if scheme != "http" && scheme != "https" {
@@ -226,34 +234,36 @@ pub(super) fn redirect(told: envoy::RedirectAction) -> Result<Redirect, Invalid>
             Some(scheme.into())
         }
     };
-    let port = match told.port_redirect {
+    let port = match proto.port_redirect {
         0 => None,
         port => Some(super::super::strict::port("port_redirect", port)?),
     };
-    let path = told.path_rewrite_specifier.map(|path| match path {
-        PathRewriteSpecifier::PathRedirect(whole) => RedirectPath::Whole(whole.into()),
+    let path = proto.path_rewrite_specifier.map(|path| match path {
+        PathRewriteSpecifier::PathRedirect(full) => RedirectPath::Full(full.into()),
         PathRewriteSpecifier::PrefixRewrite(prefix) => RedirectPath::Prefix(prefix.into()),
     });
     Ok(Redirect {
         status,
         scheme,
-        host: (!told.host_redirect.is_empty()).then(|| told.host_redirect.into()),
+        host: (!proto.host_redirect.is_empty()).then(|| proto.host_redirect.into()),
         port,
         path,
     })
 }
 
-pub(super) fn respond(told: &envoy::DirectResponseAction) -> Result<DirectResponse, Invalid> {
+pub(super) fn respond(
+    proto: &envoy::DirectResponseAction,
+) -> Result<DirectResponse, ValidationError> {
     Ok(DirectResponse {
-        status: status(told.status).within("status")?,
+        status: status(proto.status).within("status")?,
         body: bytes::Bytes::new(),
     })
 }
 
-fn status(code: u32) -> Result<StatusCode, Invalid> {
+fn status(code: u32) -> Result<StatusCode, ValidationError> {
     let status = u16::try_from(code).ok();
     let status = status.filter(|code| (200..600).contains(code));
     status
         .and_then(|code| StatusCode::from_u16(code).ok())
-        .ok_or_else(|| Invalid::new(format!("{code} is not a valid HTTP status")))
+        .ok_or_else(|| ValidationError::new(format!("{code} is not a valid HTTP status")))
 }

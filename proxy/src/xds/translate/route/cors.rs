@@ -1,8 +1,8 @@
 //! Which other sites' scripts may call.
 
-use super::super::strict::{Invalid, Within, invalid, unpack};
+use super::super::strict::{FieldContext, ValidationError, invalid, unpack};
 use super::header_value;
-use super::matching::text;
+use super::matching::string_match;
 use crate::snapshot::Cors;
 use http::HeaderValue;
 use std::collections::BTreeMap;
@@ -12,32 +12,35 @@ use xds_api::google::protobuf::{Any, BoolValue};
 /// The one filter that routes have something for.
 const FILTER: &str = "envoy.filters.http.cors";
 
-pub(super) fn cors(mut told: BTreeMap<String, Any>) -> Result<Option<Box<Cors>>, Invalid> {
-    let own = told.remove(FILTER);
-    if let Some(other) = told.keys().next() {
+pub(super) fn cors(
+    mut configs: BTreeMap<String, Any>,
+) -> Result<Option<Box<Cors>>, ValidationError> {
+    let config = configs.remove(FILTER);
+    if let Some(other) = configs.keys().next() {
         return invalid(other, "is not supported");
     }
-    own.map(|any| policy(any).within(FILTER)).transpose()
+    config.map(|any| policy(any).within(FILTER)).transpose()
 }
 
-fn policy(any: Any) -> Result<Box<Cors>, Invalid> {
-    let told: CorsPolicy = unpack(any)?;
-    if told.forward_not_matching_preflights != Some(BoolValue { value: false }) {
+fn policy(any: Any) -> Result<Box<Cors>, ValidationError> {
+    let proto: CorsPolicy = unpack(any)?;
+    if proto.forward_not_matching_preflights != Some(BoolValue { value: false }) {
         return invalid("forward_not_matching_preflights", "must be false");
     }
-    let origins = told.allow_origin_string_match.into_iter().enumerate();
-    let origin = |(index, one)| text(one).within_item("allow_origin_string_match", index);
+    let origins = proto.allow_origin_string_match.into_iter().enumerate();
+    let origin =
+        |(index, matcher)| string_match(matcher).within_item("allow_origin_string_match", index);
     Ok(Box::new(Cors {
         origins: origins.map(origin).collect::<Result<_, _>>()?,
-        credentials: told.allow_credentials.is_some_and(|yes| yes.value),
-        methods: value("allow_methods", &told.allow_methods)?,
-        headers: value("allow_headers", &told.allow_headers)?,
-        expose: value("expose_headers", &told.expose_headers)?,
-        max_age: value("max_age", &told.max_age)?,
+        credentials: proto.allow_credentials.is_some_and(|flag| flag.value),
+        methods: value("allow_methods", &proto.allow_methods)?,
+        headers: value("allow_headers", &proto.allow_headers)?,
+        expose: value("expose_headers", &proto.expose_headers)?,
+        max_age: value("max_age", &proto.max_age)?,
     }))
 }
 
-fn value(field: &str, text: &str) -> Result<Option<HeaderValue>, Invalid> {
+fn value(field: &str, text: &str) -> Result<Option<HeaderValue>, ValidationError> {
     let value = (!text.is_empty()).then(|| header_value(text));
     value.transpose().within(field)
 }

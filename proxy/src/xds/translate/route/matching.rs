@@ -1,9 +1,13 @@
 //! What a route looks at.
 
-use super::super::strict::{Invalid, Within, invalid, not_empty, present, whole_regex};
+use super::super::strict::{
+    FieldContext, ValidationError, anchored_regex, invalid, not_empty, required,
+};
 use super::super::unsupported;
 use super::header_name;
-use crate::snapshot::{HeaderMatch, HeaderTest, PathMatch, QueryMatch, RouteMatch, TextTest};
+use crate::snapshot::{
+    HeaderCondition, HeaderMatch, PathMatch, QueryMatch, RouteMatch, StringMatch,
+};
 use xds_api::envoy::config::route::v3 as envoy;
 use xds_api::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use xds_api::envoy::config::route::v3::query_parameter_matcher::QueryParameterMatchSpecifier;
@@ -14,35 +18,36 @@ use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 /// The pseudo header by which methods are matched.
 const METHOD: &str = ":method";
 
-pub(super) fn matches(told: envoy::RouteMatch) -> Result<RouteMatch, Invalid> {
+pub(super) fn matches(proto: envoy::RouteMatch) -> Result<RouteMatch, ValidationError> {
     let mut method = None;
     let mut headers = Vec::new();
-    for (index, one) in told.headers.into_iter().enumerate() {
-        if one.name != METHOD {
-            headers.push(header(one).within_item("headers", index)?);
+    for (index, matcher) in proto.headers.into_iter().enumerate() {
+        if matcher.name != METHOD {
+            headers.push(header(matcher).within_item("headers", index)?);
             continue;
         }
         if method.is_some() {
             return invalid("headers", "must not match :method twice");
         }
-        method = Some(method_test(one).within_item("headers", index)?);
+        method = Some(method_match(matcher).within_item("headers", index)?);
     }
-    let query = told.query_parameters.into_iter().enumerate();
-    let query = query.map(|(index, one)| parameter(one).within_item("query_parameters", index));
+    let query = proto.query_parameters.into_iter().enumerate();
+    let query =
+        query.map(|(index, matcher)| parameter(matcher).within_item("query_parameters", index));
     Ok(RouteMatch {
-        path: path(present("path_specifier", told.path_specifier)?)?,
+        path: path(required("path_specifier", proto.path_specifier)?)?,
         method,
         headers,
         query: query.collect::<Result<_, _>>()?,
     })
 }
 
-fn path(told: PathSpecifier) -> Result<PathMatch, Invalid> {
-    Ok(match told {
+fn path(proto: PathSpecifier) -> Result<PathMatch, ValidationError> {
+    Ok(match proto {
         PathSpecifier::Prefix(prefix) => PathMatch::Prefix(prefix.into()),
         PathSpecifier::Path(path) => PathMatch::Exact(path.into()),
         PathSpecifier::SafeRegex(regex) => {
-            PathMatch::Regex(whole_regex("safe_regex.regex", &regex.regex)?)
+            PathMatch::Regex(anchored_regex("safe_regex.regex", &regex.regex)?)
         }
         PathSpecifier::PathSeparatedPrefix(prefix) => {
             if !prefix.starts_with('/') || prefix.ends_with('/') {
@@ -54,12 +59,12 @@ fn path(told: PathSpecifier) -> Result<PathMatch, Invalid> {
     })
 }
 
-pub(super) fn text(told: StringMatcher) -> Result<TextTest, Invalid> {
-    unsupported::check(&told)?;
-    Ok(match present("match_pattern", told.match_pattern)? {
-        MatchPattern::Exact(exact) => TextTest::Exact(exact.into()),
+pub(super) fn string_match(proto: StringMatcher) -> Result<StringMatch, ValidationError> {
+    unsupported::check(&proto)?;
+    Ok(match required("match_pattern", proto.match_pattern)? {
+        MatchPattern::Exact(exact) => StringMatch::Exact(exact.into()),
         MatchPattern::SafeRegex(regex) => {
-            TextTest::Regex(whole_regex("safe_regex.regex", &regex.regex)?)
+            StringMatch::Regex(anchored_regex("safe_regex.regex", &regex.regex)?)
         }
         MatchPattern::Prefix(_) | MatchPattern::Suffix(_) => {
             return invalid("match_pattern", "must be `exact` or `safe_regex`");
@@ -67,9 +72,9 @@ pub(super) fn text(told: StringMatcher) -> Result<TextTest, Invalid> {
     })
 }
 
-fn method_test(told: envoy::HeaderMatcher) -> Result<TextTest, Invalid> {
-    match present("header_match_specifier", told.header_match_specifier)? {
-        HeaderMatchSpecifier::StringMatch(matcher) => text(matcher).within("string_match"),
+fn method_match(proto: envoy::HeaderMatcher) -> Result<StringMatch, ValidationError> {
+    match required("header_match_specifier", proto.header_match_specifier)? {
+        HeaderMatchSpecifier::StringMatch(matcher) => string_match(matcher).within("string_match"),
         HeaderMatchSpecifier::PresentMatch(_) => invalid(
             "present_match",
             "is not supported for :method, which every request has",
@@ -77,27 +82,27 @@ fn method_test(told: envoy::HeaderMatcher) -> Result<TextTest, Invalid> {
     }
 }
 
-fn header(told: envoy::HeaderMatcher) -> Result<HeaderMatch, Invalid> {
-    let specifier = present("header_match_specifier", told.header_match_specifier)?;
-    let test = match specifier {
-        HeaderMatchSpecifier::PresentMatch(present) => HeaderTest::Present(present),
+fn header(proto: envoy::HeaderMatcher) -> Result<HeaderMatch, ValidationError> {
+    let specifier = required("header_match_specifier", proto.header_match_specifier)?;
+    let condition = match specifier {
+        HeaderMatchSpecifier::PresentMatch(present) => HeaderCondition::Present(present),
         HeaderMatchSpecifier::StringMatch(matcher) => {
-            HeaderTest::Value(text(matcher).within("string_match")?)
+            HeaderCondition::Value(string_match(matcher).within("string_match")?)
         }
     };
     Ok(HeaderMatch {
-        name: header_name(&told.name).within("name")?,
-        test,
+        name: header_name(&proto.name).within("name")?,
+        condition,
     })
 }
 
-fn parameter(told: envoy::QueryParameterMatcher) -> Result<QueryMatch, Invalid> {
-    not_empty("name", &told.name)?;
-    let specifier = told.query_parameter_match_specifier;
-    match present("query_parameter_match_specifier", specifier)? {
+fn parameter(proto: envoy::QueryParameterMatcher) -> Result<QueryMatch, ValidationError> {
+    not_empty("name", &proto.name)?;
+    let specifier = proto.query_parameter_match_specifier;
+    match required("query_parameter_match_specifier", specifier)? {
         QueryParameterMatchSpecifier::StringMatch(matcher) => Ok(QueryMatch {
-            name: told.name.into(),
-            test: text(matcher).within("string_match")?,
+            name: proto.name.into(),
+            condition: string_match(matcher).within("string_match")?,
         }),
         QueryParameterMatchSpecifier::PresentMatch(_) => {
             invalid("present_match", "is not supported")

@@ -5,7 +5,7 @@ use super::*;
 fn check(change: impl FnOnce(&mut cds::Cluster), expected: &str) {
     let mut message = cluster(PORT);
     change(&mut message);
-    refuse(PORT, &message, expected);
+    assert_rejected(PORT, &message, expected);
 }
 
 fn number(value: u32) -> Option<UInt32Value> {
@@ -13,7 +13,7 @@ fn number(value: u32) -> Option<UInt32Value> {
 }
 
 #[test]
-fn every_field_arrives() {
+fn translates_every_field() {
     let mut message = cluster(PORT);
     message.metadata = metadata(&v1::Destination {
         namespace: "shop".into(),
@@ -43,7 +43,7 @@ fn every_field_arrives() {
     message.circuit_breakers = Some(cds::CircuitBreakers {
         thresholds: vec![thresholds],
     });
-    let Value::Cluster(found) = read(PORT, &message).unwrap() else {
+    let ResourceValue::Cluster(found) = read(PORT, &message).unwrap() else {
         panic!("no cluster");
     };
     assert_eq!(
@@ -80,33 +80,33 @@ fn every_field_arrives() {
 }
 
 #[test]
-fn what_is_not_understood_is_refused() {
+fn invalid_values_are_rejected() {
     use cds::cluster::{ClusterDiscoveryType, DiscoveryType};
     let kind = ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into());
     check(
-        |one| one.cluster_discovery_type = Some(kind),
+        |proto| proto.cluster_discovery_type = Some(kind),
         "type: must be EDS",
     );
     check(
-        |one| one.eds_cluster_config.as_mut().unwrap().eds_config = None,
+        |proto| proto.eds_cluster_config.as_mut().unwrap().eds_config = None,
         "eds_cluster_config.eds_config: must be `ads`",
     );
     check(
-        |one| one.connect_timeout = Some(seconds(-1)),
+        |proto| proto.connect_timeout = Some(seconds(-1)),
         "connect_timeout: must be a valid, non-negative duration",
     );
     check(
-        |one| one.connect_timeout = Some(seconds(i64::MAX)),
+        |proto| proto.connect_timeout = Some(seconds(i64::MAX)),
         "connect_timeout: must be a valid, non-negative duration",
     );
     check(
-        |one| one.connect_timeout = Some(seconds(0)),
+        |proto| proto.connect_timeout = Some(seconds(0)),
         "connect_timeout: must be greater than zero",
     );
-    check(|one| one.lb_policy = 4, "lb_policy: unknown value 4");
+    check(|proto| proto.lb_policy = 4, "lb_policy: unknown value 4");
     check(
-        |one| {
-            one.outlier_detection = Some(cds::OutlierDetection {
+        |proto| {
+            proto.outlier_detection = Some(cds::OutlierDetection {
                 max_ejection_percent: number(101),
                 ..Default::default()
             })
@@ -114,8 +114,8 @@ fn what_is_not_understood_is_refused() {
         "outlier_detection.max_ejection_percent: 101 is greater than 100",
     );
     check(
-        |one| {
-            one.circuit_breakers = Some(cds::CircuitBreakers {
+        |proto| {
+            proto.circuit_breakers = Some(cds::CircuitBreakers {
                 thresholds: vec![Default::default(); 2],
             })
         },

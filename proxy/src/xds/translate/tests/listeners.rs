@@ -4,8 +4,9 @@ use super::*;
 use xds_api::envoy::config::listener::v3::{FilterChain, FilterChainMatch};
 
 #[test]
-fn http_and_opaque_ports_are_told_apart() {
-    let Value::Listener(http) = read("out/a:80", &http_listener("out/a:80", PORT)).unwrap() else {
+fn translates_http_and_opaque_listeners() {
+    let ResourceValue::Listener(http) = read("out/a:80", &http_listener("out/a:80", PORT)).unwrap()
+    else {
         panic!("no listener");
     };
     assert_eq!(
@@ -13,7 +14,8 @@ fn http_and_opaque_ports_are_told_apart() {
         (Protocol::Http1, Some(PORT))
     );
     assert!(http.opaque.is_none());
-    let Value::Listener(tcp) = read("out/a:80", &tcp_listener("out/a:80", PORT)).unwrap() else {
+    let ResourceValue::Listener(tcp) = read("out/a:80", &tcp_listener("out/a:80", PORT)).unwrap()
+    else {
         panic!("no listener");
     };
     assert_eq!((tcp.protocol, tcp.routes.as_deref()), (Protocol::Tcp, None));
@@ -25,8 +27,8 @@ fn http_and_opaque_ports_are_told_apart() {
 }
 
 #[test]
-fn tls_goes_by_the_names_that_it_asks_for() {
-    let named = |names: &[&str], protocol: v1::Protocol| {
+fn tls_is_routed_by_sni() {
+    let with_sni = |names: &[&str], protocol: v1::Protocol| {
         let mut listener = tcp_listener("out/a:80", PORT);
         let names = names.iter().map(|name| (*name).to_owned());
         let condition = FilterChainMatch {
@@ -45,76 +47,76 @@ fn tls_goes_by_the_names_that_it_asks_for() {
         });
         listener
     };
-    let listener = named(&["a.test", "*.test"], v1::Protocol::Tls);
-    let Value::Listener(found) = read("out/a:80", &listener).unwrap() else {
+    let listener = with_sni(&["a.test", "*.test"], v1::Protocol::Tls);
+    let ResourceValue::Listener(found) = read("out/a:80", &listener).unwrap() else {
         panic!("no listener");
     };
     assert!(found.opaque.is_none() && found.routes.is_none());
-    assert_eq!(found.named[0].names.len(), 2);
-    assert_eq!(&*found.named[0].backends.backends[0].cluster, PORT);
-    refuse(
+    assert_eq!(found.sni_routes[0].names.len(), 2);
+    assert_eq!(&*found.sni_routes[0].backends.backends[0].cluster, PORT);
+    assert_rejected(
         "out/a:80",
-        &named(&[], v1::Protocol::Tls),
+        &with_sni(&[], v1::Protocol::Tls),
         "filter_chains[0].filter_chain_match.server_names: is empty",
     );
-    refuse(
+    assert_rejected(
         "out/a:80",
-        &named(&["a.test"], v1::Protocol::Detect),
+        &with_sni(&["a.test"], v1::Protocol::Detect),
         "filter_chains: can match server names only on a TLS-only listener",
     );
 }
 
 #[test]
-fn chains_that_do_not_fit_the_protocol_are_refused() {
+fn filter_chains_must_match_the_protocol() {
     let check = |change: fn(&mut Listener), expected: &str| {
         let mut listener = http_listener("out/a:80", PORT);
         change(&mut listener);
-        refuse("out/a:80", &listener, expected);
+        assert_rejected("out/a:80", &listener, expected);
     };
     check(
-        |one| one.filter_chains.clear(),
+        |proto| proto.filter_chains.clear(),
         "filter_chains: does not match the protocol Http1",
     );
     check(
-        |one| one.default_filter_chain = tcp_listener("", PORT).default_filter_chain,
+        |proto| proto.default_filter_chain = tcp_listener("", PORT).default_filter_chain,
         "default_filter_chain: does not match the protocol Http1",
     );
     check(
-        |one| one.filter_chains.push(one.filter_chains[0].clone()),
+        |proto| proto.filter_chains.push(proto.filter_chains[0].clone()),
         "filter_chains: must have at most one entry",
     );
     check(
-        |one| one.filter_chains[0].filters.clear(),
+        |proto| proto.filter_chains[0].filters.clear(),
         "filter_chains[0].filters: must have exactly one entry",
     );
     check(
-        |one| one.filter_chains = vec![tcp_listener("", PORT).default_filter_chain.unwrap()],
+        |proto| proto.filter_chains = vec![tcp_listener("", PORT).default_filter_chain.unwrap()],
         "filter_chains[0].filters[0].typed_config: has type \"type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy\", expected HttpConnectionManager",
     );
     check(
-        |one| one.metadata = None,
+        |proto| proto.metadata = None,
         "metadata.typed_filter_metadata.maille.v1: is missing",
     );
     check(
-        |one| one.metadata = metadata(&v1::Host::default()),
+        |proto| proto.metadata = metadata(&v1::Host::default()),
         "metadata.typed_filter_metadata.maille.v1: has type \"type.googleapis.com/maille.v1.Host\", expected Outbound",
     );
     check(
-        |one| {
-            let all = &mut one.metadata.as_mut().unwrap().typed_filter_metadata;
-            all.insert("envoy.lb".into(), any(&v1::Host::default()));
+        |proto| {
+            let entries = &mut proto.metadata.as_mut().unwrap().typed_filter_metadata;
+            entries.insert("envoy.lb".into(), any(&v1::Host::default()));
         },
         "metadata.typed_filter_metadata.envoy.lb: is not supported",
     );
     check(
-        |one| {
+        |proto| {
             let outbound = v1::Outbound {
                 namespace: "shop".into(),
                 service: "api".into(),
                 port: 80,
                 protocol: 99,
             };
-            one.metadata = metadata(&outbound);
+            proto.metadata = metadata(&outbound);
         },
         "protocol: unknown value 99",
     );
@@ -122,12 +124,13 @@ fn chains_that_do_not_fit_the_protocol_are_refused() {
 
 #[test]
 fn a_host_has_addresses() {
-    let Value::Host(found) = read("host/api.shop", &host(&["240.0.0.1", "fd00::1"])).unwrap()
+    let ResourceValue::Host(found) =
+        read("host/api.shop", &host(&["240.0.0.1", "fd00::1"])).unwrap()
     else {
         panic!("no host");
     };
     assert_eq!(found.addresses.len(), 2);
-    refuse(
+    assert_rejected(
         "host/api.shop",
         &host(&["x"]),
         "addresses[0]: \"x\" is not a valid IP address",

@@ -44,18 +44,18 @@ fn rule() -> v1::AuthorizationRule {
 }
 
 #[test]
-fn every_field_arrives() {
-    let Value::Inbound(found) = read("in/shop/web-1", &policy(|_| {})).unwrap() else {
+fn translates_every_field() {
+    let ResourceValue::Inbound(found) = read("in/shop/web-1", &policy(|_| {})).unwrap() else {
         panic!("no policy");
     };
     let port = found.port(80);
     assert_eq!(
         (port.protocol, port.mtls, port.default_deny),
-        (Protocol::Http1, Mtls::Strict, true)
+        (Protocol::Http1, MtlsMode::Strict, true)
     );
     assert_eq!(port.audited_by.as_deref(), Some("shop/later"));
     let rule = &port.rules[0];
-    assert_eq!((rule.action, &*rule.policy), (Action::Deny, "shop/no"));
+    assert_eq!((rule.action, &*rule.policy), (RuleAction::Deny, "shop/no"));
     assert_eq!(
         rule.identities,
         [Pattern::Prefix("spiffe://mesh.test/".into())]
@@ -68,45 +68,45 @@ fn every_field_arrives() {
     let other = found.port(81);
     assert_eq!(
         (other.protocol, other.mtls, other.audited_by.as_deref()),
-        (Protocol::Detect, Mtls::Permissive, None)
+        (Protocol::Detect, MtlsMode::Permissive, None)
     );
     assert_eq!(&*found.upstreams[0].target, "out/api.shop:80");
     assert_eq!(found.upstreams[0].listen.to_string(), "[::1]:9001");
 }
 
 #[test]
-fn what_is_not_understood_is_refused() {
+fn invalid_values_are_rejected() {
     let check = |change: fn(&mut v1::Inbound), expected: &str| {
-        refuse("in/shop/web-1", &policy(change), expected);
+        assert_rejected("in/shop/web-1", &policy(change), expected);
     };
-    check(|one| one.default_mtls = 0, "default_mtls: is not set");
+    check(|proto| proto.default_mtls = 0, "default_mtls: is not set");
     check(
-        |one| one.ports[0].mtls = 7,
+        |proto| proto.ports[0].mtls = 7,
         "ports[0].mtls: unknown value 7",
     );
     check(
-        |one| one.ports[0].port = 70_000,
+        |proto| proto.ports[0].port = 70_000,
         "ports[0].port: 70000 is not a valid port",
     );
     check(
-        |one| one.ports.push(one.ports[0].clone()),
+        |proto| proto.ports.push(proto.ports[0].clone()),
         "ports: 80 is listed twice",
     );
     check(
-        |one| one.ports[0].rules[0].action = 0,
+        |proto| proto.ports[0].rules[0].action = 0,
         "ports[0].rules[0].action: is not set",
     );
     check(
-        |one| one.ports[0].rules[0].paths = vec!["/*/x".into()],
+        |proto| proto.ports[0].rules[0].paths = vec!["/*/x".into()],
         "ports[0].rules[0].paths[0]: \"/*/x\" may contain * only at the end",
     );
-    check(|one| one.identity.clear(), "identity: is empty");
+    check(|proto| proto.identity.clear(), "identity: is empty");
     check(
-        |one| one.workload = "web-2".into(),
+        |proto| proto.workload = "web-2".into(),
         "namespace and workload: \"in/shop/web-2\" differs from the resource's name \"in/shop/web-1\"",
     );
     check(
-        |one| one.upstreams[0].listen = "9001".into(),
+        |proto| proto.upstreams[0].listen = "9001".into(),
         "upstreams[0].listen: \"9001\" is not a valid ip:port",
     );
 }

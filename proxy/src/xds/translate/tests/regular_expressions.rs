@@ -1,9 +1,9 @@
 //! Regular expressions match what they match in RE2.
 
-use super::super::strict::whole_regex;
+use super::super::strict::anchored_regex;
 
 #[test]
-fn a_pattern_is_read_as_re2_reads_it() {
+fn patterns_match_as_in_re2() {
     // Pattern, a text that matches, and one that does not.
     let cases = [
         (r"\w+", "a_Z9", "é"),
@@ -38,7 +38,7 @@ fn a_pattern_is_read_as_re2_reads_it() {
         (r"(?i)(?P<name>a)\z", "A", "b"),
     ];
     for (pattern, matching, other) in cases {
-        let regex = whole_regex("regex", pattern).unwrap_or_else(|error| panic!("{error}"));
+        let regex = anchored_regex("regex", pattern).unwrap_or_else(|error| panic!("{error}"));
         assert!(regex.is_match(matching), "{pattern} on {matching:?}");
         assert!(!regex.is_match(other), "{pattern} on {other:?}");
     }
@@ -47,6 +47,6 @@ fn a_pattern_is_read_as_re2_reads_it() {
 #[test]
 fn a_pattern_that_re2_rejects_is_rejected() {
     for pattern in ["[a", "[]", r"a\", r"(a)\1", "[b-a]", r"\p{Greek", "(?=a)"] {
-        assert!(whole_regex("regex", pattern).is_err(), "{pattern}");
+        assert!(anchored_regex("regex", pattern).is_err(), "{pattern}");
     }
 }

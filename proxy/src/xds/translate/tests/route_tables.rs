@@ -1,19 +1,19 @@
 //! Routes.
 
 use super::*;
-use rds::route::Action as Does;
+use rds::route::Action as ProtoAction;
 use rds::route_match::PathSpecifier;
 
-fn one_route(told: rds::Route) -> Result<crate::snapshot::Route, String> {
-    match read(PORT, &table(PORT, vec![told]))? {
-        Value::Routes(found) => Ok(found.routes[0].clone()),
+fn translate_route(proto: rds::Route) -> Result<crate::snapshot::Route, String> {
+    match read(PORT, &table(PORT, vec![proto]))? {
+        ResourceValue::Routes(found) => Ok(found.routes[0].clone()),
         other => panic!("{other:?}"),
     }
 }
 
-fn check(told: rds::Route, expected: &str) {
+fn check(proto: rds::Route, expected: &str) {
     let expected = format!("virtual_hosts[0].routes[0].{expected}");
-    assert_eq!(one_route(told).unwrap_err(), expected);
+    assert_eq!(translate_route(proto).unwrap_err(), expected);
 }
 
 fn exact(text: &str) -> matcher::StringMatcher {
@@ -46,14 +46,14 @@ fn path(specifier: PathSpecifier) -> rds::RouteMatch {
 }
 
 #[test]
-fn matches_arrive() {
+fn translates_matchers() {
     let regex = |regex: &str| {
         PathSpecifier::SafeRegex(matcher::RegexMatcher {
             regex: regex.into(),
         })
     };
-    let matched = |told| {
-        one_route(route(told, Does::Route(to(PORT))))
+    let matched = |proto| {
+        translate_route(route(proto, ProtoAction::Route(to_cluster(PORT))))
             .unwrap()
             .matches
     };
@@ -68,25 +68,25 @@ fn matches_arrive() {
         panic!("no regex");
     };
     assert!(found.is_match("/v1") && found.is_match("/www") && !found.is_match("/v1/x"));
-    let mut told = prefix("/");
-    told.headers = vec![
+    let mut proto = prefix("/");
+    proto.headers = vec![
         header(":method", exact("GET")),
         header("x-a", pattern("b+")),
     ];
-    told.query_parameters = vec![rds::QueryParameterMatcher {
+    proto.query_parameters = vec![rds::QueryParameterMatcher {
         name: "q".into(),
         query_parameter_match_specifier: Some(
             rds::query_parameter_matcher::QueryParameterMatchSpecifier::StringMatch(exact("1")),
         ),
     }];
-    let found = matched(told);
-    assert!(matches!(found.method, Some(TextTest::Exact(text)) if &*text == "GET"));
+    let found = matched(proto);
+    assert!(matches!(found.method, Some(StringMatch::Exact(text)) if &*text == "GET"));
     assert_eq!((found.headers.len(), &*found.query[0].name), (1, "q"));
 }
 
 #[test]
-fn forwarding_arrives() {
-    let mut action = to(PORT);
+fn translates_forwarding() {
+    let mut action = to_cluster(PORT);
     action.timeout = Some(seconds(3));
     action.prefix_rewrite = "/b".into();
     action.host_rewrite_specifier = Some(
@@ -100,7 +100,7 @@ fn forwarding_arrives() {
         retry_back_off: None,
         ..Default::default()
     });
-    let found = one_route(route(prefix("/a"), Does::Route(action))).unwrap();
+    let found = translate_route(route(prefix("/a"), ProtoAction::Route(action))).unwrap();
     let RouteAction::Forward(forward) = found.action else {
         panic!("no forward");
     };
@@ -110,24 +110,24 @@ fn forwarding_arrives() {
     let retry = &forward.retry;
     assert!(retry.on.server_error && retry.on.reset && retry.on.retriable_status_codes);
     assert!(!retry.on.gateway_error);
-    assert_eq!((retry.limit, retry.statuses[0].as_u16()), (2, 418));
+    assert_eq!((retry.max_retries, retry.statuses[0].as_u16()), (2, 418));
     assert_eq!(retry.backoff_max, retry.backoff_base * 10);
-    let mut none = to(PORT);
+    let mut none = to_cluster(PORT);
     none.timeout = Some(seconds(0));
-    let found = one_route(route(prefix("/"), Does::Route(none))).unwrap();
+    let found = translate_route(route(prefix("/"), ProtoAction::Route(none))).unwrap();
     assert!(matches!(found.action, RouteAction::Forward(forward) if forward.timeout.is_none()));
 }
 
 #[test]
-fn a_substitution_is_put_into_our_notation() {
-    let mut action = to(PORT);
+fn a_substitution_is_converted_to_regex_crate_syntax() {
+    let mut action = to_cluster(PORT);
     action.regex_rewrite = Some(matcher::RegexMatchAndSubstitute {
         pattern: Some(matcher::RegexMatcher {
             regex: "^/(a)(b)".into(),
         }),
         substitution: r"/\2\1$\\".into(),
     });
-    let found = one_route(route(prefix("/"), Does::Route(action))).unwrap();
+    let found = translate_route(route(prefix("/"), ProtoAction::Route(action))).unwrap();
     let RouteAction::Forward(forward) = found.action else {
         panic!("no forward");
     };
@@ -138,7 +138,7 @@ fn a_substitution_is_put_into_our_notation() {
 }
 
 #[test]
-fn splits_redirects_and_answers_arrive() {
+fn translates_splits_redirects_and_direct_responses() {
     let weight = |name: &str, weight| rds::weighted_cluster::ClusterWeight {
         name: name.into(),
         weight: Some(UInt32Value { value: weight }),
@@ -148,16 +148,19 @@ fn splits_redirects_and_answers_arrive() {
     let split = |clusters| {
         let weighted = rds::WeightedCluster { clusters };
         let specifier = rds::route_action::ClusterSpecifier::WeightedClusters(weighted);
-        let mut action = to(PORT);
+        let mut action = to_cluster(PORT);
         action.cluster_specifier = Some(specifier);
-        route(prefix("/"), Does::Route(action))
+        route(prefix("/"), ProtoAction::Route(action))
     };
-    let found = one_route(split(vec![weight("a", 90), weight("b", 10)])).unwrap();
+    let found = translate_route(split(vec![weight("a", 90), weight("b", 10)])).unwrap();
     let RouteAction::Forward(forward) = found.action else {
         panic!("no forward");
     };
     assert_eq!(
-        (forward.backends.total, forward.backends.backends.len()),
+        (
+            forward.backends.total_weight,
+            forward.backends.backends.len()
+        ),
         (100, 2)
     );
     assert_eq!(forward.backends.backends[0].request_headers.remove.len(), 1);
@@ -177,7 +180,7 @@ fn splits_redirects_and_answers_arrive() {
             "/p".into(),
         )),
     };
-    let found = one_route(route(prefix("/"), Does::Redirect(redirect))).unwrap();
+    let found = translate_route(route(prefix("/"), ProtoAction::Redirect(redirect))).unwrap();
     let RouteAction::Redirect(to) = found.action else {
         panic!("no redirect");
     };
@@ -186,15 +189,17 @@ fn splits_redirects_and_answers_arrive() {
         (to.scheme.as_deref(), to.host.as_deref()),
         (Some("https"), Some("h"))
     );
-    assert!(matches!(to.path, Some(RedirectPath::Whole(path)) if &*path == "/p"));
+    assert!(matches!(to.path, Some(RedirectPath::Full(path)) if &*path == "/p"));
 
-    let answer = Does::DirectResponse(rds::DirectResponseAction { status: 500 });
-    let found = one_route(route(prefix("/"), answer)).unwrap();
-    assert!(matches!(found.action, RouteAction::Respond(answer) if answer.status.as_u16() == 500));
+    let response = ProtoAction::DirectResponse(rds::DirectResponseAction { status: 500 });
+    let found = translate_route(route(prefix("/"), response)).unwrap();
+    assert!(
+        matches!(found.action, RouteAction::Respond(response) if response.status.as_u16() == 500)
+    );
 }
 
 #[test]
-fn header_changes_arrive() {
+fn translates_header_changes() {
     use base::header_value_option::HeaderAppendAction as Append;
     let option = |append: Append| base::HeaderValueOption {
         header: Some(base::HeaderValue {
@@ -203,31 +208,31 @@ fn header_changes_arrive() {
         }),
         append_action: append.into(),
     };
-    let mut told = route(prefix("/"), Does::Route(to(PORT)));
-    told.request_headers_to_add = vec![
+    let mut proto = route(prefix("/"), ProtoAction::Route(to_cluster(PORT)));
+    proto.request_headers_to_add = vec![
         option(Append::AppendIfExistsOrAdd),
         option(Append::OverwriteIfExistsOrAdd),
     ];
-    told.response_headers_to_remove = vec!["server".into()];
-    let found = one_route(told.clone()).unwrap();
+    proto.response_headers_to_remove = vec!["server".into()];
+    let found = translate_route(proto.clone()).unwrap();
     let appends: Vec<_> = found
         .request_headers
         .set
         .iter()
-        .map(|one| one.append)
+        .map(|change| change.append)
         .collect();
     assert_eq!(appends, [true, false]);
     assert_eq!(found.response_headers.remove[0], "server");
-    told.request_headers_to_add[1].append_action = Append::AddIfAbsent.into();
+    proto.request_headers_to_add[1].append_action = Append::AddIfAbsent.into();
     check(
-        told,
+        proto,
         "request_headers_to_add[1].append_action: unknown value 1",
     );
 }
 
 #[test]
-fn what_is_not_understood_is_refused() {
-    let action = || Does::Route(to(PORT));
+fn invalid_values_are_rejected() {
+    let action = || ProtoAction::Route(to_cluster(PORT));
     check(
         route(
             path(PathSpecifier::PathSeparatedPrefix("/a/".into())),
@@ -251,18 +256,18 @@ fn what_is_not_understood_is_refused() {
         route(bad, action()),
         "match.headers[0].string_match: contains fields that are only supported by Envoy or gRPC",
     );
-    let mut bad = to(PORT);
+    let mut bad = to_cluster(PORT);
     bad.retry_policy = Some(rds::RetryPolicy {
         retry_on: "5xx,moon".into(),
         ..Default::default()
     });
     check(
-        route(prefix("/"), Does::Route(bad)),
+        route(prefix("/"), ProtoAction::Route(bad)),
         "route.retry_policy.retry_on: unknown value \"moon\"",
     );
-    let answer = Does::DirectResponse(rds::DirectResponseAction { status: 99 });
+    let response = ProtoAction::DirectResponse(rds::DirectResponseAction { status: 99 });
     check(
-        route(prefix("/"), answer),
+        route(prefix("/"), response),
         "direct_response.status: 99 is not a valid HTTP status",
     );
     let mut none = route(prefix("/"), action());
@@ -271,29 +276,29 @@ fn what_is_not_understood_is_refused() {
     let unbalanced = path(PathSpecifier::SafeRegex(matcher::RegexMatcher {
         regex: "a)(b".into(),
     }));
-    let refused = one_route(route(unbalanced, action())).unwrap_err();
+    let error = translate_route(route(unbalanced, action())).unwrap_err();
     assert!(
-        refused.contains("match.safe_regex.regex: \"a)(b\" is not a valid regular expression"),
-        "{refused}"
+        error.contains("match.safe_regex.regex: \"a)(b\" is not a valid regular expression"),
+        "{error}"
     );
     let mut two = table(PORT, Vec::new());
     two.virtual_hosts[0].domains = vec!["a".into()];
-    refuse(PORT, &two, "virtual_hosts[0].domains: must be [\"*\"]");
+    assert_rejected(PORT, &two, "virtual_hosts[0].domains: must be [\"*\"]");
 }
 
 #[test]
-fn mirrors_arrive() {
+fn translates_mirrors() {
     use rds::route_action::RequestMirrorPolicy;
     use xds_api::envoy::config::core::v3::RuntimeFractionalPercent;
     use xds_api::envoy::r#type::v3::FractionalPercent;
     let with = |mirror: RequestMirrorPolicy| {
-        let mut action = to(PORT);
+        let mut action = to_cluster(PORT);
         action.request_mirror_policies = vec![mirror];
-        route(prefix("/"), Does::Route(action))
+        route(prefix("/"), ProtoAction::Route(action))
     };
-    let mirror = |part: Option<(u32, i32)>| RequestMirrorPolicy {
+    let mirror = |fraction: Option<(u32, i32)>| RequestMirrorPolicy {
         cluster: "shop/copy:80".into(),
-        runtime_fraction: part.map(|(numerator, denominator)| RuntimeFractionalPercent {
+        runtime_fraction: fraction.map(|(numerator, denominator)| RuntimeFractionalPercent {
             default_value: Some(FractionalPercent {
                 numerator,
                 denominator,
@@ -301,8 +306,8 @@ fn mirrors_arrive() {
         }),
         ..Default::default()
     };
-    let arrives = |told, per_million| {
-        let RouteAction::Forward(forward) = one_route(with(told)).unwrap().action else {
+    let assert_mirror = |proto, per_million| {
+        let RouteAction::Forward(forward) = translate_route(with(proto)).unwrap().action else {
             panic!("it is sent on");
         };
         let cluster = "shop/copy:80".into();
@@ -314,8 +319,8 @@ fn mirrors_arrive() {
             }]
         );
     };
-    arrives(mirror(None), 1_000_000);
-    arrives(mirror(Some((7, 2))), 7);
+    assert_mirror(mirror(None), 1_000_000);
+    assert_mirror(mirror(Some((7, 2))), 7);
     check(
         with(mirror(Some((7, 0)))),
         "route.request_mirror_policies[0].runtime_fraction.default_value: must be a fraction of at most 1 with the denominator MILLION",
@@ -329,7 +334,7 @@ fn mirrors_arrive() {
 }
 
 #[test]
-fn what_browsers_are_told_arrives() {
+fn translates_cors_policies() {
     use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
     use xds_api::google::protobuf::{Any, BoolValue};
     let with = |filter: &str, policy: &CorsPolicy| {
@@ -337,9 +342,9 @@ fn what_browsers_are_told_arrives() {
             type_url: <CorsPolicy as prost::Name>::type_url(),
             value: policy.encode_to_vec().into(),
         };
-        let mut told = route(prefix("/"), Does::Route(to(PORT)));
-        told.typed_per_filter_config = [(filter.to_owned(), any)].into();
-        told
+        let mut proto = route(prefix("/"), ProtoAction::Route(to_cluster(PORT)));
+        proto.typed_per_filter_config = [(filter.to_owned(), any)].into();
+        proto
     };
     let filter = "envoy.filters.http.cors";
     let mut policy = CorsPolicy {
@@ -348,7 +353,10 @@ fn what_browsers_are_told_arrives() {
         forward_not_matching_preflights: Some(BoolValue { value: false }),
         ..Default::default()
     };
-    let found = one_route(with(filter, &policy)).unwrap().cors.unwrap();
+    let found = translate_route(with(filter, &policy))
+        .unwrap()
+        .cors
+        .unwrap();
     assert_eq!((found.origins.len(), found.credentials), (1, false));
     assert_eq!(found.methods.unwrap(), "PUT");
     assert!(found.headers.is_none());

@@ -17,8 +17,8 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::pod;
-use crate::injection::try_out;
-use crate::sync::SETTLE_LIMIT;
+use crate::injection::dry_run;
+use crate::sync::SETTLE_TIMEOUT;
 
 pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     // The API server calls webhook configurations in the order of their names.
@@ -41,10 +41,13 @@ pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Resu
     let client = cluster.client().await?;
     let mut pod = pod(namespace, "later", json!({}));
     pod["metadata"]["labels"]["later"] = json!("yes");
-    let names = wait::until("the later webhook is called", SETTLE_LIMIT, async || {
-        let pod = try_out(&client, &pod).await?.map_err(anyhow::Error::msg)?;
-        let all = pod["spec"]["initContainers"].as_array();
-        let names = all.into_iter().flatten().map(|one| one["name"].clone());
+    let names = wait::until("the later webhook is called", SETTLE_TIMEOUT, async || {
+        let pod = dry_run(&client, &pod).await?.map_err(anyhow::Error::msg)?;
+        let containers = pod["spec"]["initContainers"].as_array();
+        let names = containers
+            .into_iter()
+            .flatten()
+            .map(|container| container["name"].clone());
         let names: Vec<Value> = names.collect();
         ensure!(names.contains(&json!("fetch")), "{names:?}");
         Ok(names)

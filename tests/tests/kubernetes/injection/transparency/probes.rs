@@ -10,7 +10,7 @@ use serde_json::json;
 use super::pod;
 
 /// For the pod to start and be probed, on a machine that does other things too.
-const LIMIT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     let server = |name: &str, listen: &str, port: u16, path: &str| {
@@ -40,7 +40,7 @@ pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Resu
         let arguments = [&["-n", namespace], arguments].concat();
         cluster.kubectl(&arguments).await
     };
-    wait::patiently("the probes report their results", LIMIT, async || {
+    wait::until_slow("the probes report their results", TIMEOUT, async || {
         let events = kubectl(&["events", "--for=pod/probed"]).await?;
         ensure!(events.contains("failed with statuscode: 404"), "{events}");
         let log = kubectl(&["logs", "probed", "-c", "maille-proxy"]).await?;

@@ -6,8 +6,8 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 
 use super::pod;
-use crate::injection::{make_namespace, try_out};
-use crate::sync::SETTLE_LIMIT;
+use crate::injection::{create_namespace, dry_run};
+use crate::sync::SETTLE_TIMEOUT;
 
 /// Returns a rule's kind and spec, and resources that it rejects.
 fn rules() -> Vec<(&'static str, Value, Value)> {
@@ -38,14 +38,14 @@ pub(super) async fn check(cluster: &Kubernetes) -> anyhow::Result<()> {
     let burstable = json!({"requests": {"cpu": "150m"}, "limits": limits});
     for (index, (kind, spec, violation)) in rules().into_iter().enumerate() {
         let namespace = format!("rule-{index}");
-        make_namespace(&client, &namespace, json!({})).await?;
+        create_namespace(&client, &namespace, json!({})).await?;
         let metadata = json!({"name": "rule"});
         let rule = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec});
         cluster.apply_in(&namespace, vec![rule.clone()]).await?;
         let mut violating = pod(&namespace, "a", json!({"resources": violation}));
         violating["metadata"]["labels"] = json!({});
-        wait::until("the rule is enforced", SETTLE_LIMIT, async || {
-            ensure!(try_out(&client, &violating).await?.is_err(), "{rule}");
+        wait::until("the rule is enforced", SETTLE_TIMEOUT, async || {
+            ensure!(dry_run(&client, &violating).await?.is_err(), "{rule}");
             Ok(())
         })
         .await?;
@@ -68,8 +68,8 @@ async fn check_admitted(
         let mut pod = pod(namespace, "a", json!({"resources": resources}));
         pod["metadata"]["annotations"] =
             json!({"maille.dev/sidecar": sidecar, "config.maille.dev/native-sidecar": native});
-        let admitted = wait::until("the pod is admitted", SETTLE_LIMIT, async || {
-            try_out(client, &pod).await?.map_err(anyhow::Error::msg)
+        let admitted = wait::until("the pod is admitted", SETTLE_TIMEOUT, async || {
+            dry_run(client, &pod).await?.map_err(anyhow::Error::msg)
         });
         let pod = admitted.await?;
         let injected = &pod["metadata"]["annotations"]["maille.dev/injected"];

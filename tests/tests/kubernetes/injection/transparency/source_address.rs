@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use super::pod;
 
 /// For the pod to start on a busy machine.
-const LIMIT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     // With `-vv`, it logs the peer address and the path of each request.
@@ -30,7 +30,7 @@ pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Resu
         let arguments = [&["-n", namespace], arguments].concat();
         cluster.kubectl(&arguments).await
     };
-    wait::patiently("the application logs its clients", LIMIT, async || {
+    wait::until_slow("the application logs its clients", TIMEOUT, async || {
         let address = kubectl(&["get", "pod", "source", "-o=jsonpath={.status.podIP}"]).await?;
         let address: IpAddr = address.trim().parse()?;
         for (port, is_preserved) in [(8080, true), (8081, false)] {

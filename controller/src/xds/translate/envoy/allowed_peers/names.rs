@@ -9,75 +9,75 @@ use xds_api::spiffe::MAX_ID;
 
 /// The largest program of an expression that a stock Envoy takes (`re2.max_program_size.error_level`). Only a name that is nearly as long itself needs
 /// more than that, which the bootstrap of `maille envoy` allows.
-const PROGRAM: usize = 100;
+const MAX_PROGRAM_SIZE: usize = 100;
 /// What a program has beside its texts and classes, at most (measured on Envoy 1.40).
-const FRAME: usize = 8;
+const PROGRAM_OVERHEAD: usize = 8;
 /// What each way to go on has, too.
-const WAY: usize = 6;
+const BRANCH_OVERHEAD: usize = 6;
 
 /// What SPIFFE ids consist of, and some more: one range is a smaller program than the exact characters.
-const FIRST: u8 = b'!';
-const LAST: u8 = b'~';
+const FIRST_CHAR: u8 = b'!';
+const LAST_CHAR: u8 = b'~';
 
 /// A name, or all that begin so. Of one text the beginning stands first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Names {
-    Beginning(String),
-    One(String),
+pub(super) enum NameSet {
+    Prefix(String),
+    Exact(String),
 }
 
-impl Names {
+impl NameSet {
     /// What a pattern of a rule means.
-    pub(super) fn of(pattern: MatchPattern) -> Option<Self> {
+    pub(super) fn from_pattern(pattern: MatchPattern) -> Option<Self> {
         match pattern {
-            MatchPattern::Exact(text) => Some(Self::One(text)),
-            MatchPattern::Prefix(text) => Some(Self::Beginning(text)),
+            MatchPattern::Exact(text) => Some(Self::Exact(text)),
+            MatchPattern::Prefix(text) => Some(Self::Prefix(text)),
             _ => None,
         }
     }
 
     /// Those that are in both.
-    pub(super) fn and(&self, other: &Self) -> Option<Self> {
-        if self.holds(other) {
+    pub(super) fn intersect(&self, other: &Self) -> Option<Self> {
+        if self.contains(other) {
             return Some(other.clone());
         }
-        other.holds(self).then(|| self.clone())
+        other.contains(self).then(|| self.clone())
     }
 
-    fn holds(&self, other: &Self) -> bool {
+    fn contains(&self, other: &Self) -> bool {
         match self {
-            Self::One(_) => self == other,
-            Self::Beginning(text) => other.text().starts_with(text.as_str()),
+            Self::Exact(_) => self == other,
+            Self::Prefix(text) => other.text().starts_with(text.as_str()),
         }
     }
 
     fn text(&self) -> &str {
         match self {
-            Self::Beginning(text) | Self::One(text) => text,
+            Self::Prefix(text) | Self::Exact(text) => text,
         }
     }
 }
 
 /// Patterns that hold for a name of ours exactly where it is allowed and not denied.
-pub(super) fn patterns(allowed: &[Names], denied: &[Names]) -> Vec<MatchPattern> {
-    let denied = fewest(denied);
+pub(super) fn patterns(allowed: &[NameSet], denied: &[NameSet]) -> Vec<MatchPattern> {
+    let denied = minimize(denied);
     let mut patterns = Vec::new();
-    for names in fewest(allowed) {
-        if denied.iter().any(|other| other.holds(names)) {
+    for names in minimize(allowed) {
+        if denied.iter().any(|other| other.contains(names)) {
             continue;
         }
-        let holes: Vec<&Names> = denied
+        let excluded: Vec<&NameSet> = denied
             .iter()
             .copied()
-            .filter(|other| names.holds(other))
+            .filter(|other| names.contains(other))
             .collect();
         match names {
-            Names::One(name) => patterns.push(MatchPattern::Exact(name.clone())),
-            Names::Beginning(text) if holes.is_empty() => {
+            NameSet::Exact(name) => patterns.push(MatchPattern::Exact(name.clone())),
+            NameSet::Prefix(text) if excluded.is_empty() => {
                 patterns.push(MatchPattern::Prefix(text.clone()));
             }
-            Names::Beginning(text) => {
-                patterns.extend(expressions(&branches(text, holes)));
+            NameSet::Prefix(text) => {
+                patterns.extend(regex_matchers(&branches(text, excluded)));
             }
         }
     }
@@ -85,21 +85,24 @@ pub(super) fn patterns(allowed: &[Names], denied: &[Names]) -> Vec<MatchPattern>
 }
 
 /// The same without those that others hold, in order; what no name consists of, or is longer than any, holds nobody.
-fn fewest(all: &[Names]) -> Vec<&Names> {
-    let is_name = |names: &&Names| {
+fn minimize(sets: &[NameSet]) -> Vec<&NameSet> {
+    let is_name = |names: &&NameSet| {
         let text = names.text();
-        text.len() <= MAX_ID && text.bytes().all(|byte| (FIRST..=LAST).contains(&byte))
+        text.len() <= MAX_ID
+            && text
+                .bytes()
+                .all(|byte| (FIRST_CHAR..=LAST_CHAR).contains(&byte))
     };
-    let mut sorted: Vec<&Names> = all.iter().filter(is_name).collect();
-    sorted.sort_by_key(|names| (names.text(), matches!(names, Names::One(_))));
-    let mut kept: Vec<&Names> = Vec::new();
+    let mut sorted: Vec<&NameSet> = sets.iter().filter(is_name).collect();
+    sorted.sort_by_key(|names| (names.text(), matches!(names, NameSet::Exact(_))));
+    let mut minimal: Vec<&NameSet> = Vec::new();
     for names in sorted {
         // Whatever begins with a text follows it at once, so the last one that was kept is the only one that may hold the next.
-        if kept.last().is_none_or(|last| !last.holds(names)) {
-            kept.push(names);
+        if minimal.last().is_none_or(|last| !last.contains(names)) {
+            minimal.push(names);
         }
     }
-    kept
+    minimal
 }
 
 /// Names that are allowed: those that begin with a text after which what is denied parts from them.
@@ -107,57 +110,58 @@ fn fewest(all: &[Names]) -> Vec<&Names> {
 struct Branch {
     text: String,
     /// Whether the text itself is one.
-    ends: bool,
+    terminal: bool,
     /// With what none of them goes on.
-    taken: BTreeSet<u8>,
+    excluded_bytes: BTreeSet<u8>,
 }
 
 /// What begins with `text` but for the holes, all of which do. A loop: every letter of a hole is a step further, and a thread's stack has no room for so many.
-fn branches(text: &str, holes: Vec<&Names>) -> Vec<Branch> {
+fn branches(text: &str, excluded: Vec<&NameSet>) -> Vec<Branch> {
     let mut branches = Vec::new();
-    let mut left = vec![(text.to_owned(), holes)];
-    while let Some((text, holes)) = left.pop() {
-        let is_here = |names: &&Names| names.text().len() == text.len();
-        let (here, longer): (Vec<&Names>, Vec<&Names>) = holes.into_iter().partition(is_here);
-        if here
-            .iter()
-            .any(|names| matches!(names, Names::Beginning(_)))
-        {
+    let mut stack = vec![(text.to_owned(), excluded)];
+    while let Some((text, excluded)) = stack.pop() {
+        let is_here = |names: &&NameSet| names.text().len() == text.len();
+        let (here, longer): (Vec<&NameSet>, Vec<&NameSet>) =
+            excluded.into_iter().partition(is_here);
+        if here.iter().any(|names| matches!(names, NameSet::Prefix(_))) {
             continue;
         }
-        let mut further: BTreeMap<u8, Vec<&Names>> = BTreeMap::new();
+        let mut children: BTreeMap<u8, Vec<&NameSet>> = BTreeMap::new();
         for names in longer {
             let next = names.text().as_bytes()[text.len()];
-            further.entry(next).or_default().push(names);
+            children.entry(next).or_default().push(names);
         }
-        let taken = further.keys().copied().collect();
+        let excluded_bytes = children.keys().copied().collect();
         // The first comes next, with all that follows from it.
-        let ways = further.into_iter().rev();
-        left.extend(ways.map(|(next, holes)| (format!("{text}{}", char::from(next)), holes)));
+        let reversed = children.into_iter().rev();
+        stack.extend(
+            reversed.map(|(next, excluded)| (format!("{text}{}", char::from(next)), excluded)),
+        );
         branches.push(Branch {
             text,
-            ends: here.is_empty(),
-            taken,
+            terminal: here.is_empty(),
+            excluded_bytes,
         });
     }
     branches
 }
 
 /// As few expressions as Envoy's limit allows.
-fn expressions(branches: &[Branch]) -> Vec<MatchPattern> {
+fn regex_matchers(branches: &[Branch]) -> Vec<MatchPattern> {
     let groups = groups(branches).into_iter();
-    let expression = |group: &[Branch]| RegexMatcher {
-        regex: expression(group),
+    let matcher = |group: &[Branch]| RegexMatcher {
+        regex: group_regex(group),
     };
     groups
-        .map(|group| MatchPattern::SafeRegex(expression(group)))
+        .map(|group| MatchPattern::SafeRegex(matcher(group)))
         .collect()
 }
 
 fn groups(mut branches: &[Branch]) -> Vec<&[Branch]> {
     let mut groups = Vec::new();
     while !branches.is_empty() {
-        let fit = (2..=branches.len()).take_while(|count| size(&branches[..*count]) <= PROGRAM);
+        let fit = (2..=branches.len())
+            .take_while(|count| program_size(&branches[..*count]) <= MAX_PROGRAM_SIZE);
         let (group, rest) = branches.split_at(fit.last().unwrap_or(1));
         groups.push(group);
         branches = rest;
@@ -166,16 +170,16 @@ fn groups(mut branches: &[Branch]) -> Vec<&[Branch]> {
 }
 
 /// At least the size of the program of an expression.
-fn size(group: &[Branch]) -> usize {
-    let common = common(group).len();
-    let ways = group
-        .iter()
-        .map(|one| one.text.len() - common + 2 * (one.taken.len() + 1) + WAY);
-    FRAME + common + ways.sum::<usize>()
+fn program_size(group: &[Branch]) -> usize {
+    let common = common_prefix(group).len();
+    let alternatives = group.iter().map(|branch| {
+        branch.text.len() - common + 2 * (branch.excluded_bytes.len() + 1) + BRANCH_OVERHEAD
+    });
+    PROGRAM_OVERHEAD + common + alternatives.sum::<usize>()
 }
 
 /// What all of their texts begin with.
-fn common(group: &[Branch]) -> &str {
+fn common_prefix(group: &[Branch]) -> &str {
     let Some((first, others)) = group.split_first() else {
         return "";
     };
@@ -185,27 +189,27 @@ fn common(group: &[Branch]) -> &str {
     })
 }
 
-fn expression(group: &[Branch]) -> String {
-    let common = common(group);
-    let way = |one: &Branch| {
-        let text = regex::escape(&one.text[common.len()..]);
+fn group_regex(group: &[Branch]) -> String {
+    let common = common_prefix(group);
+    let alternative = |branch: &Branch| {
+        let text = regex::escape(&branch.text[common.len()..]);
         let more = format!(
             "{}[{}-{}]*",
-            others(&one.taken),
-            char::from(FIRST),
-            char::from(LAST)
+            complement_class(&branch.excluded_bytes),
+            char::from(FIRST_CHAR),
+            char::from(LAST_CHAR)
         );
-        match one.ends {
+        match branch.terminal {
             true => format!("{text}(?:{more})?"),
             false => format!("{text}{more}"),
         }
     };
-    let ways: Vec<String> = group.iter().map(way).collect();
-    format!("{}(?:{})", regex::escape(common), ways.join("|"))
+    let alternatives: Vec<String> = group.iter().map(alternative).collect();
+    format!("{}(?:{})", regex::escape(common), alternatives.join("|"))
 }
 
 /// The class of all characters but these.
-fn others(taken: &BTreeSet<u8>) -> String {
+fn complement_class(excluded_bytes: &BTreeSet<u8>) -> String {
     let mut class = "[".to_owned();
     let mut range = |first: u8, last: u8| {
         if first <= last {
@@ -213,12 +217,12 @@ fn others(taken: &BTreeSet<u8>) -> String {
                 .expect("writing to a String does not fail");
         }
     };
-    let mut next = FIRST;
-    for &byte in taken {
+    let mut next = FIRST_CHAR;
+    for &byte in excluded_bytes {
         range(next, byte - 1);
         next = byte + 1;
     }
-    range(next, LAST);
+    range(next, LAST_CHAR);
     class + "]"
 }
 
@@ -248,38 +252,38 @@ mod tests {
         })
     }
 
-    fn names() -> impl Strategy<Value = Names> {
-        ("[ab._/-]{0,5}", any::<bool>()).prop_map(|(text, is_one)| match is_one {
-            true => Names::One(text),
-            false => Names::Beginning(text),
+    fn names() -> impl Strategy<Value = NameSet> {
+        ("[ab._/-]{0,5}", any::<bool>()).prop_map(|(text, is_exact)| match is_exact {
+            true => NameSet::Exact(text),
+            false => NameSet::Prefix(text),
         })
     }
 
     proptest! {
         #[test]
-        fn a_name_matches_where_it_is_allowed_and_not_denied(
+        fn name_matches_iff_allowed_and_not_denied(
             allowed in prop::collection::vec(names(), 0..4),
             denied in prop::collection::vec(names(), 0..5),
-            asked in prop::collection::vec("[abc._/-]{0,7}", 20),
+            samples in prop::collection::vec("[abc._/-]{0,7}", 20),
         ) {
             let patterns = patterns(&allowed, &denied);
-            let of = |sets: &[Names], name: &str| {
-                let name = Names::One(name.to_owned());
-                sets.iter().any(|names| names.holds(&name))
+            let any_contains = |sets: &[NameSet], name: &str| {
+                let name = NameSet::Exact(name.to_owned());
+                sets.iter().any(|names| names.contains(&name))
             };
             let known = allowed.iter().chain(&denied).map(|names| names.text().to_owned());
-            for name in known.chain(asked.iter().cloned()) {
-                let expected = of(&allowed, &name) && !of(&denied, &name);
+            for name in known.chain(samples.iter().cloned()) {
+                let expected = any_contains(&allowed, &name) && !any_contains(&denied, &name);
                 prop_assert_eq!(matches(&patterns, &name), expected, "{} in {:?}", name, patterns);
             }
         }
     }
 
-    fn written(allowed: &[&str], denied: &[&str]) -> String {
-        let read = |texts: &[&str]| -> Vec<Names> {
+    fn render(allowed: &[&str], denied: &[&str]) -> String {
+        let read = |texts: &[&str]| -> Vec<NameSet> {
             let read = |text: &&str| match text.strip_suffix('*') {
-                Some(text) => Names::Beginning(text.to_owned()),
-                None => Names::One((*text).to_owned()),
+                Some(text) => NameSet::Prefix(text.to_owned()),
+                None => NameSet::Exact((*text).to_owned()),
             };
             texts.iter().map(read).collect()
         };
@@ -289,9 +293,9 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_no_expression_has_none() {
+    fn regex_is_used_only_when_needed() {
         let check = |allowed: &[&str], denied: &[&str], expected: &str| {
-            assert_eq!(written(allowed, denied), expected, "{allowed:?} {denied:?}");
+            assert_eq!(render(allowed, denied), expected, "{allowed:?} {denied:?}");
         };
         check(&["s://m/*"], &[], "Prefix(\"s://m/\")\n");
         check(
@@ -306,30 +310,34 @@ mod tests {
         );
         check(&["s://m/*"], &["s://*"], "");
         check(&[], &["s://m/b"], "");
-        let nobody = format!("s://m/{}", "b".repeat(100 * MAX_ID));
-        check(&["s://m/*"], &[&nobody], "Prefix(\"s://m/\")\n");
+        let too_long = format!("s://m/{}", "b".repeat(100 * MAX_ID));
+        check(&["s://m/*"], &[&too_long], "Prefix(\"s://m/\")\n");
     }
 
     #[test]
-    fn the_longest_name_can_be_kept_out() {
+    fn longest_name_can_be_excluded() {
         let longest = "s://m/".to_owned() + &"b".repeat(MAX_ID - 6);
-        let patterns = written(&["s://m/*"], &[&longest]);
+        let patterns = render(&["s://m/*"], &[&longest]);
         assert!(patterns.lines().count() > MAX_ID / 2);
     }
 
     /// The program's size is Envoy's to find: it is asked in the workspace's tests. Here is the reckoning.
     #[test]
-    fn no_expression_is_larger_than_a_stock_envoy_takes() {
+    fn regexes_stay_within_the_stock_envoy_size_limit() {
         let denied: Vec<String> = (0..40)
-            .map(|at| format!("spiffe://cluster.local/ns/shop-{}/sa/guest-{at}", at % 3))
+            .map(|i| format!("spiffe://cluster.local/ns/shop-{}/sa/guest-{i}", i % 3))
             .collect();
-        let denied: Vec<Names> = denied.into_iter().map(Names::One).collect();
-        let holes: Vec<&Names> = fewest(&denied);
-        let branches = branches("spiffe://cluster.local/", holes);
+        let denied: Vec<NameSet> = denied.into_iter().map(NameSet::Exact).collect();
+        let excluded: Vec<&NameSet> = minimize(&denied);
+        let branches = branches("spiffe://cluster.local/", excluded);
         let groups = groups(&branches);
         assert!(groups.len() < branches.len() / 2, "{}", groups.len());
         for group in groups {
-            assert!(size(group) <= PROGRAM, "{}", expression(group));
+            assert!(
+                program_size(group) <= MAX_PROGRAM_SIZE,
+                "{}",
+                group_regex(group)
+            );
         }
     }
 }

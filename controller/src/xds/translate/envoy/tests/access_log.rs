@@ -14,7 +14,7 @@ fn settings(spec: &str) -> String {
 }
 
 /// The log of `shop/web-4`'s only chain.
-fn log_of_requests(log: &Log) -> Option<StdoutAccessLog> {
+fn request_log(log: &TestLog) -> Option<StdoutAccessLog> {
     let log = manager(log).access_log.into_iter().next()?;
     let Some(xds_api::envoy::config::accesslog::v3::access_log::ConfigType::TypedConfig(log)) =
         log.config_type
@@ -25,50 +25,51 @@ fn log_of_requests(log: &Log) -> Option<StdoutAccessLog> {
 }
 
 #[test]
-fn both_forms_of_a_line() {
+fn json_and_apache_formats_match_snapshot() {
     let mut log = mesh();
-    assert_eq!(log_of_requests(&log), None);
+    assert_eq!(request_log(&log), None);
     let mut text = String::new();
     for form in ["json", "apache"] {
         log.run(puts(&settings(&format!("{{format: {form}}}"))))
-            .accepted()
+            .into_result()
             .unwrap();
-        writeln!(text, "{form}: {:#?}", log_of_requests(&log).unwrap()).unwrap();
+        writeln!(text, "{form}: {:#?}", request_log(&log).unwrap()).unwrap();
     }
     insta::assert_snapshot!("access_log", text);
 }
 
 #[test]
-fn the_most_exact_word_counts() {
+fn most_specific_access_log_setting_wins() {
     let mut log = mesh();
-    let pod = |log: &mut Log, form: Option<AccessLog>| {
+    let pod = |log: &mut TestLog, log_format: Option<AccessLog>| {
         let mut pod = envoy("web-4");
-        pod.access_log = form.map(|form| form as i32);
+        pod.access_log = log_format.map(|log_format| log_format as i32);
         pod.generation = log.index + 1;
-        log.run(Command::Register(pod)).accepted().unwrap();
+        log.run(Command::Register(pod)).into_result().unwrap();
     };
-    let told = |log: &Log| {
+    let effective_format = |log: &TestLog| {
         let name: Arc<str> = "in/shop/web-4".into();
-        let made = native::translate(log.state.mesh(), TypeUrl::Listener, &name, None).unwrap();
-        let listener = Listener::decode(made.resource.body().clone()).unwrap();
+        let translated =
+            native::translate(log.state.mesh(), TypeUrl::Listener, &name, None).unwrap();
+        let listener = Listener::decode(translated.resource.body().clone()).unwrap();
         let mut metadata = listener.metadata.unwrap().typed_filter_metadata;
         let inbound = v1::Inbound::decode(metadata.remove("maille.v1").unwrap().value).unwrap();
         inbound.access_log()
     };
-    let check = |log: &mut Log, spec: &str, expected: v1::AccessLog| {
-        log.run(puts(&settings(spec))).accepted().unwrap();
-        assert_eq!(told(log), expected, "{spec}");
+    let check = |log: &mut TestLog, spec: &str, expected: v1::AccessLog| {
+        log.run(puts(&settings(spec))).into_result().unwrap();
+        assert_eq!(effective_format(log), expected, "{spec}");
     };
     use v1::AccessLog::{Apache, Json, None as Nothing};
     check(&mut log, "{}", Nothing);
     check(&mut log, "{format: json}", Json);
-    let of_namespace = "{format: json, overrides: [{namespace: bank, format: none}, {namespace: shop, format: apache}]}";
-    check(&mut log, of_namespace, Apache);
+    let by_namespace = "{format: json, overrides: [{namespace: bank, format: none}, {namespace: shop, format: apache}]}";
+    check(&mut log, by_namespace, Apache);
     let by_labels = "{overrides: [{namespace: shop, format: apache}, {namespace: shop, matchLabels: {app: web}, format: json}, {namespace: shop, matchLabels: {app: db}, format: none}]}";
     check(&mut log, by_labels, Json);
     pod(&mut log, Some(AccessLog::None));
-    assert_eq!(told(&log), Nothing);
+    assert_eq!(effective_format(&log), Nothing);
     let workload = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web-4, namespace: shop}\nspec: {accessLog: apache}\n";
-    log.run(puts(workload)).accepted().unwrap();
-    assert_eq!(told(&log), Apache);
+    log.run(puts(workload)).into_result().unwrap();
+    assert_eq!(effective_format(&log), Apache);
 }

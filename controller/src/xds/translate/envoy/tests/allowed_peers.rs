@@ -12,43 +12,43 @@ use super::*;
 const CALLERS: &str = "callers/shop/web-4:8080";
 
 /// An Envoy `web-4` whose port is opaque; plain text is permitted.
-fn opaque() -> Log {
-    let mut log = ungoverned();
+fn opaque_mesh() -> TestLog {
+    let mut log = without_policies();
     let permissive = "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default, namespace: maille-system}\nspec: {}\n";
-    log.run(puts(permissive)).accepted().unwrap();
+    log.run(puts(permissive)).into_result().unwrap();
     let mut opaque = envoy("web-4");
     opaque.generation = 2;
     opaque.ports[0].protocol = crate::model::Protocol::Tcp as i32;
-    log.run(Command::Register(opaque)).accepted().unwrap();
+    log.run(Command::Register(opaque)).into_result().unwrap();
     log
 }
 
-fn write(log: &mut Log, spec: &str) {
-    log.run(puts(&policy(spec))).accepted().unwrap();
+fn apply_policy(log: &mut TestLog, spec: &str) {
+    log.run(puts(&policy(spec))).into_result().unwrap();
 }
 
-fn names(log: &Log) -> Vec<String> {
-    let secret: Secret = read(log, TypeUrl::Secret, CALLERS);
+fn san_patterns(log: &TestLog) -> Vec<String> {
+    let secret: Secret = decode_resource(log, TypeUrl::Secret, CALLERS);
     let Some(secret::Type::ValidationContext(context)) = secret.r#type else {
         panic!("{secret:?}")
     };
     assert!(context.trusted_ca.is_some());
     let names = context.match_typed_subject_alt_names.into_iter();
     names
-        .map(|one| format!("{:?}", one.matcher.unwrap().match_pattern.unwrap()))
+        .map(|san| format!("{:?}", san.matcher.unwrap().match_pattern.unwrap()))
         .collect()
 }
 
 #[test]
-fn an_opaque_port_takes_whom_its_rules_let_in() {
+fn opaque_port_accepts_the_peers_its_rules_allow() {
     let mut text = String::new();
     let mut check = |spec: &str| {
-        let mut log = opaque();
+        let mut log = opaque_mesh();
         if !spec.is_empty() {
-            write(&mut log, spec);
+            apply_policy(&mut log, spec);
         }
         writeln!(text, "{spec}").unwrap();
-        let names = names(&log);
+        let names = san_patterns(&log);
         assert!(!names.is_empty(), "that would be anybody");
         for name in names {
             writeln!(text, "  {name}").unwrap();
@@ -69,27 +69,27 @@ fn an_opaque_port_takes_whom_its_rules_let_in() {
 }
 
 #[test]
-fn a_rehearsal_keeps_nobody_out_and_lets_nobody_in() {
-    let mut log = opaque();
-    let open = names(&log);
-    write(
+fn audit_policy_does_not_change_allowed_peers() {
+    let mut log = opaque_mesh();
+    let open = san_patterns(&log);
+    apply_policy(
         &mut log,
         "{audit: true, rules: [{from: [{namespaces: [bank]}]}]}",
     );
-    assert_eq!(names(&log), open);
-    let held = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: yy, namespace: shop}\nspec: {rules: [{from: [{namespaces: [shop]}]}]}\n";
-    log.run(puts(held)).accepted().unwrap();
-    let both = names(&log);
+    assert_eq!(san_patterns(&log), open);
+    let enforced = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: yy, namespace: shop}\nspec: {rules: [{from: [{namespaces: [shop]}]}]}\n";
+    log.run(puts(enforced)).into_result().unwrap();
+    let both = san_patterns(&log);
     log.delete(Kind::AuthorizationPolicy, "shop", "zz")
-        .accepted()
+        .into_result()
         .unwrap();
-    assert_eq!(both, names(&log));
+    assert_eq!(both, san_patterns(&log));
     assert_ne!(both, open);
 }
 
 /// The filters and the trust of a chain of `web-4`'s inbound listener.
-fn chain(log: &Log, name: &str) -> (DownstreamTlsContext, String) {
-    let listener: Listener = read(log, TypeUrl::Listener, "in/shop/web-4");
+fn chain(log: &TestLog, name: &str) -> (DownstreamTlsContext, String) {
+    let listener: Listener = decode_resource(log, TypeUrl::Listener, "in/shop/web-4");
     let mut chains = listener.filter_chains.into_iter();
     let mut chain = chains.find(|chain| chain.name == name).unwrap();
     let Some(ConfigType::TypedConfig(last)) = chain.filters.pop().unwrap().config_type else {
@@ -106,8 +106,8 @@ fn chain(log: &Log, name: &str) -> (DownstreamTlsContext, String) {
 }
 
 #[test]
-fn the_handshake_asks_and_a_rule_changes_no_listener() {
-    let mut log = opaque();
+fn rules_apply_in_the_handshake_without_changing_the_listener() {
+    let mut log = opaque_mesh();
     let (context, cluster) = chain(&log, "mesh tcp 8080");
     let trusted = context.common_tls_context.unwrap().validation_context_type;
     let Some(ValidationContextType::ValidationContextSdsSecretConfig(secret)) = trusted else {
@@ -115,7 +115,7 @@ fn the_handshake_asks_and_a_rule_changes_no_listener() {
     };
     assert_eq!(secret.name, CALLERS);
     assert_eq!(cluster, "app/shop/web-4:8080");
-    let listener = |log: &Log| {
+    let listener = |log: &TestLog| {
         let name = "in/shop/web-4".into();
         let found = translate(log.state.mesh(), TypeUrl::Listener, &name, None).unwrap();
         let link = (TypeUrl::Secret, CALLERS.into());
@@ -123,7 +123,7 @@ fn the_handshake_asks_and_a_rule_changes_no_listener() {
         found.resource.version().to_string()
     };
     let before = listener(&log);
-    write(
+    apply_policy(
         &mut log,
         "{action: Deny, rules: [{from: [{namespaces: [else]}]}]}",
     );
@@ -131,13 +131,13 @@ fn the_handshake_asks_and_a_rule_changes_no_listener() {
 }
 
 #[test]
-fn who_comes_in_clear_has_no_name() {
+fn plaintext_clients_are_authorized_as_anonymous() {
     let check = |spec: &str, expected: &str| {
-        let mut log = opaque();
-        write(&mut log, spec);
+        let mut log = opaque_mesh();
+        apply_policy(&mut log, spec);
         assert_eq!(chain(&log, "clear tcp 8080").1, expected, "{spec}");
     };
-    let (served, denied) = ("app/shop/web-4:8080", NOWHERE);
+    let (served, denied) = ("app/shop/web-4:8080", BLACKHOLE);
     check(
         "{action: Deny, rules: [{from: [{namespaces: [shop]}]}]}",
         served,

@@ -8,55 +8,59 @@ use xds_api::envoy::r#type::matcher::v3::{StringMatcher, path_matcher};
 
 use super::*;
 
-pub(super) fn matches(matcher: &StringMatcher, asked: &str) -> bool {
+pub(super) fn matches(matcher: &StringMatcher, input: &str) -> bool {
     let cased = |text: &str| match matcher.ignore_case {
         true => text.to_ascii_lowercase(),
         false => text.to_owned(),
     };
     match matcher.match_pattern.as_ref().unwrap() {
-        MatchPattern::Exact(whole) => cased(whole) == cased(asked),
-        MatchPattern::Prefix(prefix) => cased(asked).starts_with(&cased(prefix)),
-        MatchPattern::SafeRegex(one) => {
-            let whole = Regex::new(&format!("^(?:{})$", one.regex)).unwrap();
-            whole.is_match(asked)
+        MatchPattern::Exact(full) => cased(full) == cased(input),
+        MatchPattern::Prefix(prefix) => cased(input).starts_with(&cased(prefix)),
+        MatchPattern::SafeRegex(regex_matcher) => {
+            let full = Regex::new(&format!("^(?:{})$", regex_matcher.regex)).unwrap();
+            full.is_match(input)
         }
         other => panic!("{other:?}"),
     }
 }
 
 /// Whether a method or a path, whichever the rules are about, is meant.
-fn fits(permission: &Permission, asked: &str) -> bool {
+fn permission_matches(permission: &Permission, input: &str) -> bool {
     match permission.rule.as_ref().unwrap() {
-        permission::Rule::AndRules(all) => all.rules.iter().all(|one| fits(one, asked)),
-        permission::Rule::OrRules(any) => any.rules.iter().any(|one| fits(one, asked)),
+        permission::Rule::AndRules(all) => {
+            all.rules.iter().all(|item| permission_matches(item, input))
+        }
+        permission::Rule::OrRules(any) => {
+            any.rules.iter().any(|item| permission_matches(item, input))
+        }
         permission::Rule::UrlPath(path) => {
             let Some(path_matcher::Rule::Path(text)) = &path.rule else {
                 panic!("{path:?}")
             };
-            matches(text, asked)
+            matches(text, input)
         }
         permission::Rule::Header(header) => {
             let Some(HeaderMatchSpecifier::StringMatch(text)) = &header.header_match_specifier
             else {
                 panic!("{header:?}")
             };
-            matches(text, asked)
+            matches(text, input)
         }
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn nobody_gets_past_a_rule_by_writing_a_path_in_another_way() {
-    let check = |action: &str, path: &str, asked: &str, expected: bool| {
-        let mut log = ungoverned();
+fn alternative_path_encodings_do_not_bypass_rules() {
+    let check = |action: &str, path: &str, input: &str, expected: bool| {
+        let mut log = without_policies();
         let spec = format!("{{action: {action}, rules: [{{to: [{{paths: ['{path}']}}]}}]}}");
-        log.run(puts(&policy(&spec))).accepted().unwrap();
+        log.run(puts(&policy(&spec))).into_result().unwrap();
         let [denials, _] = rules(&log, "http/deny");
         let policies = denials.unwrap().policies.into_values();
-        let mut permissions = policies.flat_map(|one| one.permissions);
-        let is_denied = permissions.any(|one| fits(&one, asked));
-        assert_eq!(is_denied, expected, "{action} {path}: {asked}");
+        let mut permissions = policies.flat_map(|item| item.permissions);
+        let is_denied = permissions.any(|item| permission_matches(&item, input));
+        assert_eq!(is_denied, expected, "{action} {path}: {input}");
     };
     check("Deny", "/admin/*", "/admin/x", true);
     check("Deny", "/admin/*", "/admin%2fx", true);
@@ -84,17 +88,17 @@ fn nobody_gets_past_a_rule_by_writing_a_path_in_another_way() {
 }
 
 #[test]
-fn a_method_in_small_letters_is_denied_like_the_other_and_not_allowed_like_it() {
-    let means = |action: &str, form: &str, asked: &str| {
-        let mut log = ungoverned();
+fn methods_are_case_insensitive_only_in_deny_rules() {
+    let is_matched = |action: &str, variant: &str, input: &str| {
+        let mut log = without_policies();
         let spec = format!("{{action: {action}, rules: [{{to: [{{methods: [DELETE]}}]}}]}}");
-        log.run(puts(&policy(&spec))).accepted().unwrap();
-        let [rules, _] = rules(&log, form);
+        log.run(puts(&policy(&spec))).into_result().unwrap();
+        let [rules, _] = rules(&log, variant);
         let policies = rules.unwrap().policies.into_values();
-        let mut permissions = policies.flat_map(|one| one.permissions);
-        permissions.any(|one| fits(&one, asked))
+        let mut permissions = policies.flat_map(|item| item.permissions);
+        permissions.any(|item| permission_matches(&item, input))
     };
-    assert!(means("Deny", "http/deny", "delete"));
-    assert!(means("Allow", "http/allow", "DELETE"));
-    assert!(!means("Allow", "http/allow", "delete"));
+    assert!(is_matched("Deny", "http/deny", "delete"));
+    assert!(is_matched("Allow", "http/allow", "DELETE"));
+    assert!(!is_matched("Allow", "http/allow", "delete"));
 }

@@ -4,23 +4,23 @@ use super::*;
 use crate::model::tests::observe::{headless_shop, shop};
 use crate::model::{MeshMode, Observe};
 
-const AT: &str = "10.0.0.7:8080";
+const POD_ADDR: &str = "10.0.0.7:8080";
 
-fn seen(observe: Observe) -> Log {
-    let mut log = Log::new();
-    trust(&mut log);
-    log.run(Command::Observe(observe)).accepted().unwrap();
+fn observed(observe: Observe) -> TestLog {
+    let mut log = TestLog::new();
+    set_roots(&mut log);
+    log.run(Command::Observe(observe)).into_result().unwrap();
     log
 }
 
 #[test]
-fn a_pod_behind_a_headless_service_has_a_listener_and_what_that_leads_to() {
-    let log = seen(headless_shop(1));
+fn headless_service_pod_has_a_listener_and_dependencies() {
+    let log = observed(headless_shop(1));
     let mut text = String::new();
-    for ((kind, name), made) in reached(&log, "desk-1") {
-        if name.contains(AT) {
-            let made = made.unwrap();
-            let links = made.links.iter();
+    for ((kind, name), translated) in reachable(&log, "desk-1") {
+        if name.contains(POD_ADDR) {
+            let translated = translated.unwrap();
+            let links = translated.links.iter();
             let links = links.map(|(kind, name)| format!(" {} {name}", kind.short()));
             let links: String = links.collect();
             writeln!(text, "{} {name}:{links}", kind.short()).unwrap();
@@ -30,49 +30,55 @@ fn a_pod_behind_a_headless_service_has_a_listener_and_what_that_leads_to() {
 }
 
 #[test]
-fn what_no_headless_service_leads_to_leaves_the_mesh() {
-    let log = seen(shop(1));
-    let own = |(_, name): &(TypeUrl, Arc<str>)| name.contains("10.0.0.7");
-    assert_eq!(reached(&log, "desk-1").keys().find(|link| own(link)), None);
-    let log = seen(headless_shop(1));
+fn pod_without_headless_service_is_passed_through() {
+    let log = observed(shop(1));
+    let is_pod_resource = |(_, name): &(TypeUrl, Arc<str>)| name.contains("10.0.0.7");
+    assert_eq!(
+        reachable(&log, "desk-1")
+            .keys()
+            .find(|link| is_pod_resource(link)),
+        None
+    );
+    let log = observed(headless_shop(1));
     let mesh = log.state.mesh();
     let other = "out/10.0.0.7:9999".into();
     assert!(translate(mesh, TypeUrl::Listener, &other, None).is_none());
 }
 
 #[test]
-fn a_pod_counts_as_its_service_and_is_never_ejected() {
-    let mut log = seen(headless_shop(1));
+fn pod_cluster_uses_service_stats_and_never_ejects() {
+    let mut log = observed(headless_shop(1));
     let policy = "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: web, namespace: shop}\nspec: {targetRef: {kind: Service, name: web}, connectTimeout: 7s, ejection: {consecutiveErrors: 3}}\n";
-    log.run(puts(policy)).accepted().unwrap();
-    for ending in ["", OPAQUE] {
-        let name = format!("shop/{AT}{ending}");
-        let cluster: Cluster = read(&log, TypeUrl::Cluster, &name);
-        assert_eq!(cluster.alt_stat_name, format!("shop/web:80{ending}"));
+    log.run(puts(policy)).into_result().unwrap();
+    for suffix in ["", OPAQUE_SUFFIX] {
+        let name = format!("shop/{POD_ADDR}{suffix}");
+        let cluster: Cluster = decode_resource(&log, TypeUrl::Cluster, &name);
+        assert_eq!(cluster.alt_stat_name, format!("shop/web:80{suffix}"));
         assert_eq!(cluster.connect_timeout.unwrap().seconds, 7);
         assert_eq!(cluster.outlier_detection, None);
     }
-    let itself: Cluster = read(&log, TypeUrl::Cluster, "shop/web:80");
-    assert_eq!(itself.alt_stat_name, "");
+    let service_cluster: Cluster = decode_resource(&log, TypeUrl::Cluster, "shop/web:80");
+    assert_eq!(service_cluster.alt_stat_name, "");
 }
 
 #[test]
-fn a_pod_is_called_at_its_sidecar_and_in_clear_where_it_has_none() {
-    let called = |change: fn(&mut Instance)| {
-        let mut all = headless_shop(1);
-        change(&mut all.pods[0]);
-        let name = format!("shop/{AT}");
-        let assignment: ClusterLoadAssignment = read(&seen(all), TypeUrl::Endpoints, &name);
+fn pod_is_dialled_at_its_sidecar_or_else_in_plaintext() {
+    let endpoints_with = |change: fn(&mut Instance)| {
+        let mut observation = headless_shop(1);
+        change(&mut observation.pods[0]);
+        let name = format!("shop/{POD_ADDR}");
+        let assignment: ClusterLoadAssignment =
+            decode_resource(&observed(observation), TypeUrl::Endpoints, &name);
         format!("{assignment:?}")
     };
-    let meshed = called(|_| {});
+    let meshed = endpoints_with(|_| {});
     assert!(
         meshed.contains("8080.maille") && meshed.contains("4743"),
         "{meshed}"
     );
-    let clear = called(|pod| pod.mesh = MeshMode::None as i32);
+    let plaintext = endpoints_with(|pod| pod.mesh = MeshMode::None as i32);
     assert!(
-        !clear.contains("maille") && clear.contains("8080"),
-        "{clear}"
+        !plaintext.contains("maille") && plaintext.contains("8080"),
+        "{plaintext}"
     );
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::model::Kind;
 
 /// The one port of `bank/vault`, and the ports that nothing names: whether they need a match, and who would demand one.
-fn demands(log: &Log) -> [(bool, String); 2] {
+fn defaults(log: &TestLog) -> [(bool, String); 2] {
     let inbound = inbound(log);
     let port = &inbound.ports[0];
     [
@@ -15,26 +15,26 @@ fn demands(log: &Log) -> [(bool, String); 2] {
     ]
 }
 
-fn inbound(log: &Log) -> v1::Inbound {
+fn inbound(log: &TestLog) -> v1::Inbound {
     let body = body(log, TypeUrl::Listener, "in/bank/vault").unwrap();
-    own(&mut Listener::decode(body).unwrap().metadata)
+    take_metadata(&mut Listener::decode(body).unwrap().metadata)
 }
 
-fn by(name: &str) -> (bool, String) {
+fn audited_by(name: &str) -> (bool, String) {
     (false, name.to_owned())
 }
 
-fn vault() -> Log {
-    let mut log = Log::new();
+fn vault() -> TestLog {
+    let mut log = TestLog::new();
     let vault = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: vault, namespace: bank}\nspec: {ports: [{port: 80}]}\n";
-    log.put(vault).accepted().unwrap();
+    log.put(vault).into_result().unwrap();
     log
 }
 
 #[test]
-fn a_rehearsed_policy_demands_nothing_and_is_named() {
+fn audit_policy_denies_nothing_and_is_reported() {
     let mut log = vault();
-    assert_eq!(demands(&log), [by(""), by("")]);
+    assert_eq!(defaults(&log), [audited_by(""), audited_by("")]);
     for (name, spec) in [
         ("some", "rules: [{from: [{namespaces: [shop]}]}]"),
         ("no", "action: Deny, rules: [{to: [{ports: [80]}]}]"),
@@ -42,29 +42,35 @@ fn a_rehearsed_policy_demands_nothing_and_is_named() {
         let policy = format!(
             "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {{name: {name}, namespace: bank}}\nspec: {{audit: true, {spec}}}\n"
         );
-        log.put(&policy).accepted().unwrap();
+        log.put(&policy).into_result().unwrap();
     }
-    assert_eq!(demands(&log), [by("bank/some"), by("bank/some")]);
+    assert_eq!(
+        defaults(&log),
+        [audited_by("bank/some"), audited_by("bank/some")]
+    );
     let rules = &inbound(&log).ports[0].rules;
     let actions: Vec<Action> = rules.iter().map(|rule| rule.action()).collect();
     assert_eq!(actions, [Action::WouldDeny, Action::WouldAllow]);
 }
 
 #[test]
-fn the_meshs_default_holds_where_no_policy_allows_anything() {
+fn mesh_default_applies_without_an_allow_policy() {
     let mut log = vault();
     let settings = |default: &str| {
         format!(
             "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {{name: default, namespace: maille-system}}\nspec: {{defaultAuthorization: {default}}}\n"
         )
     };
-    log.put(&settings("Audit")).accepted().unwrap();
-    assert_eq!(demands(&log), [by("MeshSettings"), by("MeshSettings")]);
-    log.put(&settings("Deny")).accepted().unwrap();
+    log.put(&settings("Audit")).into_result().unwrap();
+    assert_eq!(
+        defaults(&log),
+        [audited_by("MeshSettings"), audited_by("MeshSettings")]
+    );
+    log.put(&settings("Deny")).into_result().unwrap();
     let denied = || (true, String::new());
-    assert_eq!(demands(&log), [denied(), denied()]);
+    assert_eq!(defaults(&log), [denied(), denied()]);
     log.delete(Kind::MeshSettings, "maille-system", "default")
-        .accepted()
+        .into_result()
         .unwrap();
-    assert_eq!(demands(&log), [by(""), by("")]);
+    assert_eq!(defaults(&log), [audited_by(""), audited_by("")]);
 }
