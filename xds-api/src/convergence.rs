@@ -1,15 +1,16 @@
-//! Whether a client acts on a change of the mesh, by what is known of its stream.
+//! Config convergence: whether a proxy has ACKed a mesh index.
 
 use crate::maille::v1::Proxy;
 
 impl Proxy {
-    /// Whether it has taken everything that the change at this mesh index means to it. What it refused of older changes says nothing of this one.
+    /// Returns whether the proxy has ACKed all config of the change at this mesh index. NACKs of
+    /// older changes do not count.
     pub fn has_taken(&self, index: u64) -> bool {
         let nack_is_older = self.refused_through < index;
         self.clean_through >= index || (self.answered_through >= index && nack_is_older)
     }
 
-    /// Whether it refuses something of it, so that waiting longer is of no use.
+    /// Returns whether the proxy has NACKed part of the change, so that waiting is pointless.
     pub fn refuses(&self, index: u64) -> bool {
         self.answered_through >= index && !self.has_taken(index)
     }
@@ -21,7 +22,7 @@ mod tests {
 
     #[test]
     fn nack_does_not_affect_later_indices() {
-        // It was clean at 4, refused something of 5 or 6, and has answered all until 9.
+        // In sync at 4, NACKed part of 5 or 6, and has responded to everything up to 9.
         let proxy = Proxy {
             clean_through: 4,
             refused_through: 6,

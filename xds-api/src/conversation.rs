@@ -1,8 +1,9 @@
-//! The server's half of an xDS conversation as a pure state machine, in either form: deltas, or the state of the world.
+//! The xDS server protocol as a pure state machine, for both delta and state of the world.
 //!
-//! One core keeps, per type, what the client asked for, what it holds and what is on its way. The forms differ in how a
-//! request says its names (`sotw` turns lists into differences), in what a response must hold, and in how it is told
-//! that something is not there. Neither clock nor IO is here; tests carry the numbers of our own list of xDS rules.
+//! A shared core tracks, per resource type, the client's subscriptions, the resources it holds and
+//! the response in flight. The variants differ in how a request lists names (`sotw` converts lists
+//! to deltas), in what a response must contain, and in how a missing resource is reported. There is
+//! no clock and no I/O. Test names carry the numbers of Maille's own list of xDS rules.
 
 mod response;
 mod variant;

@@ -1,7 +1,8 @@
-//! The delta conversation of xDS: a client's half, and the server's half in this form.
+//! Delta xDS: the client state machine, and the server's in this variant.
 //!
-//! Neither reads a clock nor does IO. The rules are those of the xDS protocol document; tests carry the numbers of
-//! our own list of them (transport, versions, subscriptions, contents and order, reconnection).
+//! Neither reads a clock or performs I/O. Both follow the xDS protocol specification. Test names
+//! carry the numbers of Maille's own list of its rules (transport, versions, subscriptions,
+//! contents and order, reconnection).
 
 mod client;
 

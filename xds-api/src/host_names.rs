@@ -1,9 +1,10 @@
-//! How a process finds hosts by their names.
+//! Host name resolution in static binaries: a workaround for glibc NSS.
 
-/// Has this process look into `/etc/hosts` and then ask the name servers in `/etc/resolv.conf`, whatever else `/etc/nsswitch.conf` names. To be called first of all.
+/// Restricts host lookups to `/etc/hosts` and then the name servers of `/etc/resolv.conf`,
+/// regardless of `/etc/nsswitch.conf`. Call it first thing in `main`.
 ///
-/// glibc takes the rest from shared libraries, as `myhostname` and `resolve` on Fedora. These bring another glibc along, by which a process that is linked
-/// statically ends with a segmentation fault.
+/// glibc loads other NSS services, such as Fedora's `myhostname` and `resolve`, from shared
+/// libraries. These pull in a second glibc, which makes a statically linked process segfault.
 pub fn by_files_and_dns() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     glibc::set_host_services(c"files dns");
@@ -13,18 +14,19 @@ pub fn by_files_and_dns() {
 mod glibc {
     #![allow(
         unsafe_code,
-        reason = "only a function of glibc's own sets this, and nothing safe calls it"
+        reason = "only a glibc function sets this, and it has no safe wrapper"
     )]
 
     use std::ffi::{CStr, c_char, c_int};
 
     unsafe extern "C" {
-        /// Of `nss.h`. It fails only where there is no memory, and changes nothing then.
+        /// From `nss.h`. Fails only when out of memory, and then changes nothing.
         fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
     }
 
     pub(super) fn set_host_services(services: &CStr) {
-        // SAFETY: both are texts with a zero at their end, of which glibc keeps none. Who looks a name up meanwhile finds the old services or the new ones.
+        // SAFETY: both arguments are NUL-terminated strings, and glibc retains neither. A
+        // concurrent lookup sees either the old or the new services.
         unsafe { __nss_configure_lookup(c"hosts".as_ptr(), services.as_ptr()) };
     }
 
@@ -38,7 +40,8 @@ mod glibc {
 
         #[test]
         fn host_lookup_loads_no_nss_library() {
-            // As where `/etc/nsswitch.conf` names more than glibc has in itself. This library comes with Debian's glibc.
+            // Simulates an `/etc/nsswitch.conf` with an external service. Debian's glibc ships this
+            // one.
             set_host_services(c"hesiod files dns");
             crate::host_names::by_files_and_dns();
             let mut addresses = ("localhost", 80).to_socket_addrs().unwrap();

@@ -1,47 +1,47 @@
-//! The issuance log's hash chain: how a record is hashed, and how a reader finds out that one was changed or left out.
+//! The issuance log's hash chain: hashes records, and detects modified or missing ones.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 
 use crate::maille::v1::IssuanceRecord;
 
-/// The chain does not hold.
+/// A hash chain verification failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// A record is not the one after the record before it.
+    /// The record numbers are not consecutive.
     #[error("record {found} follows record {before}: the records between them are missing")]
     Gap {
         /// The last good record.
         before: u64,
-        /// The one that came.
+        /// The record that followed it.
         found: u64,
     },
-    /// A record was changed.
+    /// A record was modified.
     #[error("record {number} ({spiffe_id}) was modified: its hash does not match its content")]
     Changed {
-        /// Which.
+        /// The record's number.
         number: u64,
-        /// Whose certificate it names.
+        /// The identity in the record.
         spiffe_id: String,
     },
-    /// A record names another predecessor.
+    /// A record does not link to its predecessor.
     #[error(
         "record {number} does not chain to record {before}: the log was rewritten from that point"
     )]
     Forked {
-        /// Which.
+        /// The record's number.
         number: u64,
-        /// The one before.
+        /// The predecessor's number.
         before: u64,
     },
-    /// The records end before the log does, or the log's head is another.
+    /// The chain is truncated, or its head differs from the log's.
     #[error(
         "the log reports record {issued} as its last, but the verified chain ends at record {last} with a different hash"
     )]
     Head {
-        /// What the log says.
+        /// The last record number that the log reports.
         issued: u64,
-        /// What was read.
+        /// The last record number that was verified.
         last: u64,
     },
 }
@@ -62,7 +62,7 @@ pub fn expected_hash(record: &IssuanceRecord) -> [u8; 32] {
         .expect("SHA-256 has 32 bytes")
 }
 
-/// Follows a chain record by record.
+/// An incremental verifier of the hash chain.
 #[derive(Debug, Clone, Default)]
 pub struct Chain {
     first: u64,
@@ -71,12 +71,12 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Before the first record.
+    /// Creates a verifier that has seen no records.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next record. The first may have any number: what expired before it is not kept.
+    /// Verifies the next record. The first may have any number, because expired records are pruned.
     pub fn check(&mut self, record: &IssuanceRecord) -> Result<(), ChainError> {
         if self.last != 0 && record.number != self.last + 1 {
             return Err(ChainError::Gap {
@@ -110,8 +110,8 @@ impl Chain {
         Ok(())
     }
 
-    /// Compares the end with what the log says of itself: how many were issued, and the head's hash. A log whose records
-    /// have all expired has nothing to compare.
+    /// Checks the end of the chain against the log's record count and head hash. Succeeds if no
+    /// records were read, as they may all have expired.
     pub fn finish(&self, issued: u64, head: &[u8]) -> Result<(), ChainError> {
         if self.last == 0 || (self.last == issued && self.hash == head) {
             return Ok(());
@@ -122,7 +122,7 @@ impl Chain {
         })
     }
 
-    /// The numbers of the first and the last record read; none before the first.
+    /// Returns the numbers of the first and last verified records, if any.
     pub fn range(&self) -> Option<(u64, u64)> {
         (self.last != 0).then_some((self.first, self.last))
     }

@@ -1,4 +1,4 @@
-//! The join token of a host: what it may become, whom it asks, and how it knows that it is talking to the right mesh.
+//! Join tokens: the identity granted, the controller addresses, and the pinned trust roots.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -6,17 +6,17 @@ use prost::Message;
 use std::fmt;
 use std::str::FromStr;
 
-/// What every token of this format begins with.
+/// The prefix of every token in this format.
 const PREFIX: &str = "maille1.";
-/// Far more than a token with 64 controllers takes; what is longer is not a token.
+/// The size limit, far above the size of a token with 64 controllers.
 const MAX_BYTES: usize = 16 * 1024;
-/// Ids have twelve hexadecimal digits.
+/// Real IDs have twelve hexadecimal digits.
 const MAX_ID_BYTES: usize = 64;
 
 /// A one-time token. Its text form is `maille1.` and the base64url of a message with these fields.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Names the token in the log and in `maille token list`.
+    /// Identifies the token in logs and in `maille token list`.
     pub id: String,
     /// Proves that the caller holds the token.
     pub secret: Vec<u8>,
@@ -24,19 +24,20 @@ pub struct JoinToken {
     pub spiffe_id: String,
     /// `host:port` of each controller's xDS port.
     pub controllers: Vec<String>,
-    /// SHA-256 over each trust root's DER. Only roots listed here are trusted before there is a certificate.
+    /// SHA-256 over each trust root's DER. Only roots listed here are trusted before there is a
+    /// certificate.
     pub roots_sha256: Vec<[u8; 32]>,
 }
 
-/// The text is not a join token.
+/// The reason why a text is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
-    /// It begins with something else.
+    /// The prefix is missing.
     #[error(
         "not a join token: it must start with `{PREFIX}`; create one with `maille token create`"
     )]
     Prefix,
-    /// It is cut or changed.
+    /// The token is truncated or corrupted.
     #[error("the join token is truncated or corrupted ({0}); copy the whole token again")]
     Damaged(&'static str),
 }
@@ -92,7 +93,7 @@ impl FromStr for JoinToken {
         if proto.id.is_empty() || proto.secret.is_empty() || roots_sha256.is_empty() {
             return Err(JoinTokenError::Damaged("a field is missing"));
         }
-        // Whoever sends one chooses it, and it stands in logs as it is.
+        // The sender controls the ID, and it is logged verbatim.
         if proto.id.len() > MAX_ID_BYTES
             || !proto.id.bytes().all(|byte| byte.is_ascii_alphanumeric())
         {
@@ -158,7 +159,7 @@ mod tests {
 
     #[test]
     fn the_secret_is_not_printed() {
-        // The secret is 32 sevens; the addresses of the controllers have one each.
+        // The secret is 32 sevens. Each controller address contains a single seven.
         let printed = format!("{:?}", token());
         assert!(
             !printed.contains("7, 7") && !printed.contains("0707"),

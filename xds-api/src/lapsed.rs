@@ -1,9 +1,10 @@
-//! How the key of a certificate that has ended asks for the next one.
+//! Proof of possession for renewing an expired certificate.
 
-/// What is signed here means nothing anywhere else, and nothing that is signed elsewhere begins like this.
+/// The domain separation prefix, so that a signature is valid in no other context.
 const CONTEXT: &[u8] = b"maille.v1.LapsedCertificate\0";
 
-/// What that key signs with a certificate request. Who repeats it gets a certificate for a key that is not theirs.
+/// Returns the message that the expired certificate's key signs for a CSR. Replaying it only yields
+/// a certificate for a key that the attacker does not hold.
 pub fn signed(csr: &[u8]) -> Vec<u8> {
     [CONTEXT, csr].concat()
 }

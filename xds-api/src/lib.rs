@@ -1,4 +1,4 @@
-//! What the planes of Maille say to each other.
+//! The protocols and types shared by Maille's control plane and data plane.
 //!
 //! The xDS client and server are pure state machines; the controller and the proxy add TLS and I/O.
 //! Only `stderr` and `yaml::read` perform I/O here.

@@ -1,7 +1,7 @@
-//! What LRS leaves to agreement.
+//! Metric and feature names used in load reporting (LRS).
 
-/// The metric of a locality's requests that tells how long their answers took to begin, in seconds.
+/// The per-locality metric for the time to first byte of responses, in seconds.
 pub const ANSWER_SECONDS: &str = "maille.answer_seconds";
 
-/// The feature of a client's node that says: asked for all of its clusters, it reports all, without their names having been listed.
+/// The node feature of a client that supports `send_all_clusters` instead of a list of names.
 pub const SENDS_ALL: &str = "envoy.lrs.supports_send_all_clusters";

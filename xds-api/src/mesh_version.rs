@@ -1,4 +1,4 @@
-//! Which state of the mesh an answer was made from: `system_version_info` in the native dialect.
+//! The mesh version that a response reflects: `system_version_info` in the native dialect.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,13 +11,13 @@ pub const STALE_HEADER: &str = "maille-stale";
 /// An incarnation (raised by a restore) and a mesh index within it. Ordered: a later one is newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct MeshVersion {
-    /// Which life of the mesh; a client whose own differs starts afresh.
+    /// The incarnation of the mesh. A client that has a different one starts from scratch.
     pub incarnation: u64,
     /// The mesh index.
     pub index: u64,
 }
 
-/// A text that is no mesh version.
+/// The error for a text that is not a mesh version.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is not a mesh version: expected `<incarnation>.<mesh index>`")]
 pub struct MeshVersionError(String);

@@ -1,22 +1,22 @@
-//! Which servers are called past the environment's proxy. `maille` and the controllers call the same API server, and kubectl beside them.
+//! `NO_PROXY` matching. `maille` and the controllers must reach the API server as kubectl does.
 
 use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 
-/// Whether a server is this machine, or in a list such as `NO_PROXY` has.
+/// Returns whether a server bypasses the proxy: it is loopback or in a `NO_PROXY`-style list.
 pub fn is_excepted(server: &Uri, exceptions: &str) -> bool {
     let default_port = match server.scheme_str() {
         Some("http") => 80,
         _ => 443,
     };
     let port = server.port_u16().unwrap_or(default_port);
-    // The matcher knows no ports, and only names by `*`.
+    // The matcher does not support ports, and its `*` matches only names.
     let mut entries = vec!["localhost", "127.0.0.0/8", "::1"];
     for entry in exceptions.split(',').map(str::trim) {
         let name = entry.trim_start_matches('*');
         match name.rsplit_once(':') {
             _ if entry == "*" => return true,
-            // An IPv6 address has colons of its own.
+            // An IPv6 address also contains colons.
             Some((host, entry_port)) if host.ends_with(']') || !host.contains(':') => {
                 if entry_port.parse::<u16>() == Ok(port) {
                     entries.push(host.trim_matches(['[', ']']));
@@ -38,7 +38,7 @@ mod tests {
     fn no_proxy_is_interpreted_as_in_kubectl() {
         let check = |server: &str, exceptions: &str, expected: bool| {
             let actual = is_excepted(&server.parse().unwrap(), exceptions);
-            assert_eq!(actual, expected, "{server} by {exceptions:?}");
+            assert_eq!(actual, expected, "{server} with {exceptions:?}");
         };
         let by_name = "https://api.corp.example:6443";
         for (exceptions, expected) in [

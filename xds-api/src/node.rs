@@ -1,4 +1,4 @@
-//! Who a client says it is. A claim: the server checks it against the stream's certificate.
+//! The identity that a client claims in its xDS node. The server checks it against the certificate.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,57 +15,57 @@ use crate::mesh_version::MeshVersion;
 pub const NATIVE_AGENT: &str = "maille-proxy";
 /// `user_agent_name` of Envoy.
 pub const ENVOY_AGENT: &str = "envoy";
-/// How the `user_agent_name` of every gRPC library begins.
+/// The prefix of every gRPC library's `user_agent_name`.
 pub const GRPC_AGENTS: &str = "gRPC";
 
 /// The highest feature level that this version supports. A native client reports it, and receives
 /// no configuration that needs a higher one.
 pub const LEVEL: u32 = 2;
 
-/// The longest part of a claim that is kept, in bytes: names are at most 253, versions far less.
+/// The size limit of each field. Names have at most 253 bytes, and versions far fewer.
 const MAX_FIELD_BYTES: usize = 256;
 
 const INCARNATION: &str = "incarnation";
 const INDEX: &str = "index";
 const FEATURE_LEVEL: &str = "feature_level";
 
-/// Why a node message makes no sense.
+/// The reason why a node message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NodeError {
-    /// The id has not the form `<namespace>/<workload>`.
+    /// The ID is not of the form `<namespace>/<workload>`.
     #[error("invalid node id {0:?}: expected `<namespace>/<workload>`")]
     Id(String),
-    /// A part is longer than anything that could be meant.
+    /// A field exceeds the size limit.
     #[error("the node's {0} is longer than {MAX_FIELD_BYTES} bytes")]
     TooLong(&'static str),
-    /// Only one of `incarnation` and `index` is there, or one is no number.
+    /// Only one of `incarnation` and `index` is present, or one is not a number.
     #[error(
         "invalid node metadata: `{INCARNATION}` and `{INDEX}` must both be decimal strings, or both be absent"
     )]
     View,
-    /// It is no number.
+    /// The feature level is not a number.
     #[error("invalid node metadata: `{FEATURE_LEVEL}` must be a decimal string")]
     Level,
 }
 
-/// What a node message says, read.
+/// A parsed node message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Claim {
     /// The workload's namespace.
     pub namespace: String,
     /// The workload's name, unique in its namespace.
     pub workload: String,
-    /// The service account it runs as.
+    /// The workload's service account.
     pub service_account: String,
-    /// The client program, for example [`NATIVE_AGENT`].
+    /// The client's user agent, for example [`NATIVE_AGENT`].
     pub agent: String,
-    /// The client program's version.
+    /// The user agent's version.
     pub agent_version: String,
     /// `<region>/<zone>`; may be empty.
     pub locality: String,
-    /// The state of the mesh that the client already has.
+    /// The mesh version that the client already has.
     pub view: Option<MeshVersion>,
-    /// The highest feature level whose messages a native client reads; who does not say it reads those of the first.
+    /// The highest feature level that a native client supports. `None` means level 1.
     pub level: Option<u32>,
 }
 
@@ -75,7 +75,7 @@ impl Claim {
         format!("{}/{}", self.namespace, self.workload)
     }
 
-    /// Reads a node message.
+    /// Parses a node message.
     pub fn read(node: &Node) -> Result<Self, NodeError> {
         let version = parse_version(node.user_agent_version_type.as_ref());
         check_length("cluster", &node.cluster)?;
@@ -87,7 +87,7 @@ impl Claim {
         if namespace.is_empty() || workload.is_empty() || workload.contains('/') {
             return Err(NodeError::Id(node.id.clone()));
         }
-        // What an Envoy or a gRPC program has there its user has written.
+        // The metadata of Envoy and of proxyless gRPC apps is user-defined.
         let is_native = node.user_agent_name == NATIVE_AGENT;
         let metadata = node.metadata.as_ref().filter(|_| is_native);
         Ok(Self {
@@ -102,7 +102,7 @@ impl Claim {
         })
     }
 
-    /// The node message that says this.
+    /// Converts the claim to a node message.
     pub fn message(&self) -> Node {
         let text = |value: u64| Value {
             kind: Some(value::Kind::StringValue(value.to_string())),
@@ -137,7 +137,7 @@ fn check_length(part: &'static str, text: &str) -> Result<(), NodeError> {
     }
 }
 
-/// gRPC and our own proxy say it as text, an Envoy in numbers.
+/// gRPC and the native proxy report their version as text, Envoy as numbers.
 fn parse_version(version: Option<&UserAgentVersionType>) -> Cow<'_, str> {
     match version {
         Some(UserAgentVersionType::UserAgentVersion(text)) => text.into(),
@@ -194,7 +194,7 @@ fn field<'a>(metadata: Option<&'a Struct>, name: &str) -> Option<&'a Value> {
     metadata?.fields.get(name)
 }
 
-/// Structs know numbers as floats alone, so ours are texts.
+/// `Struct` numbers are floats, so integers are encoded as strings.
 fn number<N: FromStr>(value: &Value) -> Option<N> {
     match &value.kind {
         Some(value::Kind::StringValue(text)) => text.parse().ok(),
@@ -234,7 +234,7 @@ mod tests {
             locality: String::new(),
             ..claim()
         };
-        // As long as names may be in Kubernetes.
+        // The longest names that Kubernetes allows.
         let long = Claim {
             namespace: "n".repeat(63),
             workload: "w".repeat(253),
@@ -245,7 +245,7 @@ mod tests {
         }
     }
 
-    /// Rule H2 of what an xDS server must keep, by what grpcio and Envoy were seen to say.
+    /// xDS rule H2, with values observed from grpcio and Envoy.
     #[test]
     fn h2_agent_and_version_are_parsed_in_each_clients_format() {
         let check = |agent: &str, version_type: UserAgentVersionType, expected: &str| {

@@ -1,24 +1,24 @@
-//! PEM (RFC 7468): certificates and keys as text, in SDS and in files. Reading it is rustls-pki-types' work, which does not write it.
+//! PEM encoding (RFC 7468) of certificates and keys. rustls-pki-types can only decode it.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Bytes in a line: 64 characters.
+/// Input bytes per line of 64 characters.
 const LINE_BYTES: usize = 48;
 
-/// A certificate, with the end of its last line: several make one text.
+/// Encodes a certificate, with a final newline so that several can be concatenated.
 pub fn certificate(der: &[u8]) -> String {
     encode("CERTIFICATE", der)
 }
 
-/// A private key in PKCS#8. The caller wipes the text.
+/// Encodes a PKCS#8 private key. The caller must zeroize the result.
 pub fn private_key(der: &[u8]) -> String {
     encode("PRIVATE KEY", der)
 }
 
 fn encode(label: &str, der: &[u8]) -> String {
     let lines = der.len().div_ceil(LINE_BYTES);
-    // Its final size: where a text grows, what it was before stays in memory.
+    // Allocate the final size: a reallocation would leave a copy of the key in memory.
     let mut text = String::with_capacity(lines * 65 + 2 * label.len() + 32);
     text.extend(["-----BEGIN ", label, "-----\n"]);
     for line in der.chunks(LINE_BYTES) {

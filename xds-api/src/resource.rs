@@ -1,4 +1,5 @@
-//! A resource: a name, a version that is the hash of its bytes, and those bytes, encoded once and shared.
+//! xDS resources: a name, a content hash as the version, and a body that is encoded once and
+//! shared.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,26 +12,27 @@ use thiserror::Error;
 
 use crate::type_url::{Served, TypeUrl};
 
-/// The first 16 bytes of SHA-256 over a resource's bytes; 32 hexadecimal digits as text. Equal on every controller.
+/// A resource version: the first 16 bytes of the SHA-256 of its body, shown as 32 hexadecimal
+/// digits. Equal on every controller.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Version([u8; 16]);
 
-/// A text that is no version of ours.
+/// The error for a text that is not a resource version.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is not a resource version: expected 32 hexadecimal digits")]
 pub struct VersionError(String);
 
 impl Version {
-    /// The version of these bytes.
+    /// Computes the version of a body.
     pub fn of(body: &[u8]) -> Self {
         Self::from_hash(digest(&SHA256, body).as_ref())
     }
 
-    /// One version for a set of resources, which come in the order of their names.
+    /// Computes the combined version of resources, which must be ordered by name.
     pub fn of_all<'a>(resources: impl Iterator<Item = (&'a str, Self)>) -> Self {
         let mut hash = Context::new(&SHA256);
         for (name, version) in resources {
-            // The length keeps apart what would read the same one after the other.
+            // The length prefix makes the concatenation unambiguous.
             hash.update(&(name.len() as u64).to_be_bytes());
             hash.update(name.as_bytes());
             hash.update(&version.0);
@@ -44,7 +46,7 @@ impl Version {
         Self(first)
     }
 
-    /// The bytes themselves.
+    /// Returns the raw bytes.
     pub fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -72,7 +74,7 @@ impl fmt::Debug for Version {
     }
 }
 
-/// One resource as the server sends it. Made once, shared by every stream.
+/// A resource in its wire encoding. Encoded once and shared by all streams.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Resource {
     name: Arc<str>,
@@ -99,7 +101,7 @@ impl Resource {
         Self::from_bytes(M::TYPE, name, &message.encode_to_vec())
     }
 
-    /// A resource of which the message's bytes are at hand.
+    /// Creates a resource from an encoded message.
     pub fn from_bytes(kind: TypeUrl, name: Arc<str>, body: &[u8]) -> Self {
         let version = Version::of(body);
         let (segment, any, body) = encode(kind, &name, version, body);
@@ -113,7 +115,7 @@ impl Resource {
         }
     }
 
-    /// Says that this is a cluster by EDS whose endpoints have the given name: they must be sent after it.
+    /// Marks this as an EDS cluster, whose named endpoints must be sent after it.
     pub fn with_endpoints(mut self, name: Arc<str>) -> Self {
         self.endpoints = Some(name);
         self
@@ -124,28 +126,28 @@ impl Resource {
         &self.name
     }
 
-    /// The hash of the bytes.
+    /// Returns the hash of the body.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// The message's bytes.
+    /// Returns the encoded message.
     pub fn body(&self) -> &Bytes {
         &self.body
     }
 
-    /// The finished `resources` field of a delta response: responses are these, one after the other.
+    /// Returns the encoded `resources` field of a delta response. A response concatenates these.
     pub fn segment(&self) -> &Bytes {
         &self.segment
     }
 
-    /// The finished `resources` field of a response of the state of the world: a part of [`Self::segment`], for in both
-    /// messages the `Any` is field 2.
+    /// Returns the encoded `resources` field of a state-of-the-world response. It is a slice of
+    /// [`Self::segment`], because the `Any` is field 2 in both messages.
     pub fn any(&self) -> &Bytes {
         &self.any
     }
 
-    /// The name of the endpoints that must follow, for a cluster by EDS.
+    /// Returns the name of the endpoints that must follow an EDS cluster.
     pub fn endpoints(&self) -> Option<&Arc<str>> {
         self.endpoints.as_ref()
     }
@@ -163,7 +165,7 @@ impl fmt::Debug for Resource {
     }
 }
 
-/// The finished field, and, as parts of it, the field with the `Any` and the message's bytes.
+/// Returns the encoded `resources` field, and two slices of it: the `Any` field and the body.
 fn encode(kind: TypeUrl, name: &str, version: Version, body: &[u8]) -> (Bytes, Bytes, Bytes) {
     let (name, version) = (name.to_owned(), version.to_string());
     let url = kind.as_str().to_owned();

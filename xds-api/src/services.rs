@@ -1,4 +1,4 @@
-//! The services by which resources are asked for: all types on one stream, or one type a service. Their paths are facts.
+//! The xDS gRPC services, aggregated and per type. Their paths are fixed by the protocol.
 
 use crate::conversation::Form;
 use crate::type_url::TypeUrl;
@@ -6,16 +6,16 @@ use crate::type_url::TypeUrl;
 /// One gRPC service with its two streaming methods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Service {
-    /// Its full name.
+    /// The fully qualified service name.
     pub name: &'static str,
-    /// The type that its requests imply; `None`: each request names its own.
+    /// The implied resource type. `None` for ADS, where each request specifies its type.
     pub kind: Option<TypeUrl>,
     sotw: &'static str,
     delta: &'static str,
 }
 
 impl Service {
-    /// All that there are, the aggregated one first.
+    /// All services, ADS first.
     pub const ALL: [Self; 7] = [
         Self {
             name: "envoy.service.discovery.v3.AggregatedDiscoveryService",
@@ -61,7 +61,7 @@ impl Service {
         },
     ];
 
-    /// The method of this form.
+    /// Returns the method name for a protocol variant.
     pub fn method(&self, form: Form) -> &'static str {
         match form {
             Form::Delta => self.delta,
@@ -69,12 +69,12 @@ impl Service {
         }
     }
 
-    /// The method's path.
+    /// Returns the gRPC path for a protocol variant.
     pub fn path(&self, form: Form) -> String {
         format!("/{}/{}", self.name, self.method(form))
     }
 
-    /// The service and the form of a path.
+    /// Returns the service and protocol variant of a gRPC path.
     pub fn find(path: &str) -> Option<(Self, Form)> {
         let (service, method) = Self::split_path(path)?;
         let form = [Form::Delta, Form::StateOfTheWorld]
@@ -83,7 +83,7 @@ impl Service {
         Some((service, form))
     }
 
-    /// Whether a path is one of these services', be it of a method that is not listed here.
+    /// Returns whether a path belongs to one of these services, even if the method is unknown.
     pub fn is_of_any(path: &str) -> bool {
         Self::split_path(path).is_some()
     }

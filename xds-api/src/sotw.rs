@@ -1,8 +1,8 @@
-//! The state-of-the-world conversation of xDS: the server's half in this form.
+//! State-of-the-world xDS: the server state machine in this variant.
 //!
-//! A stream is [`Server::of_the_world`]. A request names all that is wanted; [`Server::differences`] says what of it is
-//! new, and from there on the stream is the same machine as one of deltas. Absent: a client's half, for our own
-//! proxy speaks deltas.
+//! Create a stream with [`Server::of_the_world`]. [`Server::differences`] converts each request to
+//! a delta request, and the rest is shared with delta streams. There is no client, because the
+//! native proxy uses delta.
 
 mod to_delta;
 

@@ -1,4 +1,4 @@
-//! SPIFFE ids: who a workload or an operator is. The only two forms that Maille issues and accepts.
+//! SPIFFE IDs of workloads and operators, the only two kinds that Maille issues and accepts.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,13 +20,13 @@ const MAX_SUBDOMAIN: usize = 253;
 
 const SCHEME: &str = "spiffe://";
 
-/// Why a text is no SPIFFE id of Maille's.
+/// The reason why a text is not a valid Maille SPIFFE ID.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SpiffeError {
-    /// It is longer than the standard allows.
+    /// The ID is longer than the standard allows.
     #[error("the SPIFFE ID has {0} bytes; the limit is {MAX_ID}")]
     TooLong(usize),
-    /// It does not start with `spiffe://`.
+    /// The ID does not start with `spiffe://`.
     #[error("{0:?} is not a SPIFFE ID: it must start with `spiffe://`")]
     Scheme(String),
     /// The trust domain is empty, too long or has characters that are not allowed.
@@ -34,29 +34,29 @@ pub enum SpiffeError {
         "{0:?} is not a trust domain: use 1 to {MAX_TRUST_DOMAIN} characters from a-z, 0-9, '.', '-' and '_'"
     )]
     TrustDomain(String),
-    /// The path has neither of the two forms.
+    /// The path is neither a workload's nor an operator's.
     #[error(
         "{0:?} is not a workload or administrator identity: use spiffe://<trust domain>/ns/<namespace>/sa/<service account> or spiffe://<trust domain>/admin/<name>"
     )]
     Path(String),
-    /// The namespace is no DNS label.
+    /// The namespace is not a DNS label.
     #[error(
         "{0:?} is not a namespace: use 1 to {MAX_LABEL} characters from a-z, 0-9 and '-', beginning and ending with a letter or digit"
     )]
     Namespace(String),
-    /// The service account is no DNS subdomain.
+    /// The service account is not a DNS subdomain.
     #[error(
         "{0:?} is not a service account: use 1 to {MAX_SUBDOMAIN} characters from a-z, 0-9, '-' and '.', each part beginning and ending with a letter or digit"
     )]
     ServiceAccount(String),
-    /// The administrator's name is no SPIFFE path segment.
+    /// The administrator's name is not a SPIFFE path segment.
     #[error(
         "{0:?} is not an administrator's name: use 1 to {MAX_LABEL} characters from A-Z, a-z, 0-9, '.', '-' and '_', other than \".\" and \"..\""
     )]
     AdminName(String),
 }
 
-/// The name under which one authority issues, for example `example.org`.
+/// A SPIFFE trust domain, for example `example.org`.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TrustDomain(Arc<str>);
 
@@ -91,15 +91,17 @@ impl fmt::Debug for TrustDomain {
     }
 }
 
-/// Whose id it is; the numbers are where the parts end in the text.
+/// The kind of ID, with byte offsets into its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum IdKind {
     Workload { namespace_end: usize },
     Admin,
 }
 
-/// A checked SPIFFE id: of a workload, `spiffe://<trust domain>/ns/<namespace>/sa/<service account>`, or of an
-/// operator, `spiffe://<trust domain>/admin/<name>`. Cheap to clone.
+/// A validated SPIFFE ID. Cheap to clone.
+///
+/// - Workload: `spiffe://<trust domain>/ns/<namespace>/sa/<service account>`
+/// - Operator: `spiffe://<trust domain>/admin/<name>`
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SpiffeId {
     text: Arc<str>,
@@ -108,7 +110,7 @@ pub struct SpiffeId {
 }
 
 impl SpiffeId {
-    /// The id of the workloads that run as this service account.
+    /// Creates the ID of the workloads that run as a service account.
     pub fn workload(
         domain: &TrustDomain,
         namespace: &str,
@@ -119,13 +121,13 @@ impl SpiffeId {
         format!("{SCHEME}{domain}/ns/{namespace}/sa/{service_account}").parse()
     }
 
-    /// The id of the operator of this name.
+    /// Creates the ID of an operator.
     pub fn admin(domain: &TrustDomain, name: &str) -> Result<Self, SpiffeError> {
         check_admin_name(name)?;
         format!("{SCHEME}{domain}/admin/{name}").parse()
     }
 
-    /// The whole id.
+    /// Returns the complete ID.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -210,7 +212,7 @@ impl fmt::Debug for SpiffeId {
     }
 }
 
-/// Whether a text is a DNS label (RFC 1123): what namespaces are.
+/// Returns whether a text is a DNS label (RFC 1123), as namespaces must be.
 fn is_label(text: &str) -> bool {
     let is_valid = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     let is_valid_edge = |byte: Option<&u8>| byte.is_some_and(|byte| *byte != b'-');

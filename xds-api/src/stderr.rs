@@ -1,5 +1,5 @@
-//! Standard error of a program that goes on whether or not it is read. A pipe takes 64 KiB, and then whoever writes waits for its reader: a container runtime, say,
-//! whose disk stands still. So what is said is queued, and a thread of its own writes it.
+//! Non-blocking stderr. A pipe buffers 64 KiB and then blocks the writer, for example when a
+//! container runtime's disk stalls. Output is therefore queued and written by a dedicated thread.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -8,11 +8,11 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{mem, thread};
 
-/// Bytes that may wait to be written: some thousand lines. What comes when it is full is dropped and counted.
+/// The queue limit, a few thousand lines. Further lines are dropped and counted.
 const MAX_QUEUED_BYTES: usize = 1024 * 1024;
-/// How long a program that ends waits for the reader.
+/// How long an exiting process waits for the reader.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes of the thread's stack: it writes, and seldom makes a line of its own.
+/// The writer thread's stack size. It rarely formats a line itself.
 const STACK_BYTES: usize = 256 * 1024;
 
 static QUEUE: Mutex<LogQueue> = Mutex::new(LogQueue {
@@ -22,18 +22,18 @@ static QUEUE: Mutex<LogQueue> = Mutex::new(LogQueue {
     is_writing: false,
     is_stalled: false,
 });
-/// Something was queued, or written.
+/// Notified when output is queued or written.
 static CHANGED: Condvar = Condvar::new();
 
 struct LogQueue {
-    /// There is a thread that writes.
+    /// Whether the writer thread is running.
     has_writer: bool,
     pending: Vec<u8>,
-    /// Lines that were dropped since the thread has last taken what waits.
+    /// Lines dropped since the writer last emptied the queue.
     dropped: u64,
-    /// The thread has not written yet what it took.
+    /// Whether the writer is still writing its last batch.
     is_writing: bool,
-    /// Somebody has waited for that in vain. Nobody else does.
+    /// Whether a flush has timed out on this batch. Further flushes return at once.
     is_stalled: bool,
 }
 
@@ -41,7 +41,7 @@ fn queue() -> MutexGuard<'static, LogQueue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes whole lines, and never waits for the reader once `start` was called.
+/// A writer for whole lines. Never blocks on the reader after `start`.
 #[derive(Debug, Clone, Copy)]
 pub struct Stderr;
 
@@ -57,10 +57,11 @@ impl Write for Stderr {
     }
 }
 
-/// From now on what is written to `Stderr` is queued, and so is what a panic says. `tell_lost` writes the line that says how many were dropped.
+/// Starts queueing the output of `Stderr` and of panics. `report_dropped` logs how many lines were
+/// dropped.
 ///
 /// # Errors
-/// The system allows no further thread.
+/// The thread cannot be spawned.
 pub fn start(report_dropped: fn(u64)) -> io::Result<()> {
     thread::Builder::new()
         .name("log".to_owned())
@@ -71,14 +72,14 @@ pub fn start(report_dropped: fn(u64)) -> io::Result<()> {
     Ok(())
 }
 
-/// Says why the program ends, behind all that was said before, and waits as `flush` does.
+/// Queues a final message regardless of the queue limit, and then flushes.
 pub fn say_last(text: &str) {
-    // An error means that nobody reads any more.
+    // An error means that the reader is gone.
     enqueue(text.as_bytes(), usize::MAX).ok();
     flush();
 }
 
-/// Waits until everything is written, but no longer than a second where the reader hangs.
+/// Waits until the queue is written, for at most one second.
 pub fn flush() {
     let queue = queue();
     if queue.is_stalled {
@@ -91,7 +92,7 @@ pub fn flush() {
     queue.is_stalled = result.timed_out();
 }
 
-/// `room`: how much may wait already.
+/// Queues text, or drops it if `limit` bytes are already queued.
 fn enqueue(text: &[u8], limit: usize) -> io::Result<()> {
     let mut queue = queue();
     if !queue.has_writer {
@@ -107,7 +108,8 @@ fn enqueue(text: &[u8], limit: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// As the standard library does, which would wait for the reader. A panic may end the process at once, so this waits, too.
+/// Replaces the default panic hook, which would block on the reader. Flushes, because a panic may
+/// abort the process.
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("<unnamed>");
@@ -123,15 +125,16 @@ fn write_queued(report_dropped: fn(u64)) {
     loop {
         let (text, dropped) = next_batch();
         if dropped > 0 {
-            // There is room now, and it stands behind the last line that had some.
+            // The queue has space again, and this report follows the last line that was not
+            // dropped.
             report_dropped(dropped);
         }
-        // An error means that nobody reads any more, or that there is no room on the disk.
+        // An error means that the reader is gone or the disk is full.
         io::stderr().write_all(&text).ok();
     }
 }
 
-/// Waits for something to write. With it comes how many lines were dropped behind it.
+/// Waits for queued output. Also returns the number of lines dropped after it.
 fn next_batch() -> (Vec<u8>, u64) {
     let mut queue = queue();
     queue.is_writing = false;

@@ -1,7 +1,7 @@
-//! A fake ADS server and client over plain gRPC on loopback, for the tests of the other crates.
+//! A fake ADS server and client over plaintext gRPC on loopback, for the tests of other crates.
 //!
-//! They hold the real halves of the conversation; what is fake is the mesh behind the server and the use in the client. [`Talk`] is a client without such
-//! a half: it says what the test wants said, in either form.
+//! Both use the real state machines; only the server's mesh and the client's consumer are fake.
+//! [`Talk`] has no state machine and sends what the test specifies, in either protocol variant.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ pub use raw::RawStream;
 pub use scripted_client::{Heard, Talk};
 pub use server::FakeServer;
 
-/// How many messages may wait on a stream: more than a test sends at once.
+/// The channel capacity of a stream: more than a test sends at once.
 const QUEUE_CAPACITY: usize = 64;
 
-/// How long a client waits for anything before it says that it did not come.
+/// How long a client waits for a response.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use crate::envoy::config::listener::v3::Listener;
 use crate::envoy::config::route::v3::RouteConfiguration;
 use crate::envoy::extensions::transport_sockets::tls::v3::Secret;
 
-/// A type of resource. The order is that of additions: what is referred to comes before what refers to it.
+/// A resource type. Ordered for additions: a dependency comes before its dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TypeUrl {
     /// CDS.
@@ -39,7 +39,7 @@ impl TypeUrl {
         Self::Route,
     ];
 
-    /// The URL as it stands in messages.
+    /// Returns the type URL.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "type.googleapis.com/envoy.config.cluster.v3.Cluster",
@@ -63,12 +63,12 @@ impl TypeUrl {
         }
     }
 
-    /// The type that a URL stands for; `None` where it is not one of ours.
+    /// Parses a type URL. Returns `None` for an unsupported type.
     pub fn parse(url: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == url)
     }
 
-    /// A number below `ALL.len()`, for tables.
+    /// Returns an index below `ALL.len()`, for lookup tables.
     pub fn index(self) -> usize {
         self as usize
     }

@@ -1,4 +1,5 @@
-//! Our protos are a subset of Envoy's: what they name has Envoy's number, type and label, and Envoy reads what we encode.
+//! Checks that Maille's protos are a subset of Envoy's, with the same numbers, types and labels,
+//! and that Envoy's messages decode Maille's encoding.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +18,7 @@ use xds_api::services::Service;
 #[path = "against_envoy/golden.rs"]
 mod golden;
 
-/// Everything with a name, as one line per fact: `message.field` to `number label type`.
+/// All named definitions, as a map from `message.field` to `number label type`.
 #[derive(Default)]
 struct Definitions(BTreeMap<String, String>);
 
@@ -101,7 +102,7 @@ impl Definitions {
     }
 }
 
-/// Where cargo has the source of `envoy-types`, which ships Envoy's protos.
+/// Locates Envoy's protos in the source of the `envoy-types` crate.
 fn envoy_protos() -> PathBuf {
     let output = Command::new(env!("CARGO"))
         .args([
@@ -126,14 +127,14 @@ fn envoy_protos() -> PathBuf {
         })
         .unwrap_or_else(|| {
             panic!(
-                "cargo knows no envoy-types: {}",
+                "cargo metadata does not list envoy-types: {}",
                 String::from_utf8_lossy(&output.stderr)
             )
         });
     manifest.parent().unwrap().join("proto")
 }
 
-/// Envoy's files of the services that `xds_api::services` lists.
+/// Envoy's files for the services that `xds_api::services` lists.
 const SERVICES: [&str; 7] = [
     "envoy/service/discovery/v3/ads.proto",
     "envoy/service/cluster/v3/cds.proto",
@@ -144,7 +145,7 @@ const SERVICES: [&str; 7] = [
     "envoy/service/route/v3/rds.proto",
 ];
 
-/// What an older `envoy-types` does not have yet, as it stands in Envoy 1.40's protos. Where it has them, its own words count.
+/// Definitions from Envoy 1.40 that an older `envoy-types` lacks. Its own take precedence.
 const SINCE_1_36: [(&str, &str); 3] = [
     (
         "envoy.config.common.mutation_rules.v3.HeaderMutation.remove_on_match",
@@ -225,7 +226,7 @@ fn every_definition_matches_envoy() {
 
     assert!(
         ours.len() > 250,
-        "only {} facts: the protos were not found",
+        "only {} definitions: the protos were not found",
         ours.len()
     );
     let mismatches: Vec<String> = ours

@@ -1,4 +1,4 @@
-//! The delta conversation, rule by rule and at random.
+//! Delta xDS: one test per protocol rule, and property tests.
 
 #![allow(clippy::unwrap_used)]
 

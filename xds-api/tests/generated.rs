@@ -1,4 +1,4 @@
-//! The checked-in code is what the protos say.
+//! Checks that the generated code matches the `.proto` files.
 
 #![allow(clippy::unwrap_used)]
 

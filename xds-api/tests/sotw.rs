@@ -1,4 +1,4 @@
-//! The state-of-the-world conversation, rule by rule and at random.
+//! State-of-the-world xDS: one test per protocol rule, and property tests.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! What the reader of a program's standard error gets, when he reads at last. The program is this test, which starts itself.
+//! Non-blocking stderr with a stalled reader. The test runs itself as the child process.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,9 +11,9 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use xds_api::stderr::{self, Stderr};
 
-/// Set where this is the program.
+/// Set in the child process.
 const CHILD_ENV: &str = "MAILLE_TEST_SAYS_MUCH";
-/// Of 100 bytes each: more than the pipe, the queue and what is taken out of that hold together.
+/// At 100 bytes each, more than the pipe, the queue and the writer's batch hold together.
 const LINES: u64 = 40_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -48,7 +48,7 @@ async fn stalled_reader_does_not_block_and_dropped_lines_are_reported() {
     drop(child.stdin.take());
     let (mut rest, mut last) = (child_stderr.into_inner(), String::new());
     let read = timeout(TIMEOUT, rest.read_to_string(&mut last)).await;
-    read.expect("it does not end").unwrap();
+    read.expect("the child exits in time").unwrap();
     assert!(last.contains(" panicked at "), "{last}");
     assert!(last.contains("on purpose"), "{last}");
     assert!(last.ends_with("the end\n"), "{last}");
@@ -56,7 +56,9 @@ async fn stalled_reader_does_not_block_and_dropped_lines_are_reported() {
 
 async fn next_line(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> String {
     let line = timeout(TIMEOUT, lines.next_line()).await;
-    line.expect("it says nothing").unwrap().expect("it ended")
+    line.expect("the child writes a line in time")
+        .unwrap()
+        .expect("the child is still running")
 }
 
 fn write_line(line: &str) {
@@ -69,7 +71,7 @@ fn flood_stderr() {
         write_line(&format!("{line:>99}\n"));
     }
     println!("went on");
-    // Until all of that was read.
+    // Wait until the parent has read the output.
     std::io::stdin().read_line(&mut String::new()).unwrap();
     let panicked = std::thread::spawn(|| panic!("on purpose")).join();
     assert!(panicked.is_err());

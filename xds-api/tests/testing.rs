@@ -1,4 +1,4 @@
-//! The fake server and the fake client understand each other over a real connection.
+//! The fake server and the fake client interoperate over a real connection.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! How the Rust code of `proto/` is made; shared by the example that writes it and the test that compares it.
+//! Code generation from `proto/`, shared by the `generate` example and the up-to-date test.
 
 use std::error::Error;
 use std::ffi::OsStr;
@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
-/// The file that nests the packages' files in modules; `src/generated.rs` includes it.
+/// The file that nests the packages in modules; `src/generated.rs` includes it.
 const TREE: &str = "tree.rs";
 
-/// What the messages are, for whoever reads them without their types: an encoded `FileDescriptorSet`.
+/// The encoded `FileDescriptorSet`, for reading messages by reflection.
 const DESCRIPTORS: &str = "descriptors.bin";
 
-/// Compiles every `.proto` below `protos` to one Rust file per package in `target`, which must exist, and to descriptors.
+/// Compiles the `.proto` files under `protos` into the existing directory `target`: one Rust file
+/// per package, plus the descriptors.
 ///
-/// Maps are `BTreeMap` and byte fields `Bytes`: one value has one encoding, and a payload is shared, not copied.
-/// Google's own types come from `protos` too, so that `Any.value` is `Bytes` like everything else.
+/// Maps are `BTreeMap`, for a deterministic encoding. Byte fields are `Bytes`, to share payloads.
+/// The well-known types also come from `protos`, so that `Any.value` is `Bytes` too.
 pub(crate) fn generate(protos: &Path, target: &Path) -> Result<(), Box<dyn Error>> {
     let mut files = Vec::new();
     collect_protos(protos, &mut files)?;
@@ -42,7 +43,7 @@ pub(crate) fn generate(protos: &Path, target: &Path) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-/// Every `.proto` file below `folder`.
+/// Collects the `.proto` files under `dir`, recursively.
 fn collect_protos(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();

@@ -1,4 +1,4 @@
-//! Writes `src/generated/` anew from `proto/`: `cargo run -p xds-api --example generate`.
+//! Regenerates `src/generated/` from `proto/`: `cargo run -p xds-api --example generate`.
 
 mod code;
 

@@ -1,4 +1,4 @@
-//! What a request may say, and what is made of it.
+//! Discovery request limits, validation and outcomes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,43 +8,44 @@ use thiserror::Error;
 use crate::envoy::service::discovery::v3::ResourceLocator;
 use crate::type_url::TypeUrl;
 
-/// The most names that one stream may have subscribed to, over all types. The native proxy has at most 2,048
-/// listeners; the rest is room for clients that name everything. What a client gets without naming it does not count:
-/// the mesh bounds that.
+/// The subscription limit per stream, over all types. The native proxy has at most 2,048 listeners;
+/// the rest is headroom for clients that name every resource. Implicitly subscribed resources do
+/// not count, because the mesh bounds them.
 pub(super) const MAX_NAMES: usize = 100_000;
 
-/// The most names of a type that wait for an answer to go out. More than a client can have subscribed to and left again
-/// once, so only one that does so over and over while it answers nothing gets there. What a new stream says that it holds
-/// waits too, to be compared.
+/// The limit on names per type that wait for a response. It allows one full subscribe and
+/// unsubscribe cycle, so only a client that repeats this without ACKing reaches it. The initial
+/// resource versions of a new stream count too.
 pub(super) const MAX_PENDING: usize = 2 * MAX_NAMES;
 
-/// The longest name that is remembered; ours have two DNS names and a port.
+/// The longest resource name. Maille's names consist of two DNS names and a port.
 const MAX_NAME_BYTES: usize = 1024;
 
-/// What a client said about a response.
+/// A client's ACK or NACK of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// ACK.
     Accepted,
-    /// NACK: parts of the response may have been taken nevertheless. Nothing is sent again until it changes.
+    /// NACK. The client may still have applied part of the response. Nothing is resent until it
+    /// changes.
     Rejected(String),
 }
 
-/// What a request changed.
+/// The effect of a discovery request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The type that it was about; `None`: one that is not served here, which is not an error and has no answer.
+    /// The resource type. `None` for an unsupported type, which is ignored without an error.
     pub kind: Option<TypeUrl>,
     /// Names newly subscribed to.
     pub subscribed: Vec<Arc<str>>,
-    /// Names no longer subscribed to.
+    /// Names unsubscribed from.
     pub unsubscribed: Vec<Arc<str>>,
-    /// What was said about the response in flight.
+    /// The ACK or NACK of the response in flight, if any.
     pub verdict: Option<Verdict>,
 }
 
 impl Request {
-    /// One about a type that is not served.
+    /// Returns the outcome for an unsupported type.
     pub(super) fn unknown() -> Self {
         Self {
             kind: None,
@@ -55,41 +56,41 @@ impl Request {
     }
 }
 
-/// A request that ends the stream with INVALID_ARGUMENT.
+/// An invalid request, which closes the stream with INVALID_ARGUMENT.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refusal {
-    /// On an aggregated stream nothing implies the type.
+    /// An aggregated stream has no implied type.
     #[error("the request has no type_url: every request on an aggregated stream needs one")]
     NoType,
-    /// The first request must say who is asking.
+    /// The first request must identify the client.
     #[error("the stream's first request has no node")]
     NoNode,
-    /// More names than a server can keep.
+    /// The subscription limit is exceeded.
     #[error("a stream may subscribe to at most {MAX_NAMES} names: unsubscribe from some first")]
     TooManyNames,
-    /// More resources that the client says it holds than a server can keep.
+    /// The request has too many initial resource versions.
     #[error(
         "the request has more than {MAX_PENDING} initial_resource_versions: omit them to receive all resources again"
     )]
     TooManyHeld,
-    /// Names come and go faster than the client lets them be answered.
+    /// The client changes its subscription faster than it acknowledges responses.
     #[error(
         "more than {MAX_PENDING} resource names are waiting for a response: acknowledge the earlier responses first"
     )]
     TooManyWaiting,
-    /// A name that is nobody's.
+    /// A resource name is too long.
     #[error(
         "a resource name may have at most {MAX_NAME_BYTES} bytes, but one in the request has {0}"
     )]
     LongName(usize),
 }
 
-/// Whether a locator is no more than its name. Others are of no type of ours.
+/// Returns whether a locator is only a name. No supported type uses dynamic parameters.
 pub(crate) fn is_plain(locator: &ResourceLocator) -> bool {
     locator.dynamic_parameters.is_empty()
 }
 
-/// Names and locators of a request, each once.
+/// Validates and deduplicates the names and locators of a request.
 pub(super) fn collect_names(
     names: Vec<String>,
     locators: Vec<ResourceLocator>,

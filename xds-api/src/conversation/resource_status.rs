@@ -1,4 +1,4 @@
-//! Where each resource stands at the client: what it was sent, and what it said to it.
+//! Per-resource ACK/NACK status, and the bisection of NACKed responses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,47 +8,48 @@ use super::subscription::{DirtyReason, Subscription};
 use crate::resource::Version;
 use crate::type_url::TypeUrl;
 
-/// A client's words to a refusal are kept to this many bytes: they stand beside every resource that was refused with it.
+/// The length to which a NACK message is truncated. It is reported with every rejected resource.
 const MAX_NACK_BYTES: usize = 4096;
-/// Where it refuses many resources, each with words of its own, they are kept to fewer, but not to less than this.
+/// The shortest truncation, used when many resources are rejected with separate messages.
 const MIN_NACK_BYTES: usize = 256;
-/// What the words to so many refusals take together, as long as they are not cut to the least.
+/// The total size of NACK messages, until truncation reaches its minimum.
 const NACK_BUDGET_BYTES: usize = 64 * MAX_NACK_BYTES;
 
-/// How many parts of refused responses are sent again to a client that takes none of them: it means all. Whoever takes some gets every resource that it
-/// does not mean, however many it refuses: they may be one person's, and the others everybody else's.
+/// After this many resent parts without an ACK, the client is assumed to reject them all. If it
+/// accepts some, bisection runs to the end: one user's invalid resources must not block those of
+/// other users.
 const MAX_BISECT_ATTEMPTS: u8 = 64;
 
-/// What became of a resource at the client.
+/// The status of a resource at the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
-    /// It was asked for, and the answer is still to come.
+    /// Requested, but the response has not been sent yet.
     Requested,
-    /// It was asked for, and is not there.
+    /// Requested, but does not exist.
     Absent,
-    /// It was sent, and the client has not answered yet.
+    /// Sent, but not yet ACKed or NACKed.
     Sent,
-    /// The client has it: it accepted the last response that this stood in, or brought it along.
+    /// The client ACKed the last response that contained it, or had it when it connected.
     Accepted,
-    /// The client refused the last response that this stood in, in these words.
+    /// The client NACKed the last response that contained it, with this message.
     Refused(Arc<str>),
 }
 
-/// One resource of one stream.
+/// The state of one resource on one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stand {
-    /// Its type.
+    /// The resource type.
     pub kind: TypeUrl,
-    /// Its name.
+    /// The resource name.
     pub name: Arc<str>,
-    /// The version that was sent last; `None` where nothing was, or where the client came with a version that is not ours.
+    /// The last version sent. `None` if none was sent, or if the client has a foreign version.
     pub version: Option<Version>,
-    /// What became of it.
+    /// The ACK status.
     pub standing: Standing,
 }
 
 impl Server {
-    /// A refusal that stands: of which type, what, and the client's words.
+    /// Returns the type, name and error message of a resource that the client currently rejects.
     pub fn refusal(&self) -> Option<(TypeUrl, &str, &str)> {
         let kind = TypeUrl::ALL
             .into_iter()
@@ -57,7 +58,7 @@ impl Server {
         Some((kind, &**name, &**message))
     }
 
-    /// Where everything stands that the client holds or has asked for by name, in the order of types and names.
+    /// Returns the state of all held or explicitly subscribed resources, ordered by type and name.
     pub fn stands(&self) -> Vec<Stand> {
         let mut states = Vec::new();
         for kind in TypeUrl::ALL {
@@ -109,7 +110,7 @@ fn push_missing(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<Sta
 }
 
 impl Subscription {
-    /// Notes what the client said to the resources of a response; `None`: it accepted them. `whole`: they can only be sent together.
+    /// Records the ACK (`None`) or NACK of a response. With `full_state`, it cannot be bisected.
     pub(super) fn record_ack(
         &mut self,
         names: Vec<Arc<str>>,
@@ -121,7 +122,7 @@ impl Subscription {
         let message: Option<Arc<str>> = nack.map(|text| truncate(text, limit).into());
         for name in &names {
             match &message {
-                // It may have been left meanwhile.
+                // The client may have unsubscribed in the meantime.
                 Some(message) if self.held.contains_key(name) => {
                     self.rejected.insert(name.clone(), message.clone());
                 }
@@ -141,13 +142,14 @@ impl Subscription {
         }
     }
 
-    /// Has the next suspects sent again; not while anything else is due. Whether there are any.
+    /// Marks the next part of a NACKed response for resending, unless anything else is dirty.
+    /// Returns whether it did.
     pub(super) fn bisect(&mut self) -> bool {
         if !self.dirty.is_empty() || self.dirty_wildcard.is_some() {
             return false;
         }
         while let Some(mut names) = self.pop_bisect_part() {
-            // Of some the client has been told something newer since, and has taken it.
+            // The client may have accepted a newer version of some of them.
             names.retain(|name| self.rejected.contains_key(name));
             if !names.is_empty() {
                 self.bisect_attempts = self.bisect_attempts.saturating_add(1);
@@ -162,7 +164,8 @@ impl Subscription {
         false
     }
 
-    /// The smallest part and the largest by turns: of one of them the client takes some soon, whether those that it refuses stand apart or together.
+    /// Alternates between the smallest and the largest part, so that the client soon accepts one
+    /// whether the rejected resources are scattered or adjacent.
     fn pop_bisect_part(&mut self) -> Option<Vec<Arc<str>>> {
         let next = match self.bisect_attempts % 2 {
             0 => self.bisect_queue.pop_first(),
@@ -172,7 +175,6 @@ impl Subscription {
     }
 }
 
-/// The beginning of a text.
 fn truncate(text: &str, max_bytes: usize) -> &str {
     &text[..text.floor_char_boundary(max_bytes)]
 }

@@ -1,4 +1,4 @@
-//! The walk over what is due of one type: what goes out, and what must wait.
+//! Builds the next response of a type from its dirty resources, deferring those that must wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use super::view::View;
 use crate::resource::Resource;
 use crate::type_url::TypeUrl;
 
-/// Resources are added to a response until it has this many bytes; the rest follows under the next nonce. A bigger
-/// response would keep the other types waiting on a slow connection. One that must be whole cannot be split.
+/// The size at which a response is split; the rest follows under the next nonce. A larger one would
+/// delay the other types on a slow connection. A full-state response cannot be split.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// What a walk has found.
+/// The contents of one response.
 #[derive(Debug, Default)]
 pub(super) struct ResponseBody {
-    /// What is new to the client.
+    /// Resources that are new to the client.
     pub(super) resources: Vec<Arc<Resource>>,
-    /// What it has no more, or asked for in vain.
+    /// Resources that were deleted, or were requested but do not exist.
     pub(super) removed: Vec<Arc<str>>,
-    /// Those of them that it asked for by name.
+    /// The subset of `removed` that the client requested by name.
     pub(super) missing: Vec<Arc<str>>,
     bytes: usize,
 }
@@ -31,18 +31,18 @@ impl ResponseBody {
     }
 }
 
-/// One type of one stream, and the mesh to answer it from.
+/// One type's subscription on a stream, and the mesh view to serve it from.
 pub(super) struct ResponseBuilder<'a, V> {
     pub(super) subscription: &'a mut Subscription,
     pub(super) kind: TypeUrl,
     pub(super) form: Form,
     pub(super) view: &'a V,
-    /// Nothing that could refer to what goes is on its way any more.
+    /// Whether nothing that could refer to a removed resource is still pending.
     pub(super) may_remove: bool,
 }
 
 impl<V: View> ResponseBuilder<'_, V> {
-    /// Takes what is due until the response is full.
+    /// Processes dirty names until the response is full.
     pub(super) fn build(&mut self) -> ResponseBody {
         self.expand_wildcard();
         let full_state = self.form.requires_full_state(self.kind);
@@ -59,7 +59,7 @@ impl<V: View> ResponseBuilder<'_, V> {
         body
     }
 
-    /// Turns "all that `*` stands for" into names.
+    /// Expands a dirty wildcard into the names that it covers.
     fn expand_wildcard(&mut self) {
         if let Some(reason) = self.subscription.dirty_wildcard.take() {
             for name in self.view.wildcard(self.kind) {
@@ -68,7 +68,7 @@ impl<V: View> ResponseBuilder<'_, V> {
         }
     }
 
-    /// Decides about one name; gives it back where it must wait.
+    /// Processes one dirty name. Returns it if it must be deferred.
     fn process(
         &mut self,
         name: Arc<str>,
@@ -118,9 +118,10 @@ impl<V: View> ResponseBuilder<'_, V> {
     fn remove(&mut self, name: Arc<str>, named: bool, body: &mut ResponseBody) {
         self.subscription.remove(&name);
         if self.form == Form::StateOfTheWorld {
-            // The list of one empty name is how a client says "nothing" without saying "everything".
+            // A list with one empty name subscribes to nothing, whereas an empty list is a
+            // wildcard.
             let is_empty_name = name.is_empty();
-            // To omit it says nothing where a response need not be whole.
+            // Omitting a resource signals nothing unless the response carries the full state.
             let needs_no_response = !named && !self.form.requires_full_state(self.kind);
             if is_empty_name || needs_no_response {
                 return;

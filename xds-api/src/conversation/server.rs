@@ -1,4 +1,4 @@
-//! One stream's state: takes requests, and says what may be sent now.
+//! The server state of one xDS stream: handles requests and produces responses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,33 +14,34 @@ use crate::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use crate::resource::{Resource, Version};
 use crate::type_url::TypeUrl;
 
-/// What goes out: one response without its mesh version.
+/// A response to send, without its mesh version.
 #[derive(Debug, Clone)]
 pub struct Response {
-    /// Its type.
+    /// The resource type.
     pub kind: TypeUrl,
-    /// Its nonce, unique within the stream.
+    /// The nonce, unique within the stream.
     pub nonce: u64,
-    /// What was added or has changed; no name twice. Where the state of the world is spoken, clusters and listeners are
-    /// all that the client is to have.
+    /// Added or changed resources, without duplicates. State-of-the-world CDS and LDS responses
+    /// contain all of the client's resources.
     pub resources: Vec<Arc<Resource>>,
-    /// What is no longer there, or was asked for and is not there. Where the state of the world is spoken, this is not said: it is what is omitted.
+    /// Resources that were deleted, or were requested but do not exist. A state-of-the-world
+    /// response signals this by omitting them.
     pub removed: Vec<Arc<str>>,
-    /// What was asked for by name and is not there: `resource_errors`.
+    /// Resources requested by name that do not exist: `resource_errors`.
     pub missing: Vec<Arc<str>>,
-    /// `version_info` of the state of the world: the version of all that the client then holds of the type. `None` in
-    /// deltas, where only the resources' versions count.
+    /// The state-of-the-world `version_info`: the combined version of the client's resources of
+    /// this type after the response. `None` in delta, which versions each resource.
     pub version: Option<Version>,
-    /// It only repeats a part of what was refused, to learn which of it the client means.
+    /// Whether this only resends part of a NACKed response, to find the offending resources.
     pub again: bool,
 }
 
-/// One stream's state. State belongs to the stream, never to the node id: a client may have several streams.
-/// A copy shows what would be said next, should the mesh change.
+/// The state of one stream. It is never keyed by node ID, because a client may have several
+/// streams. A clone can preview the responses to a mesh change.
 #[derive(Debug, Default, Clone)]
 pub struct Server {
     form: Form,
-    /// A first request without names asks for nothing, instead of for everything.
+    /// Whether a first request without names subscribes to nothing, instead of to everything.
     names_only: bool,
     node: Option<Node>,
     states: TypeStates,
@@ -49,12 +50,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// A stream of deltas on which nothing was said yet.
+    /// Creates the state of a new delta stream.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A stream of the state of the world on which nothing was said yet. Its requests pass through
+    /// Creates the state of a new state-of-the-world stream. Convert its requests with
     /// [`Self::differences`].
     pub fn of_the_world() -> Self {
         Self {
@@ -63,13 +64,13 @@ impl Server {
         }
     }
 
-    /// Takes a first request without names as asking for nothing: gRPC never means everything by it.
+    /// Disables the legacy wildcard: gRPC never means "everything" by an empty first request.
     pub fn names_only(mut self) -> Self {
         self.names_only = true;
         self
     }
 
-    /// Who the client said it is, in its first request; what later requests say is ignored.
+    /// Returns the node of the first request. Nodes in later requests are ignored.
     pub fn node(&self) -> Option<&Node> {
         self.node.as_ref()
     }
@@ -84,17 +85,17 @@ impl Server {
         &self.subscription(kind).named
     }
 
-    /// Whether everything of this type is wanted.
+    /// Returns whether the client has a wildcard subscription to this type.
     pub fn is_wildcard(&self, kind: TypeUrl) -> bool {
         self.subscription(kind).wildcard
     }
 
-    /// Whether everything of this type is wanted only because no request has named anything.
+    /// Returns whether the subscription is a legacy wildcard: no request has named a resource.
     pub fn is_unnamed(&self, kind: TypeUrl) -> bool {
         self.subscription(kind).legacy_wildcard
     }
 
-    /// How many resources the client holds, what is under way included.
+    /// Returns the number of resources that the client holds, including those in flight.
     pub fn held(&self) -> usize {
         self.states
             .summaries()
@@ -103,24 +104,24 @@ impl Server {
             .sum()
     }
 
-    /// About how many bytes are taken by the names that are kept for the client: it looks at each of them.
+    /// Estimates the bytes used by the stored names. Visits every name.
     pub fn size(&self) -> usize {
         let kinds = TypeUrl::ALL.into_iter();
         kinds.map(|kind| self.subscription(kind).size()).sum()
     }
 
-    /// Whether nothing is due and every response was answered.
+    /// Returns whether nothing is left to send and no response is in flight.
     pub fn is_idle(&self) -> bool {
         let mut summaries = self.states.summaries().iter();
         summaries.all(|summary| summary.progress == Progress::Settled)
     }
 
-    /// How far the client is with a type.
+    /// Returns the client's sync progress for a type.
     pub fn progress(&self, kind: TypeUrl) -> Progress {
         self.states.summary(kind).progress
     }
 
-    /// Takes a request. Call [`Self::next`] afterwards until it has nothing to say.
+    /// Handles a request. Afterwards, call [`Self::next`] until it returns `None`.
     pub fn request(&mut self, request: DeltaDiscoveryRequest) -> Result<Request, Refusal> {
         if self.node.is_none() {
             self.node = Some(request.node.ok_or(Refusal::NoNode)?);
@@ -183,8 +184,8 @@ impl Server {
         })
     }
 
-    /// Answers a request that only repeats what is known. Envoy asks in this way for the endpoints of a cluster that has
-    /// changed, and takes in no other cluster before they have come.
+    /// Responds to a repeated EDS request. Envoy requests the endpoints of a changed cluster this
+    /// way, and accepts no other cluster update while it is warming.
     fn resend_warming_endpoints(&mut self, kind: TypeUrl) {
         if kind != TypeUrl::Endpoints || self.form != Form::StateOfTheWorld {
             return;
@@ -200,7 +201,7 @@ impl Server {
         });
     }
 
-    /// Notes that a resource that the client may care for has changed, appeared or gone, or may have.
+    /// Marks a resource as possibly changed, added or deleted.
     pub fn changed(&mut self, kind: TypeUrl, name: &Arc<str>) {
         if self.is_open(kind) {
             let mark = |subscription: &mut Subscription| {
@@ -210,7 +211,7 @@ impl Server {
         }
     }
 
-    /// Notes that anything may have changed: everything that the client holds or wants is looked at.
+    /// Marks every resource that the client holds or subscribes to as possibly changed.
     pub fn changed_all(&mut self) {
         for kind in TypeUrl::ALL {
             if self.is_open(kind) {
@@ -219,7 +220,7 @@ impl Server {
         }
     }
 
-    /// Goes on as if everything that was sent had been accepted.
+    /// Proceeds as if every response had been ACKed.
     pub fn assume_accepted(&mut self) {
         for kind in TypeUrl::ALL {
             self.states.update(kind, |subscription| {
@@ -229,18 +230,19 @@ impl Server {
         }
     }
 
-    /// The next response that may go out now; `None`: nothing until a request, a change, or both.
+    /// Returns the next response to send, or `None` until the next request or change.
     ///
-    /// One response is in flight per type and none waits for another type's answer, but for removals: those go when
-    /// nothing that could refer to what is removed is under way any more.
+    /// Each type has at most one response in flight, and types do not wait for each other. The
+    /// exception is removals, which wait until all types that could refer to the resource are
+    /// settled.
     pub fn next(&mut self, view: &impl View) -> Option<Response> {
         TypeUrl::ALL
             .into_iter()
             .find_map(|kind| self.next_for_type(kind, view))
     }
 
-    /// An empty response, to show that the stream lives; `None` where the type is closed or has one in flight, and where
-    /// it would mean that there is nothing any more.
+    /// Returns an empty response as a heartbeat. Returns `None` if the type is not open or has a
+    /// response in flight, and in state of the world, where it would delete all resources.
     pub fn beat(&mut self, kind: TypeUrl) -> Option<Response> {
         let subscription = self.subscription(kind);
         let can_send =
@@ -282,7 +284,7 @@ impl Server {
             .filter_map(|resource| resource.endpoints().cloned())
             .collect();
         if !endpoints.is_empty() {
-            // Envoy holds back the whole cluster type until the endpoints of each changed cluster come (again).
+            // Envoy pauses CDS until it receives the endpoints of each changed cluster again.
             self.states.update(TypeUrl::Endpoints, |subscription| {
                 let changed = endpoints.iter().cloned();
                 changed.for_each(|name| subscription.mark_dirty(name, DirtyReason::Forced));
@@ -319,7 +321,8 @@ impl Server {
         response
     }
 
-    /// Removals are the last to go: when nothing that could refer to what is removed is under way any more.
+    /// Returns whether all types that could refer to this one are settled, so that removals are
+    /// safe.
     fn may_remove(&self, kind: TypeUrl) -> bool {
         let referring: &[TypeUrl] = match kind {
             TypeUrl::Listener => &[],
@@ -337,7 +340,8 @@ impl Server {
         referring.iter().all(settled)
     }
 
-    /// The verdict of a request, where it speaks of the response in flight. Names count whatever the nonce says.
+    /// Records an ACK or NACK if the nonce matches the response in flight. Subscription changes
+    /// apply regardless of the nonce.
     fn handle_ack(&mut self, kind: TypeUrl, nonce: &str, error: Option<String>) -> Option<Verdict> {
         let full_state = self.form.requires_full_state(kind);
         self.states.update(kind, |subscription| {
@@ -352,18 +356,17 @@ impl Server {
         })
     }
 
-    /// What is kept of a type.
     pub(super) fn subscription(&self, kind: TypeUrl) -> &Subscription {
         self.states.get(kind)
     }
 
-    /// Whether the client refuses something of a type.
+    /// Returns whether the client currently rejects a resource of this type.
     pub(super) fn has_rejected(&self, kind: TypeUrl) -> bool {
         self.states.summary(kind).has_rejected
     }
 }
 
-/// Whether a request without differences answers a response that was answered before.
+/// Returns whether a request repeats the nonce of a response that was already ACKed or NACKed.
 fn is_repeated(subscription: &Subscription, nonce: &str) -> bool {
     let is_acked = subscription.in_flight.is_none() && subscription.last_nonce > 0;
     is_acked && nonce == subscription.last_nonce.to_string()

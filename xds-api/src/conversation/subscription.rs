@@ -1,4 +1,4 @@
-//! What a server keeps of one type on one stream: what the client asked for, what it holds, and what it is due.
+//! Per-type subscription state of a stream: subscribed names, resources held and dirty resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,71 +6,72 @@ use std::sync::Arc;
 use super::variant::Form;
 use crate::resource::{Resource, Version};
 
-/// A name in a subscription that stands for everything.
+/// The name that subscribes to all resources.
 pub(crate) const WILDCARD: &str = "*";
 
-/// What a name takes beside its text wherever it is kept: a place in a tree.
+/// The memory per stored name besides its text: one tree entry.
 const NAME_OVERHEAD: usize = 64;
 
-/// Why a name must be looked at. Ordered: a stronger reason replaces a weaker one.
+/// Why a name must be re-evaluated. Ordered: a stronger reason replaces a weaker one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DirtyReason {
-    /// It may have changed: send it if the client holds another version.
+    /// May have changed: send it if the client holds another version.
     Changed,
-    /// It was asked for: as `Check`, and an answer even if it does not exist.
+    /// Newly subscribed: like `Changed`, but respond even if it does not exist.
     Requested,
     /// Send it even if the client holds this version.
     Forced,
 }
 
-/// A response that was sent and not yet answered.
+/// A response that has not been ACKed or NACKed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct InFlight {
     pub(super) nonce: u64,
-    /// The resources in it.
+    /// The resources in the response.
     pub(super) names: Vec<Arc<str>>,
-    /// The endpoints of the clusters in it, on a stream of the state of the world: until it is acknowledged they may be
-    /// asked for again.
+    /// State of the world only: the EDS names of the response's clusters. The client may request
+    /// them again until it ACKs.
     pub(super) endpoints: Vec<Arc<str>>,
 }
 
-/// One type's state.
+/// The state of one resource type on one stream.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Subscription {
     /// Whether the client has sent a request of this type.
     pub(super) opened: bool,
     pub(super) wildcard: bool,
-    /// No request has named anything yet, and that means everything.
+    /// Whether this is a legacy wildcard, implied because no request has named a resource yet.
     pub(super) legacy_wildcard: bool,
     pub(super) named: BTreeSet<Arc<str>>,
-    /// What the client holds, sent and not yet acknowledged included; `None`: in a version that is not ours.
+    /// The versions that the client holds, including unACKed ones. `None` is a foreign version.
     pub(super) held: BTreeMap<Arc<str>, Option<Version>>,
-    /// The same with bodies, where each response must hold all of it.
+    /// The held resources with their bodies, for types whose responses carry the full state.
     pub(super) bodies: BTreeMap<Arc<str>, Arc<Resource>>,
-    /// Of what the client holds, that which stood last in a response that it refused, with its words.
+    /// Held resources whose last response was NACKed, with the client's error message.
     pub(super) rejected: BTreeMap<Arc<str>, Arc<str>>,
-    /// Parts of refused responses that are still to be sent by themselves, so that the client says which of their resources it means; by how many each has.
+    /// Halves of NACKed responses to resend separately, to find the offending resources. Ordered by
+    /// size.
     pub(super) bisect_queue: BTreeSet<(usize, Vec<Arc<str>>)>,
-    /// How many of them were sent since there were none.
+    /// How many halves have been resent in the current bisection.
     pub(super) bisect_attempts: u8,
-    /// Whether the client has taken anything since then.
+    /// Whether the client has ACKed anything during the current bisection.
     pub(super) bisect_progress: bool,
     pub(super) dirty: BTreeMap<Arc<str>, DirtyReason>,
-    /// Everything that `*` stands for must be looked at.
+    /// Whether all names that `*` covers must be re-evaluated.
     pub(super) dirty_wildcard: Option<DirtyReason>,
-    /// A response must go out even if it is empty.
+    /// Whether a response must be sent even if it is empty.
     pub(super) force_response: bool,
     pub(super) in_flight: Option<InFlight>,
-    /// Names that were left while a response was in flight that may hold them. Should everything be asked for before it is
-    /// answered, the client takes them from it after all.
+    /// Names unsubscribed while a response that may contain them was in flight. If the client
+    /// subscribes to `*` before it ACKs, it keeps them after all.
     pub(super) unsubscribed: BTreeSet<Arc<str>>,
-    /// The nonce of the last response; 0: there was none.
+    /// The nonce of the last response, or 0.
     pub(super) last_nonce: u64,
 }
 
 impl Subscription {
-    /// Takes the type's first request on this stream. `initial`: what the client already has. `legacy`: without names it
-    /// asks for everything.
+    /// Handles the stream's first request of this type. `initial` lists what the client already
+    /// has. With `legacy`, an empty subscription is a wildcard.
     pub(super) fn open(
         &mut self,
         subscribe: &BTreeSet<Arc<str>>,
@@ -106,7 +107,7 @@ impl Subscription {
         self.mark_wildcard_dirty(DirtyReason::Changed);
     }
 
-    /// Takes a subscription after the first request: what is named is sent, even again.
+    /// Handles a subscription after the first request. The resource is sent even if it is held.
     pub(super) fn subscribe(&mut self, name: &Arc<str>, form: Form) {
         let legacy = std::mem::take(&mut self.legacy_wildcard);
         if &**name != WILDCARD {
@@ -119,8 +120,8 @@ impl Subscription {
         }
     }
 
-    /// Takes the end of a subscription. What `*` still covers is answered where deltas are spoken, the rest is silently
-    /// forgotten.
+    /// Handles an unsubscription. In delta, a name that `*` still covers gets a response; other
+    /// names are dropped silently.
     pub(super) fn unsubscribe(&mut self, name: &str, form: Form) {
         if name == WILDCARD {
             return self.close_wildcard();
@@ -133,10 +134,10 @@ impl Subscription {
                 self.remove(&name);
                 self.unsubscribed
                     .extend(self.in_flight.is_some().then(|| name.clone()));
-                // Something else that was asked for may imply it still: then it comes again.
+                // Another subscription may still imply the resource, which is then resent.
                 self.dirty.insert(name, DirtyReason::Changed);
             }
-            // The client drops what it named; what `*` covers must come again, and what it does not must go.
+            // The client drops the resource. Resend it if `*` covers it, else report it as removed.
             Form::Delta => {
                 self.held.entry(name.clone()).or_insert(None);
                 self.mark_dirty(name, DirtyReason::Forced);
@@ -161,7 +162,7 @@ impl Subscription {
         self.dirty.retain(|name, _| named.contains(name));
     }
 
-    /// Notes that the client gets a resource. `whole`: its body will be needed again.
+    /// Records that a resource is sent. With `keep_body`, retains its body for later responses.
     pub(super) fn record_sent(
         &mut self,
         name: Arc<str>,
@@ -174,20 +175,19 @@ impl Subscription {
         self.held.insert(name, Some(resource.version()));
     }
 
-    /// Notes that the client has a resource no more.
+    /// Records that the client has dropped a resource.
     pub(super) fn remove(&mut self, name: &str) {
         self.held.remove(name);
         self.bodies.remove(name);
         self.rejected.remove(name);
     }
 
-    /// One version for all that the client holds.
+    /// Returns the combined version of all held resources.
     pub(super) fn version(&self) -> Version {
         let held = self.held.iter();
         Version::of_all(held.filter_map(|(name, version)| Some((&**name, (*version)?))))
     }
 
-    /// Notes that a name must be looked at.
     pub(super) fn mark_dirty(&mut self, name: Arc<str>, reason: DirtyReason) {
         let entry = self.dirty.entry(name).or_insert(reason);
         *entry = reason.max(*entry);
@@ -197,7 +197,7 @@ impl Subscription {
         self.dirty_wildcard = self.dirty_wildcard.max(Some(reason));
     }
 
-    /// Notes that anything may have changed.
+    /// Marks every subscribed or held name for re-evaluation.
     pub(super) fn mark_all_dirty(&mut self) {
         let names = self.named.iter().chain(self.held.keys());
         let names: Vec<_> = names.cloned().collect();
@@ -209,29 +209,29 @@ impl Subscription {
         }
     }
 
-    /// About how many bytes all names take that are kept. One that is kept twice counts twice.
+    /// Estimates the bytes used by the stored names. A name that is stored twice counts twice.
     pub(super) fn size(&self) -> usize {
         let pending = self.dirty.keys().chain(&self.unsubscribed);
         let names = self.named.iter().chain(self.held.keys()).chain(pending);
         names.map(|name| NAME_OVERHEAD + name.len()).sum()
     }
 
-    /// How many names are kept until a response may go out.
+    /// Returns the number of names that are stored until the next response.
     pub(super) fn pending_names(&self) -> usize {
         self.dirty.len() + self.unsubscribed.len()
     }
 
-    /// Nothing is due and nothing unanswered.
+    /// Returns whether nothing is left to send and no response is in flight.
     pub(super) fn is_idle(&self) -> bool {
         !self.opened || (self.is_drained() && self.in_flight.is_none())
     }
 
-    /// Whether there is any use in looking for a response. Once nothing is due, the count of tries begins anew.
+    /// Returns whether to try building a response. Also true once after a bisection, to reset it.
     pub(super) fn can_send(&self) -> bool {
         self.opened && self.in_flight.is_none() && (!self.is_drained() || self.bisect_attempts > 0)
     }
 
-    /// Nothing is due.
+    /// Returns whether nothing is left to send.
     pub(super) fn is_drained(&self) -> bool {
         self.dirty.is_empty()
             && self.dirty_wildcard.is_none()

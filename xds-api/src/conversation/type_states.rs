@@ -1,31 +1,30 @@
-//! All types of one stream.
+//! The subscriptions of one stream, for all resource types.
 
 use super::subscription::Subscription;
 use crate::type_url::TypeUrl;
 
-/// How far a client is with what there is for it of one type.
+/// A client's sync progress for one resource type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// It has answered all of it.
+    /// Everything is sent, and ACKed or NACKed.
     Settled,
-    /// All of it was sent, and the last response is unanswered.
+    /// Everything is sent, and the last response is in flight.
     Sent,
     /// Something is still to be sent.
     Due,
 }
 
-/// What is asked of every type at each step. It stands beside that of the others: of ten thousand streams the whole of each is in no cache, and of most
-/// types this is all that a change needs to know.
+/// The hot fields of a subscription, stored contiguously for cache locality. With ten thousand
+/// streams the full state is not in the CPU cache, and for most types a change reads only these.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TypeSummary {
-    /// The client has sent a request of this type.
+    /// Whether the client has sent a request of this type.
     pub(super) opened: bool,
     pub(super) progress: Progress,
-    /// A response may go out.
     pub(super) can_send: bool,
-    /// The client refuses something that it holds.
+    /// Whether the client rejects a resource that it holds.
     pub(super) has_rejected: bool,
-    /// How many resources it holds.
+    /// The number of resources that the client holds.
     pub(super) held: usize,
 }
 
@@ -46,7 +45,7 @@ impl TypeSummary {
     }
 }
 
-/// One state a type.
+/// One subscription per resource type.
 #[derive(Debug, Clone)]
 pub(super) struct TypeStates {
     subscriptions: [Subscription; TypeUrl::ALL.len()],
@@ -77,7 +76,7 @@ impl TypeStates {
         &self.summaries
     }
 
-    /// The only way to change a type: its summary changes with it.
+    /// Mutates a subscription and refreshes its summary. All mutations go through here.
     pub(super) fn update<T>(
         &mut self,
         kind: TypeUrl,

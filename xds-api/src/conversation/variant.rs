@@ -1,20 +1,20 @@
-//! The two forms that a stream may speak in. The method that opened it decides, so a stream never changes its form.
+//! The xDS protocol variants. A stream's variant is fixed by the gRPC method that opened it.
 
 use crate::type_url::TypeUrl;
 
-/// How requests name what they want, and what a response holds.
+/// The xDS protocol variant of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Form {
-    /// Only differences, both ways.
+    /// Requests and responses carry only changes.
     #[default]
     Delta,
-    /// A request names all that is wanted, each time.
+    /// Every request lists the complete subscription.
     StateOfTheWorld,
 }
 
 impl Form {
-    /// Whether a response must hold all that the client is to have: what it omits the client deletes. Of the other types
-    /// it holds what is new, and omits whatever it likes.
+    /// Returns whether a response must contain all of the client's resources, because the client
+    /// deletes those omitted. For other types, only changed resources are required.
     pub(super) fn requires_full_state(self, kind: TypeUrl) -> bool {
         self == Self::StateOfTheWorld && matches!(kind, TypeUrl::Cluster | TypeUrl::Listener)
     }

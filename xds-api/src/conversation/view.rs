@@ -1,28 +1,29 @@
-//! What the conversation asks of the mesh.
+//! The xDS server's interface to the mesh.
 
 use std::sync::Arc;
 
 use crate::resource::Resource;
 use crate::type_url::TypeUrl;
 
-/// The mesh as one client may see it now.
+/// The current mesh as one client may see it.
 pub trait View {
-    /// The resource of this name; `None`: it does not exist, or not for this client.
+    /// Returns a resource, or `None` if it does not exist for this client.
     fn get(&self, kind: TypeUrl, name: &str) -> Option<Arc<Resource>>;
-    /// Whether the client is to have this name though it did not ask for it: because of `*`, where `wildcard` says that
-    /// it asked for that, or because something that it did ask for implies it.
+    /// Returns whether the client receives a resource that it did not name: through `*` if
+    /// `wildcard` is set, or because one of its subscriptions implies it.
     fn covers(&self, kind: TypeUrl, name: &str, wildcard: bool) -> bool;
-    /// All names that `*` stands for.
+    /// Returns all names that `*` covers.
     fn wildcard(&self, kind: TypeUrl) -> Vec<Arc<str>>;
-    /// Whether this type may be answered yet.
+    /// Returns whether this type can be served yet.
     fn ready(&self, kind: TypeUrl) -> bool;
-    /// Whether the client may lose what it holds of this type. The conversation sees to the types that were asked for; others may be about to be, and what
-    /// the client holds of them from before may refer to anything.
+    /// Returns whether resources of this type may be removed. The server checks the types that are
+    /// subscribed. The client may be about to subscribe to others, whose retained resources can
+    /// refer to anything.
     fn may_remove(&self, _kind: TypeUrl) -> bool {
         true
     }
-    /// What is sent in the place of a resource that was asked for by name and does not exist, where a client would wait
-    /// for it or stop for want of it. `None`: the client is told that there is none.
+    /// Returns a substitute for a named resource that does not exist, for clients that would block
+    /// or fail without one. With `None`, the resource is reported as missing.
     fn placeholder(&self, _kind: TypeUrl, _name: &str) -> Option<Arc<Resource>> {
         None
     }

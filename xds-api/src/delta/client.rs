@@ -1,4 +1,4 @@
-//! The client's half: keeps what was asked for and what is held, across streams.
+//! The delta xDS client state machine. Retains subscriptions and resource versions across streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscovery
 use crate::google::rpc::Status;
 use crate::type_url::TypeUrl;
 
-/// The gRPC code of a NACK: the response was not acceptable.
+/// The gRPC status code of a NACK.
 const INVALID_ARGUMENT: i32 = 3;
 
-/// The order of first requests on a stream: what is asked for by name comes first, since it decides what `*` means.
+/// The order of a stream's first requests. Named subscriptions come first, because they determine
+/// what `*` covers.
 const SUBSCRIBE_ORDER: [TypeUrl; TypeUrl::ALL.len()] = [
     TypeUrl::Listener,
     TypeUrl::Secret,
@@ -24,41 +25,41 @@ const SUBSCRIBE_ORDER: [TypeUrl; TypeUrl::ALL.len()] = [
     TypeUrl::Route,
 ];
 
-/// A resource as it arrived.
+/// A received resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arrived {
-    /// Its name.
+    /// The resource name.
     pub name: Arc<str>,
-    /// The server's version of it.
+    /// The server's version of the resource.
     pub version: String,
-    /// The message's bytes.
+    /// The encoded message.
     pub body: Bytes,
 }
 
-/// A well-formed response: look at it, then say [`Client::accept`] or [`Client::reject`].
+/// A well-formed response. Process it, then call [`Client::accept`] or [`Client::reject`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Received {
-    /// Its type.
+    /// The resource type.
     pub kind: TypeUrl,
     /// `system_version_info`.
     pub version: String,
-    /// What was asked for and has come.
+    /// The received resources that the client subscribes to.
     pub resources: Vec<Arrived>,
-    /// What is not there any more, or never was.
+    /// Resources that were deleted or never existed.
     pub removed: Vec<Arc<str>>,
     nonce: String,
 }
 
-/// A response that makes no sense, and the NACK to send.
+/// A malformed response, with the NACK to send.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rejected {
-    /// What was wrong with it.
+    /// Why the response is malformed.
     pub reason: String,
-    /// The answer.
+    /// The NACK.
     pub request: Box<DeltaDiscoveryRequest>,
 }
 
-/// One type's state.
+/// The state of one resource type.
 #[derive(Debug, Default)]
 struct TypeState {
     wildcard: bool,
@@ -68,7 +69,7 @@ struct TypeState {
     opened: bool,
 }
 
-/// A client's subscriptions and the versions that it holds. Lives longer than a stream.
+/// A client's subscriptions and resource versions. Outlives individual streams.
 #[derive(Debug, Default)]
 pub struct Client {
     types: [TypeState; TypeUrl::ALL.len()],
@@ -78,12 +79,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that wants and holds nothing.
+    /// Creates a client without subscriptions or resources.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Notes a resource that is held from an earlier life, for example from disk.
+    /// Records a resource from an earlier run, for example one loaded from disk.
     pub fn restore(&mut self, kind: TypeUrl, name: Arc<str>, version: String) {
         self.types[kind.index()].held.insert(name, version);
     }
@@ -93,12 +94,12 @@ impl Client {
         &self.types[kind.index()].named
     }
 
-    /// What is held, with versions.
+    /// Returns the held resources with their versions.
     pub fn held(&self, kind: TypeUrl) -> &BTreeMap<Arc<str>, String> {
         &self.types[kind.index()].held
     }
 
-    /// Begins a stream: the requests to send at once, in order.
+    /// Starts a stream and returns the initial requests, in order.
     pub fn connect(&mut self, node: Node) -> Vec<DeltaDiscoveryRequest> {
         self.node = Some(node);
         self.connected = true;
@@ -109,12 +110,13 @@ impl Client {
             .collect()
     }
 
-    /// Notes that the stream is gone. Subscriptions and what is held stay.
+    /// Records that the stream has closed. Subscriptions and held resources are retained.
     pub fn disconnect(&mut self) {
         self.connected = false;
     }
 
-    /// Asks for names; asking again for one makes the server send it again. The request to send now, if any.
+    /// Subscribes to names and returns the request to send, if any. Subscribing again makes the
+    /// server resend a resource.
     pub fn subscribe(
         &mut self,
         kind: TypeUrl,
@@ -129,7 +131,7 @@ impl Client {
         self.request(kind, |request| request.resource_names_subscribe = subscribe)
     }
 
-    /// Asks for all there is of a type. The request to send now, if any.
+    /// Subscribes to all resources of a type and returns the request to send, if any.
     pub fn subscribe_all(&mut self, kind: TypeUrl) -> Option<DeltaDiscoveryRequest> {
         let state = &mut self.types[kind.index()];
         state.wildcard = true;
@@ -141,7 +143,8 @@ impl Client {
         })
     }
 
-    /// Asks no more for names, and forgets what `*` does not cover. The request to send now, if any.
+    /// Unsubscribes from names and drops those that `*` does not cover. Returns the request to
+    /// send, if any.
     pub fn unsubscribe(
         &mut self,
         kind: TypeUrl,
@@ -162,7 +165,7 @@ impl Client {
         .filter(|_| opened)
     }
 
-    /// Reads a response.
+    /// Validates a response.
     pub fn receive(&self, response: DeltaDiscoveryResponse) -> Result<Received, Rejected> {
         let nonce = response.nonce.clone();
         let type_url = response.type_url.clone();
@@ -177,7 +180,7 @@ impl Client {
         })
     }
 
-    /// Takes all of a response; the ACK to send.
+    /// Accepts a whole response and returns the ACK to send.
     pub fn accept(&mut self, received: Received) -> DeltaDiscoveryRequest {
         let names: Vec<_> = received
             .resources
@@ -192,7 +195,8 @@ impl Client {
         }
     }
 
-    /// Refuses a response, but for the resources in `taken`; the NACK to send. What was held of the rest stays held.
+    /// Rejects a response, except for the resources in `accepted`, and returns the NACK to send.
+    /// The other resources keep their previous versions.
     pub fn reject(
         &mut self,
         received: Received,
@@ -208,8 +212,8 @@ impl Client {
         }
     }
 
-    /// Refuses a resource that was taken, as long as the response that held it is unanswered; the NACK to send in place of `acknowledgement`. It
-    /// counts as not held, so that the next stream sends it again.
+    /// Rejects an accepted resource whose ACK has not been sent yet, and returns the NACK that
+    /// replaces `acknowledgement`. The resource counts as not held, so the next stream resends it.
     pub fn take_back(
         &mut self,
         kind: TypeUrl,
@@ -291,7 +295,7 @@ impl Client {
         })
     }
 
-    /// A type's first request on this stream; `None` where nothing of it is wanted or there is no stream.
+    /// Returns a type's first request on this stream; `None` without a subscription or a stream.
     fn open(&mut self, kind: TypeUrl) -> Option<DeltaDiscoveryRequest> {
         let state = &mut self.types[kind.index()];
         if !self.connected || (!state.wildcard && state.named.is_empty()) {

@@ -5,7 +5,7 @@ pub struct UpdateFailureState {
     pub failed_configuration: ::core::option::Option<
         super::super::super::google::protobuf::Any,
     >,
-    /// The client's own words.
+    /// The client's error message.
     #[prost(string, tag = "3")]
     pub details: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -25,12 +25,12 @@ impl ::prost::Name for UpdateFailureState {
 #[repr(i32)]
 pub enum ClientResourceStatus {
     Unknown = 0,
-    /// Asked for or sent, and neither accepted nor refused yet.
+    /// Requested or sent, but not yet ACKed or NACKed.
     Requested = 1,
-    /// Asked for, and not there.
+    /// Requested, but does not exist.
     DoesNotExist = 2,
     Acked = 3,
-    /// The last response that it stood in was refused.
+    /// The last response that contained the resource was rejected.
     Nacked = 4,
 }
 impl ClientResourceStatus {

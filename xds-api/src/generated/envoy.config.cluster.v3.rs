@@ -27,7 +27,7 @@ pub mod circuit_breakers {
     pub mod thresholds {
         #[derive(Clone, Copy, PartialEq, ::prost::Message)]
         pub struct RetryBudget {
-            /// Retries at once, as a share of the requests at once.
+            /// Concurrent retries, as a percentage of concurrent requests.
             #[prost(message, optional, tag = "1")]
             pub budget_percent: ::core::option::Option<
                 super::super::super::super::super::r#type::v3::Percent,
@@ -93,7 +93,7 @@ pub struct OutlierDetection {
     pub consecutive_gateway_failure: ::core::option::Option<
         super::super::super::super::google::protobuf::UInt32Value,
     >,
-    /// Percent; by itself Envoy only counts them.
+    /// A percentage. By default, Envoy only counts these failures.
     #[prost(message, optional, tag = "11")]
     pub enforcing_consecutive_gateway_failure: ::core::option::Option<
         super::super::super::super::google::protobuf::UInt32Value,
@@ -102,7 +102,7 @@ pub struct OutlierDetection {
     pub max_ejection_time: ::core::option::Option<
         super::super::super::super::google::protobuf::Duration,
     >,
-    /// gRPC's own ways, over all calls of an interval. Percent; 0: not this way.
+    /// gRPC's algorithms, evaluated over all RPCs of an interval. A percentage; 0 disables it.
     #[prost(message, optional, tag = "6")]
     pub enforcing_success_rate: ::core::option::Option<
         super::super::super::super::google::protobuf::UInt32Value,
@@ -115,7 +115,7 @@ pub struct OutlierDetection {
     pub enforcing_failure_percentage: ::core::option::Option<
         super::super::super::super::google::protobuf::UInt32Value,
     >,
-    /// Endpoints that must have had so many calls.
+    /// How many endpoints must have reached the request volume.
     #[prost(message, optional, tag = "19")]
     pub failure_percentage_minimum_hosts: ::core::option::Option<
         super::super::super::super::google::protobuf::UInt32Value,
@@ -139,7 +139,7 @@ impl ::prost::Name for OutlierDetection {
 pub struct Cluster {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// What statistics call it; empty: its name.
+    /// The name used in stats. Defaults to the cluster name.
     #[prost(string, tag = "28")]
     pub alt_stat_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
@@ -162,7 +162,7 @@ pub struct Cluster {
     pub transport_socket_matches: ::prost::alloc::vec::Vec<
         cluster::TransportSocketMatch,
     >,
-    /// Where a gRPC program reports what it calls here; an Envoy has that in its bootstrap.
+    /// Where a proxyless gRPC app sends load reports. Envoy has this in its bootstrap.
     #[prost(message, optional, tag = "42")]
     pub lrs_server: ::core::option::Option<super::super::core::v3::ConfigSource>,
     #[prost(message, optional, tag = "24")]
@@ -189,7 +189,7 @@ pub mod cluster {
         pub eds_config: ::core::option::Option<
             super::super::super::core::v3::ConfigSource,
         >,
-        /// Empty: the cluster's name.
+        /// Defaults to the cluster name.
         #[prost(string, tag = "2")]
         pub service_name: ::prost::alloc::string::String,
     }
@@ -203,7 +203,7 @@ pub mod cluster {
             "type.googleapis.com/envoy.config.cluster.v3.Cluster.EdsClusterConfig".into()
         }
     }
-    /// The first whose `match` an endpoint's metadata has.
+    /// An endpoint uses the first entry whose `match` its metadata satisfies.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct TransportSocketMatch {
         #[prost(string, tag = "1")]
@@ -230,12 +230,12 @@ pub mod cluster {
     }
     #[derive(Clone, Copy, PartialEq, ::prost::Message)]
     pub struct CommonLbConfig {
-        /// With a smaller share of healthy endpoints all of them are called.
+        /// Below this percentage of healthy endpoints, traffic goes to all endpoints.
         #[prost(message, optional, tag = "1")]
         pub healthy_panic_threshold: ::core::option::Option<
             super::super::super::super::r#type::v3::Percent,
         >,
-        /// What changes endpoints that are there already is taken together for so long; absent: a second.
+        /// How long updates to existing endpoints are batched. Defaults to one second.
         #[prost(message, optional, tag = "4")]
         pub update_merge_window: ::core::option::Option<
             super::super::super::super::super::google::protobuf::Duration,

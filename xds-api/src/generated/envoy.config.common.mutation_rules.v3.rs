@@ -6,7 +6,7 @@ pub struct HeaderMutation {
 }
 /// Nested message and enum types in `HeaderMutation`.
 pub mod header_mutation {
-    /// Takes headers away by their names.
+    /// Removes the headers whose names match.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RemoveOnMatch {
         #[prost(message, optional, tag = "1")]
@@ -27,7 +27,7 @@ pub mod header_mutation {
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
-        /// An Envoy before 1.36 does not know it, and refuses a mutation without an action.
+        /// Requires Envoy 1.36. Older versions see a mutation without an action and reject it.
         #[prost(message, tag = "3")]
         RemoveOnMatch(RemoveOnMatch),
     }

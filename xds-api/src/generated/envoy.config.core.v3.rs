@@ -39,7 +39,7 @@ impl ::prost::Name for Locality {
         "type.googleapis.com/envoy.config.core.v3.Locality".into()
     }
 }
-/// Which build of itself an Envoy is.
+/// Envoy's build version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildVersion {
     #[prost(message, optional, tag = "1")]
@@ -57,7 +57,7 @@ impl ::prost::Name for BuildVersion {
         "type.googleapis.com/envoy.config.core.v3.BuildVersion".into()
     }
 }
-/// Who a client says it is. Envoy's list of extensions, some 60 KB, is left out and so never kept.
+/// A client's self-reported identity. Omits Envoy's extension list (about 60 KB) to save memory.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Node {
     #[prost(string, tag = "1")]
@@ -135,7 +135,7 @@ impl ::prost::Name for Metadata {
         "type.googleapis.com/envoy.config.core.v3.Metadata".into()
     }
 }
-/// How bytes are carried over a connection.
+/// The transport of a connection, such as TLS or plaintext.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransportSocket {
     #[prost(string, tag = "1")]
@@ -278,7 +278,7 @@ impl ::prost::Name for HeaderValueOption {
         "type.googleapis.com/envoy.config.core.v3.HeaderValueOption".into()
     }
 }
-/// A part of all requests.
+/// A fraction of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RuntimeFractionalPercent {
     #[prost(message, optional, tag = "1")]
@@ -439,7 +439,7 @@ impl ::prost::Name for ApiConfigSource {
         "type.googleapis.com/envoy.config.core.v3.ApiConfigSource".into()
     }
 }
-/// The same stream.
+/// The same ADS stream.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AggregatedConfigSource {}
 impl ::prost::Name for AggregatedConfigSource {
@@ -470,7 +470,7 @@ impl ::prost::Name for SelfConfigSource {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfigSource {
-    /// 0: for ever.
+    /// 0 disables the timeout.
     #[prost(message, optional, tag = "4")]
     pub initial_fetch_timeout: ::core::option::Option<
         super::super::super::super::google::protobuf::Duration,
@@ -504,12 +504,12 @@ impl ::prost::Name for ConfigSource {
         "type.googleapis.com/envoy.config.core.v3.ConfigSource".into()
     }
 }
-/// A filter whose configuration comes by ECDS.
+/// A filter that is configured by ECDS.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExtensionConfigSource {
     #[prost(message, optional, tag = "1")]
     pub config_source: ::core::option::Option<ConfigSource>,
-    /// In force until the resource comes.
+    /// Applies until the resource arrives.
     #[prost(message, optional, tag = "2")]
     pub default_config: ::core::option::Option<
         super::super::super::super::google::protobuf::Any,
@@ -560,7 +560,7 @@ impl ApiVersion {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SocketAddress {
-    /// An IP, v6 without brackets.
+    /// An IP address; IPv6 without brackets.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     #[prost(oneof = "socket_address::PortSpecifier", tags = "3")]
@@ -666,7 +666,7 @@ impl HealthStatus {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CelExpressionConfig {
-    /// `split`, `replace` and their like.
+    /// Enables `split`, `replace` and similar functions.
     #[prost(bool, tag = "3")]
     pub enable_string_functions: bool,
 }
@@ -750,7 +750,7 @@ impl ::prost::Name for Http2ProtocolOptions {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubstitutionFormatString {
-    /// Leaves out what a request does not have.
+    /// Omits values that a request does not have.
     #[prost(bool, tag = "3")]
     pub omit_empty_values: bool,
     #[prost(message, repeated, tag = "6")]

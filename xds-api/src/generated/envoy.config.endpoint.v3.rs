@@ -3,7 +3,7 @@
 pub struct Endpoint {
     #[prost(message, optional, tag = "1")]
     pub address: ::core::option::Option<super::super::core::v3::Address>,
-    /// What stands in the SNI where a cluster asks for that.
+    /// Sent as SNI if the cluster sets `auto_host_sni`.
     #[prost(string, tag = "3")]
     pub hostname: ::prost::alloc::string::String,
 }
@@ -54,12 +54,12 @@ pub struct LocalityLbEndpoints {
     pub locality: ::core::option::Option<super::super::core::v3::Locality>,
     #[prost(message, repeated, tag = "2")]
     pub lb_endpoints: ::prost::alloc::vec::Vec<LbEndpoint>,
-    /// Its share of the requests. gRPC leaves a place without one out.
+    /// The locality's share of requests. gRPC ignores a locality without a weight.
     #[prost(message, optional, tag = "3")]
     pub load_balancing_weight: ::core::option::Option<
         super::super::super::super::google::protobuf::UInt32Value,
     >,
-    /// 0 is tried first.
+    /// 0 is the highest priority.
     #[prost(uint32, tag = "5")]
     pub priority: u32,
 }
@@ -90,7 +90,7 @@ impl ::prost::Name for ClusterLoadAssignment {
         "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment".into()
     }
 }
-/// Something that was measured of some of the requests.
+/// A metric that was measured for some of the requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointLoadMetricStats {
     #[prost(string, tag = "1")]
@@ -110,7 +110,7 @@ impl ::prost::Name for EndpointLoadMetricStats {
         "type.googleapis.com/envoy.config.endpoint.v3.EndpointLoadMetricStats".into()
     }
 }
-/// All endpoints of a locality. What is in progress is a state, all else was counted since the last report.
+/// Totals for a locality. In-progress values are gauges; the others count since the last report.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpstreamLocalityStats {
     #[prost(message, optional, tag = "1")]
@@ -148,12 +148,12 @@ impl ::prost::Name for UpstreamLocalityStats {
 pub struct ClusterStats {
     #[prost(string, tag = "1")]
     pub cluster_name: ::prost::alloc::string::String,
-    /// Empty: the cluster's name.
+    /// Defaults to the cluster name.
     #[prost(string, tag = "6")]
     pub cluster_service_name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub upstream_locality_stats: ::prost::alloc::vec::Vec<UpstreamLocalityStats>,
-    /// What the client did not even send.
+    /// Requests that the client dropped without sending them.
     #[prost(uint64, tag = "3")]
     pub total_dropped_requests: u64,
     #[prost(message, optional, tag = "4")]

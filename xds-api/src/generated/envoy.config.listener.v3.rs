@@ -44,7 +44,7 @@ impl ::prost::Name for Filter {
         "type.googleapis.com/envoy.config.listener.v3.Filter".into()
     }
 }
-/// All that is said must hold; of a list, one.
+/// Every field that is set must match. A list matches if any of its entries does.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FilterChainMatch {
     #[prost(message, optional, tag = "8")]
@@ -55,7 +55,7 @@ pub struct FilterChainMatch {
     pub prefix_ranges: ::prost::alloc::vec::Vec<super::super::core::v3::CidrRange>,
     #[prost(string, repeated, tag = "11")]
     pub server_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// `tls` or `raw_buffer`, by the TLS inspector.
+    /// `tls` or `raw_buffer`, as detected by the TLS inspector.
     #[prost(string, tag = "9")]
     pub transport_protocol: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "10")]
@@ -192,12 +192,12 @@ pub struct Listener {
     pub additional_addresses: ::prost::alloc::vec::Vec<AdditionalAddress>,
     #[prost(message, repeated, tag = "3")]
     pub filter_chains: ::prost::alloc::vec::Vec<FilterChain>,
-    /// For what no chain of `filter_chains` is made for.
+    /// Used if none of `filter_chains` matches.
     #[prost(message, optional, tag = "25")]
     pub default_filter_chain: ::core::option::Option<FilterChain>,
     #[prost(message, optional, tag = "6")]
     pub metadata: ::core::option::Option<super::super::core::v3::Metadata>,
-    /// Connections are passed on to the listener at the address that they were made to.
+    /// Hands each connection to the listener for its original destination.
     #[prost(message, optional, tag = "4")]
     pub use_original_dst: ::core::option::Option<
         super::super::super::super::google::protobuf::BoolValue,

@@ -3,7 +3,7 @@
 pub struct Rbac {
     #[prost(enumeration = "rbac::Action", tag = "1")]
     pub action: i32,
-    /// By name.
+    /// Keyed by policy name.
     #[prost(btree_map = "string, message", tag = "2")]
     pub policies: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -62,7 +62,7 @@ impl ::prost::Name for Rbac {
         "type.googleapis.com/envoy.config.rbac.v3.RBAC".into()
     }
 }
-/// Matches where one permission and one principal do, and the condition, if there is one, holds.
+/// Matches if a permission and a principal match and the optional condition is true.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Policy {
     #[prost(message, repeated, tag = "1")]

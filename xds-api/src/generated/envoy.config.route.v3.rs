@@ -5,7 +5,7 @@ pub struct VirtualHost {
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The first that matches is taken.
+    /// The first matching route is used.
     #[prost(message, repeated, tag = "3")]
     pub routes: ::prost::alloc::vec::Vec<Route>,
 }
@@ -41,7 +41,7 @@ pub struct Route {
     pub response_headers_to_remove: ::prost::alloc::vec::Vec<
         ::prost::alloc::string::String,
     >,
-    /// What filters are told of this route, by their names.
+    /// Per-route filter configuration, keyed by filter name.
     #[prost(btree_map = "string, message", tag = "13")]
     pub typed_per_filter_config: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -94,7 +94,7 @@ pub mod route_match {
         Path(::prost::alloc::string::String),
         #[prost(message, tag = "10")]
         SafeRegex(super::super::super::super::r#type::matcher::v3::RegexMatcher),
-        /// Without a slash at the end: matches the path itself and what follows it after a slash.
+        /// Matches the path itself and any path below it. Must not end with a slash.
         #[prost(string, tag = "14")]
         PathSeparatedPrefix(::prost::alloc::string::String),
     }
@@ -226,15 +226,15 @@ impl ::prost::Name for WeightedCluster {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteAction {
-    /// What replaces the matched prefix.
+    /// Replaces the matched prefix.
     #[prost(string, tag = "5")]
     pub prefix_rewrite: ::prost::alloc::string::String,
-    /// Over the path without its query.
+    /// Applies to the path without the query.
     #[prost(message, optional, tag = "32")]
     pub regex_rewrite: ::core::option::Option<
         super::super::super::r#type::matcher::v3::RegexMatchAndSubstitute,
     >,
-    /// Of the whole request, retries included. 0: none.
+    /// Covers the whole request, including retries. 0 disables it.
     #[prost(message, optional, tag = "8")]
     pub timeout: ::core::option::Option<
         super::super::super::super::google::protobuf::Duration,
@@ -260,7 +260,7 @@ pub struct RouteAction {
 }
 /// Nested message and enum types in `RouteAction`.
 pub mod route_action {
-    /// What an endpoint is chosen by, where the cluster hashes.
+    /// The hash key for hash-based load balancing.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct HashPolicy {
         #[prost(oneof = "hash_policy::PolicySpecifier", tags = "1, 3")]
@@ -319,17 +319,17 @@ pub mod route_action {
             "type.googleapis.com/envoy.config.route.v3.RouteAction.HashPolicy".into()
         }
     }
-    /// A copy of each request, or of a part of them, goes to this cluster; its answer is thrown away.
+    /// Mirrors all or a fraction of the requests to a cluster and discards the responses.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RequestMirrorPolicy {
         #[prost(string, tag = "1")]
         pub cluster: ::prost::alloc::string::String,
-        /// Absent: all.
+        /// Defaults to all requests.
         #[prost(message, optional, tag = "3")]
         pub runtime_fraction: ::core::option::Option<
             super::super::super::core::v3::RuntimeFractionalPercent,
         >,
-        /// Else the copy's host ends in `-shadow`.
+        /// If false, `-shadow` is appended to the host of the mirrored request.
         #[prost(bool, tag = "6")]
         pub disable_shadow_host_suffix_append: bool,
     }
@@ -344,7 +344,7 @@ pub mod route_action {
                 .into()
         }
     }
-    /// What gRPC takes for `timeout`.
+    /// gRPC's equivalent of `timeout`.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct MaxStreamDuration {
         #[prost(message, optional, tag = "1")]
@@ -427,7 +427,7 @@ impl ::prost::Name for RouteAction {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RetryPolicy {
-    /// Tokens, separated by commas.
+    /// Comma-separated retry conditions.
     #[prost(string, tag = "1")]
     pub retry_on: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
@@ -438,12 +438,12 @@ pub struct RetryPolicy {
     pub per_try_timeout: ::core::option::Option<
         super::super::super::super::google::protobuf::Duration,
     >,
-    /// Which endpoints come first for a retry.
+    /// Selects the priority to use for a retry.
     #[prost(message, optional, tag = "4")]
     pub retry_priority: ::core::option::Option<retry_policy::RetryPriority>,
     #[prost(uint32, repeated, tag = "7")]
     pub retriable_status_codes: ::prost::alloc::vec::Vec<u32>,
-    /// Endpoints that are not tried again, and how often another is looked for.
+    /// Which endpoints a retry avoids, and how many times it reselects one.
     #[prost(message, repeated, tag = "5")]
     pub retry_host_predicate: ::prost::alloc::vec::Vec<retry_policy::RetryHostPredicate>,
     #[prost(int64, tag = "6")]
@@ -623,7 +623,7 @@ impl ::prost::Name for RedirectAction {
         "type.googleapis.com/envoy.config.route.v3.RedirectAction".into()
     }
 }
-/// The request is for the program that reads this, a gRPC server.
+/// The gRPC server that receives this config handles the request itself.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NonForwardingAction {}
 impl ::prost::Name for NonForwardingAction {

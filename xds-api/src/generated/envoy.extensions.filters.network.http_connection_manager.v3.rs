@@ -5,7 +5,7 @@ pub struct HttpConnectionManager {
     pub codec_type: i32,
     #[prost(string, tag = "2")]
     pub stat_prefix: ::prost::alloc::string::String,
-    /// The last one is the router.
+    /// The last filter is the router.
     #[prost(message, repeated, tag = "5")]
     pub http_filters: ::prost::alloc::vec::Vec<HttpFilter>,
     #[prost(message, repeated, tag = "13")]
@@ -25,7 +25,7 @@ pub struct HttpConnectionManager {
         tag = "34"
     )]
     pub server_header_transformation: i32,
-    /// 0: none.
+    /// 0 disables the timeout.
     #[prost(message, optional, tag = "24")]
     pub stream_idle_timeout: ::core::option::Option<
         super::super::super::super::super::super::google::protobuf::Duration,
@@ -45,7 +45,7 @@ pub struct HttpConnectionManager {
     pub set_current_client_cert_details: ::core::option::Option<
         http_connection_manager::SetCurrentClientCertDetails,
     >,
-    /// Changes of a request's headers before Envoy sets its own.
+    /// Mutations of request headers, applied before Envoy sets its own headers.
     #[prost(message, repeated, tag = "52")]
     pub early_header_mutation_extensions: ::prost::alloc::vec::Vec<
         super::super::super::super::super::config::core::v3::TypedExtensionConfig,
@@ -180,7 +180,7 @@ pub mod http_connection_manager {
             }
         }
     }
-    /// What becomes of `x-forwarded-client-cert`.
+    /// How to handle `x-forwarded-client-cert`.
     #[derive(
         Clone,
         Copy,

@@ -138,20 +138,20 @@ impl ::prost::Name for SubjectAltNameMatcher {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CertificateValidationContext {
-    /// Certificates, PEM.
+    /// PEM certificates.
     #[prost(message, optional, tag = "1")]
     pub trusted_ca: ::core::option::Option<
         super::super::super::super::config::core::v3::DataSource,
     >,
-    /// One must match. None: any name is taken.
+    /// At least one must match. If empty, any name is accepted.
     #[prost(message, repeated, tag = "15")]
     pub match_typed_subject_alt_names: ::prost::alloc::vec::Vec<SubjectAltNameMatcher>,
-    /// The same for gRPC, for any kind of name.
+    /// gRPC's equivalent, which matches any type of SAN.
     #[prost(message, repeated, tag = "9")]
     pub match_subject_alt_names: ::prost::alloc::vec::Vec<
         super::super::super::super::r#type::matcher::v3::StringMatcher,
     >,
-    /// In the place of `trusted_ca`.
+    /// An alternative to `trusted_ca`.
     #[prost(message, optional, tag = "13")]
     pub ca_certificate_provider_instance: ::core::option::Option<
         CertificateProviderPluginInstance,
@@ -173,7 +173,7 @@ impl ::prost::Name for CertificateValidationContext {
             .into()
     }
 }
-/// What a gRPC program's bootstrap says under this name.
+/// A certificate provider defined in the bootstrap of a proxyless gRPC app.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateProviderPluginInstance {
     #[prost(string, tag = "1")]
@@ -215,7 +215,7 @@ impl ::prost::Name for TlsCertificate {
             .into()
     }
 }
-/// A secret by its name.
+/// A reference to a secret by name.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SdsSecretConfig {
     #[prost(string, tag = "1")]
@@ -267,7 +267,7 @@ impl ::prost::Name for Secret {
 pub struct UpstreamTlsContext {
     #[prost(message, optional, tag = "1")]
     pub common_tls_context: ::core::option::Option<CommonTlsContext>,
-    /// The endpoint's `hostname` as SNI.
+    /// Sends the endpoint's `hostname` as SNI.
     #[prost(bool, tag = "6")]
     pub auto_host_sni: bool,
 }

@@ -18,7 +18,7 @@ impl ::prost::Name for RegexMatcher {
 pub struct RegexMatchAndSubstitute {
     #[prost(message, optional, tag = "1")]
     pub pattern: ::core::option::Option<RegexMatcher>,
-    /// `\N` stands for a capture group, `\0` for the whole match, `\\` for a backslash.
+    /// `\N` is a capture group, `\0` the whole match, `\\` a backslash.
     #[prost(string, tag = "2")]
     pub substitution: ::prost::alloc::string::String,
 }
@@ -34,7 +34,7 @@ impl ::prost::Name for RegexMatchAndSubstitute {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StringMatcher {
-    /// Not of a regular expression.
+    /// Has no effect on a regular expression.
     #[prost(bool, tag = "6")]
     pub ignore_case: bool,
     #[prost(oneof = "string_matcher::MatchPattern", tags = "1, 2, 3, 5")]
@@ -103,7 +103,7 @@ impl ::prost::Name for StructMatcher {
 pub struct NodeMatcher {
     #[prost(message, optional, tag = "1")]
     pub node_id: ::core::option::Option<StringMatcher>,
-    /// Read only to be refused: metadata is what a client says of itself.
+    /// Decoded only to reject it: metadata is self-reported by the client.
     #[prost(message, repeated, tag = "2")]
     pub node_metadatas: ::prost::alloc::vec::Vec<StructMatcher>,
 }

@@ -34,7 +34,7 @@ impl ::prost::Name for ResourceName {
         "type.googleapis.com/envoy.service.discovery.v3.ResourceName".into()
     }
 }
-/// Why a resource that was asked for is not there.
+/// Why a requested resource is not available.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResourceError {
     #[prost(message, optional, tag = "1")]
@@ -59,10 +59,10 @@ pub struct DiscoveryRequest {
     /// The version that the client applied last.
     #[prost(string, tag = "1")]
     pub version_info: ::prost::alloc::string::String,
-    /// In a stream's first request.
+    /// Set in the first request of a stream.
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<super::super::super::config::core::v3::Node>,
-    /// All that the client wants, each time.
+    /// The complete subscription, repeated in every request.
     #[prost(string, repeated, tag = "3")]
     pub resource_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7")]
@@ -118,7 +118,7 @@ impl ::prost::Name for DiscoveryResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeltaDiscoveryRequest {
-    /// In a stream's first request.
+    /// Set in the first request of a stream.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<super::super::super::config::core::v3::Node>,
     #[prost(string, tag = "2")]
@@ -135,7 +135,7 @@ pub struct DeltaDiscoveryRequest {
     pub resource_locators_subscribe: ::prost::alloc::vec::Vec<ResourceLocator>,
     #[prost(message, repeated, tag = "9")]
     pub resource_locators_unsubscribe: ::prost::alloc::vec::Vec<ResourceLocator>,
-    /// In a type's first request of a stream: what the client already has.
+    /// The versions that the client already has. Set in a stream's first request for each type.
     #[prost(btree_map = "string, string", tag = "5")]
     pub initial_resource_versions: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,

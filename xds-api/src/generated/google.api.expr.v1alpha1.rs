@@ -40,7 +40,7 @@ pub mod expr {
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Call {
-        /// Operators have names of their own, `@in` for example.
+        /// Operators have special names, such as `@in`.
         #[prost(string, tag = "2")]
         pub function: ::prost::alloc::string::String,
         #[prost(message, repeated, tag = "3")]

@@ -4,7 +4,7 @@ pub struct Any {
     /// `type.googleapis.com/<full message name>`.
     #[prost(string, tag = "1")]
     pub type_url: ::prost::alloc::string::String,
-    /// The message's encoding.
+    /// The encoded message.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
 }
@@ -157,7 +157,7 @@ impl ::prost::Name for BytesValue {
 pub struct Duration {
     #[prost(int64, tag = "1")]
     pub seconds: i64,
-    /// Of the same sign as `seconds`, below 10^9 in size.
+    /// Has the same sign as `seconds`, and a magnitude below 10^9.
     #[prost(int32, tag = "2")]
     pub nanos: i32,
 }

@@ -4,10 +4,10 @@ pub struct Status {
     /// A gRPC status code.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// For people.
+    /// A human-readable message.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// For programs.
+    /// Machine-readable details.
     #[prost(message, repeated, tag = "3")]
     pub details: ::prost::alloc::vec::Vec<super::protobuf::Any>,
 }

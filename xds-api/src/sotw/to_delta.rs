@@ -1,4 +1,4 @@
-//! From the list of all names to what was added to it and taken from it.
+//! Conversion of state-of-the-world requests to delta requests.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryReque
 use crate::type_url::TypeUrl;
 
 impl Server {
-    /// What a request says beyond the ones before it, as [`Server::request`] takes it.
+    /// Converts a request to its delta from the earlier ones, for [`Server::request`].
     ///
-    /// Its `version_info` says nothing that counts: the nonce tells which response it answers, and `error_detail` alone
-    /// whether that was refused. Names count whatever the nonce says, for the client may not repeat them.
+    /// `version_info` is ignored: the nonce identifies the response, and `error_detail` alone marks
+    /// a NACK. Names apply regardless of the nonce, because the client may not repeat them.
     pub fn differences(&self, request: DiscoveryRequest) -> DeltaDiscoveryRequest {
         let (subscribe, unsubscribe) = match TypeUrl::parse(&request.type_url) {
             Some(kind) => self.diff_names(kind, &request),
@@ -42,7 +42,7 @@ impl Server {
             return Default::default();
         }
         let is_subscribed = |name: &str| match name {
-            // By its name at last: from here on no names mean nothing.
+            // An explicit `*` ends the legacy wildcard: an empty list then means no subscription.
             WILDCARD => self.is_wildcard(kind) && !self.is_unnamed(kind),
             name => self.names(kind).contains(name),
         };

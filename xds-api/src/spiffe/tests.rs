@@ -1,4 +1,4 @@
-//! What is and what is not a SPIFFE id.
+//! SPIFFE ID parsing.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

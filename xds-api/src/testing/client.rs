@@ -1,4 +1,4 @@
-//! A client that asks for what the test says and takes whatever comes.
+//! A fake delta client that subscribes as the test directs and accepts any resource.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::envoy::service::discovery::v3::aggregated_discovery_service_client::A
 use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use crate::type_url::TypeUrl;
 
-/// A delta ADS client with one stream. What it holds outlives the stream: see [`FakeClient::reconnect`].
+/// A delta ADS client with one stream. Its state outlives the stream: see
+/// [`FakeClient::reconnect`].
 #[derive(Debug)]
 pub struct FakeClient {
     state: Client,
@@ -30,7 +31,7 @@ struct OpenStream {
 }
 
 impl FakeClient {
-    /// A client that wants nothing yet and has no stream.
+    /// Creates a client without subscriptions or a stream.
     pub fn new(node: Node) -> Self {
         Self {
             state: Client::new(),
@@ -40,8 +41,8 @@ impl FakeClient {
         }
     }
 
-    /// Opens a stream, in place of the present one, and asks for all that was asked for before. A stream's call begins
-    /// with its first request: subscribe to something before.
+    /// Replaces the stream and resubscribes. Subscribe first: the RPC starts with its first
+    /// request.
     pub async fn reconnect(&mut self, channel: Channel) -> Result<(), Status> {
         self.state.disconnect();
         self.stream = None;
@@ -62,42 +63,42 @@ impl FakeClient {
         Ok(())
     }
 
-    /// The client's half of the conversation.
+    /// Returns the client state machine.
     pub fn state(&self) -> &Client {
         &self.state
     }
 
-    /// Changes what the node says from the next stream on.
+    /// Sets the node for the next stream.
     pub fn set_node(&mut self, node: Node) {
         self.node = node;
     }
 
-    /// How many bytes of resources have come.
+    /// Returns the number of resource bytes received.
     pub fn resource_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Asks for names.
+    /// Subscribes to names.
     pub async fn subscribe(&mut self, kind: TypeUrl, names: &[&str]) -> Result<(), Status> {
         let names: Vec<Arc<str>> = names.iter().map(|name| Arc::from(*name)).collect();
         let request = self.state.subscribe(kind, &names);
         self.send(request).await
     }
 
-    /// Asks for all of a type.
+    /// Subscribes to all resources of a type.
     pub async fn subscribe_all(&mut self, kind: TypeUrl) -> Result<(), Status> {
         let request = self.state.subscribe_all(kind);
         self.send(request).await
     }
 
-    /// Asks no more for names.
+    /// Unsubscribes from names.
     pub async fn unsubscribe(&mut self, kind: TypeUrl, names: &[&str]) -> Result<(), Status> {
         let names: Vec<Arc<str>> = names.iter().map(|name| Arc::from(*name)).collect();
         let request = self.state.unsubscribe(kind, &names);
         self.send(request).await
     }
 
-    /// Sends a request of the test's own making.
+    /// Sends an arbitrary request.
     pub async fn send(&mut self, request: Option<DeltaDiscoveryRequest>) -> Result<(), Status> {
         let (Some(request), Some(stream)) = (request, &self.stream) else {
             return Ok(());
@@ -105,7 +106,7 @@ impl FakeClient {
         stream.requests.send(request).await.map_err(|_| closed())
     }
 
-    /// The next response, not yet answered. An error where the stream ends or nothing comes in time.
+    /// Receives a response without acknowledging it. Fails on a closed stream or a timeout.
     pub async fn receive(&mut self) -> Result<Received, Status> {
         let stream = self.stream.as_mut().ok_or_else(closed)?;
         let message = tokio::time::timeout(RECEIVE_TIMEOUT, stream.responses.message());
@@ -122,7 +123,7 @@ impl FakeClient {
         Ok(received)
     }
 
-    /// Acknowledges a response; gives it back.
+    /// Acknowledges a response and returns it.
     pub async fn accept(&mut self, received: Received) -> Result<Received, Status> {
         let request = self.state.accept(received.clone());
         self.send(Some(request)).await?;
@@ -141,7 +142,7 @@ impl FakeClient {
         self.accept(received).await
     }
 
-    /// Receives and acknowledges until the condition holds; gives back all that came meanwhile.
+    /// Receives and acknowledges responses until the condition is true, and returns them.
     pub async fn take_until(
         &mut self,
         mut done: impl FnMut(&Client) -> bool,

@@ -1,4 +1,4 @@
-//! A stream of any method, on which the test writes every request itself.
+//! A raw bidirectional gRPC stream, on which the test writes every request.
 
 use std::str::FromStr;
 
@@ -11,7 +11,7 @@ use tonic_prost::ProstCodec;
 
 use super::{QUEUE_CAPACITY, RECEIVE_TIMEOUT};
 
-/// `Q` goes out, `R` comes back.
+/// A stream that sends `Q` and receives `R`.
 #[derive(Debug)]
 pub struct RawStream<Q, R> {
     requests: mpsc::Sender<Q>,
@@ -23,7 +23,7 @@ where
     Q: Message + 'static,
     R: Message + Default + 'static,
 {
-    /// Calls a method with its first request. An error where the server refuses the stream.
+    /// Calls a method with its first request. Fails if the server rejects the stream.
     pub async fn open(channel: Channel, path: &str, first: Q) -> Result<Self, Status> {
         let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         requests.send(first).await.map_err(|_| closed())?;
@@ -41,12 +41,12 @@ where
         })
     }
 
-    /// Sends one more request.
+    /// Sends a request.
     pub async fn send(&self, request: Q) -> Result<(), Status> {
         self.requests.send(request).await.map_err(|_| closed())
     }
 
-    /// The next response. An error where the stream ends or nothing comes in time.
+    /// Receives a response. Fails on a closed stream or a timeout.
     pub async fn receive(&mut self) -> Result<R, Status> {
         let message = tokio::time::timeout(RECEIVE_TIMEOUT, self.responses.message());
         let timed_out =

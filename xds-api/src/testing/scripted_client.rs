@@ -1,4 +1,4 @@
-//! A client that speaks either form by hand, and counts what is said.
+//! A scripted client for either protocol variant, which counts requests and responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,44 +27,44 @@ enum VariantStream {
     Sotw(RawStream<DiscoveryRequest, DiscoveryResponse>),
 }
 
-/// A response of either form.
+/// A response of either protocol variant.
 #[derive(Debug, Clone)]
 pub struct Heard {
-    /// The type of what is in it.
+    /// The resource type.
     pub kind: TypeUrl,
     /// The version of the whole response.
     pub version: String,
-    /// What answers to it bear.
+    /// The nonce that an ACK or NACK must carry.
     pub nonce: String,
-    /// By name.
+    /// The resources, by name.
     pub resources: BTreeMap<String, Any>,
-    /// The names of what is gone, which only deltas say.
+    /// The names of removed resources. Delta only.
     pub removed: Vec<String>,
-    /// The names that were asked for in vain.
+    /// The requested names that do not exist.
     pub missing: Vec<String>,
 }
 
 impl Heard {
-    /// The names of the resources in it, sorted.
+    /// Returns the resource names, sorted.
     pub fn names(&self) -> Vec<&str> {
         self.resources.keys().map(String::as_str).collect()
     }
 }
 
-/// A client with one stream. It lists all that it wants of a type, or says the differences.
+/// A client with one stream, which sends full name lists or deltas, depending on the variant.
 #[derive(Debug)]
 pub struct Talk {
     stream: VariantStream,
     subscribed: BTreeMap<TypeUrl, BTreeSet<String>>,
     nonces: BTreeMap<TypeUrl, String>,
-    /// How many requests it has sent, acknowledgements included.
+    /// The number of requests sent, including ACKs.
     pub requests: usize,
-    /// How many responses have come.
+    /// The number of responses received.
     pub responses: usize,
 }
 
 impl Talk {
-    /// Opens a stream with a request for these names. An error where the server refuses it.
+    /// Opens a stream that subscribes to these names. Fails if the server rejects it.
     pub async fn open(
         channel: Channel,
         node: Node,
@@ -104,7 +104,7 @@ impl Talk {
         })
     }
 
-    /// Wants these names of a type, and no others any more.
+    /// Replaces the subscription of a type with these names.
     pub async fn want(&mut self, kind: TypeUrl, names: &[impl AsRef<str>]) -> Result<(), Status> {
         let before = self
             .subscribed
@@ -124,13 +124,13 @@ impl Talk {
         stream.send(request).await
     }
 
-    /// Lists all that is wanted of a type, with the nonce of its last response.
+    /// Sends a type's full subscription with the nonce of its last response.
     async fn send_list(&self, kind: TypeUrl) -> Result<(), Status> {
         let nonce = self.nonces.get(&kind).map(String::as_str);
         self.say(kind, nonce.unwrap_or_default()).await
     }
 
-    /// Lists all that is wanted of a type, with any nonce. An error in deltas, which have no lists.
+    /// Sends a type's full subscription with the given nonce. Fails on a delta stream.
     pub async fn say(&self, kind: TypeUrl, nonce: &str) -> Result<(), Status> {
         let VariantStream::Sotw(stream) = &self.stream else {
             return Err(Status::failed_precondition("deltas have no lists"));
@@ -145,7 +145,7 @@ impl Talk {
         stream.send(request).await
     }
 
-    /// The next response, not yet acknowledged. An error, too, where no client could take it.
+    /// Receives a response without acknowledging it. Also fails if the response is malformed.
     pub async fn hear(&mut self) -> Result<Heard, Status> {
         let response = match &mut self.stream {
             VariantStream::Delta(stream) => from_delta(stream.receive().await?)?,
@@ -170,14 +170,14 @@ impl Talk {
         stream.send(request).await
     }
 
-    /// Hears and acknowledges one response.
+    /// Receives and acknowledges one response.
     pub async fn take(&mut self) -> Result<Heard, Status> {
         let response = self.hear().await?;
         self.ack(response.kind).await?;
         Ok(response)
     }
 
-    /// The next response of a type; what comes before it is acknowledged too.
+    /// Returns the next response of a type, acknowledging it and all earlier ones.
     pub async fn take_of(&mut self, kind: TypeUrl) -> Result<Heard, Status> {
         loop {
             let response = self.take().await?;
@@ -249,7 +249,7 @@ fn parse_kind(type_url: &str) -> Result<TypeUrl, Status> {
     TypeUrl::parse(type_url).ok_or_else(|| malformed(type_url, "is no type of ours"))
 }
 
-/// The name that stands in a resource.
+/// Decodes the name of a resource.
 fn resource_name(kind: TypeUrl, any: &Any) -> Result<String, Status> {
     fn decode<M: Served>(any: &Any) -> Result<M, Status> {
         if any.type_url != M::TYPE.as_str() {

@@ -1,4 +1,4 @@
-//! A server whose mesh is a table that the test fills.
+//! A fake ADS server that serves a table of resources filled by the test.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -52,7 +52,7 @@ impl View for ResourceTable {
     }
 }
 
-/// A delta ADS server on a loopback port. `*` stands for all resources of a type. Ends when it is dropped.
+/// A delta ADS server on a loopback port. `*` covers all resources of a type. Stops when dropped.
 #[derive(Debug)]
 pub struct FakeServer {
     shared: Arc<Shared>,
@@ -68,12 +68,12 @@ struct Shared {
 }
 
 impl FakeServer {
-    /// Starts a server with an empty mesh of version 1.1, on a port of the system's choice.
+    /// Starts a server on an ephemeral port, with an empty mesh at version 1.1.
     pub async fn start() -> std::io::Result<Self> {
         Self::start_at(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await
     }
 
-    /// Starts one at a given address, for example where another has stopped.
+    /// Starts a server at a given address, for example that of a stopped one.
     pub async fn start_at(address: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
@@ -106,12 +106,12 @@ impl FakeServer {
         })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Sets a resource and raises the mesh's index by one.
+    /// Sets a resource and increments the mesh index.
     pub fn set<M: Served>(&self, name: &str, message: &M) {
         let resource = Resource::new(name.into(), message);
         self.update(|table| {
@@ -121,14 +121,14 @@ impl FakeServer {
         });
     }
 
-    /// Deletes a resource and raises the mesh's index by one.
+    /// Deletes a resource and increments the mesh index.
     pub fn remove(&self, kind: TypeUrl, name: &str) {
         self.update(|table| {
             table.resources.remove(&(kind, name.into()));
         });
     }
 
-    /// Begins another incarnation, at index 1.
+    /// Starts a new incarnation at index 1.
     pub fn restore(&self) {
         self.update(|table| {
             table.version = MeshVersion {
@@ -138,7 +138,7 @@ impl FakeServer {
         });
     }
 
-    /// Says with every response from now on that it is cut off from other controllers, in these words; `None`: not any more.
+    /// Makes every response report a partition with this message. `None` clears it.
     pub fn cut_off(&self, message: Option<&str>) {
         let control_plane = message.map(|message| ControlPlane {
             identifier: message.to_owned(),
@@ -146,7 +146,7 @@ impl FakeServer {
         self.update(|table| table.control_plane = control_plane);
     }
 
-    /// The mesh version that it serves.
+    /// Returns the mesh version being served.
     pub fn version(&self) -> MeshVersion {
         self.shared.table.borrow().version
     }
@@ -156,7 +156,7 @@ impl FakeServer {
         self.shared.requests().clone()
     }
 
-    /// Every ACK and NACK so far, as they come.
+    /// Returns a watch of all ACKs and NACKs, in order of arrival.
     pub fn verdicts(&self) -> watch::Receiver<Vec<(TypeUrl, Verdict)>> {
         self.shared.verdicts.subscribe()
     }
@@ -179,7 +179,7 @@ impl Shared {
     fn requests(&self) -> MutexGuard<'_, Vec<DeltaDiscoveryRequest>> {
         self.requests
             .lock()
-            .expect("nobody panics while holding the list of requests")
+            .expect("the request list's lock is not poisoned")
     }
 }
 

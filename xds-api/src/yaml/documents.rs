@@ -101,7 +101,7 @@ impl Iterator for Documents<'_> {
     }
 }
 
-/// An event with its place in the whole text.
+/// An event with its position in the whole text.
 pub(super) struct LocatedEvent<'a> {
     pub(super) event: Event<'a>,
     pub(super) position: Position,

@@ -24,7 +24,7 @@ impl Position {
         }
     }
 
-    /// Returns the position behind a text that starts here.
+    /// Returns the position after a text that starts here.
     pub(super) fn after(self, text: &str) -> Self {
         let (column, last) = text
             .rsplit_once('\n')
@@ -68,7 +68,7 @@ fn narrow(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// A value with its place in the text.
+/// A value with its position in the text.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     /// The value. An alias is replaced by a copy of its target.

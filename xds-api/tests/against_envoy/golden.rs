@@ -1,4 +1,4 @@
-//! One sample of each resource with every field set: Envoy's own messages must read it and give it back whole.
+//! Round-trips a fully populated sample of each resource through Envoy's own message types.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A mesh of resources that are short texts, as one client sees it.
+//! A fake mesh view whose resources are short strings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +10,15 @@ use xds_api::type_url::TypeUrl;
 #[derive(Debug, Default)]
 pub(crate) struct FakeMesh {
     resources: BTreeMap<(TypeUrl, Arc<str>), Arc<Resource>>,
-    /// Until this type was asked for, nothing of the types before it in the list of [`Mesh::hold`] is answered.
+    /// Types that are not ready to be served.
     pub(crate) not_ready: Vec<TypeUrl>,
-    /// Types of which a missing resource is replaced by an empty one.
+    /// Types whose missing resources are replaced by empty placeholders.
     pub(crate) placeholder_types: Vec<TypeUrl>,
 }
 
 impl FakeMesh {
-    /// Sets a resource's text. A cluster gets endpoints of its own name where its text ends with `@`.
+    /// Sets a resource's text. A trailing `@` makes it an EDS cluster with endpoints of the same
+    /// name.
     pub(crate) fn set(&mut self, kind: TypeUrl, name: &str, text: &str) {
         let name: Arc<str> = name.into();
         let resource = Resource::from_bytes(kind, name.clone(), text.as_bytes());

@@ -1,4 +1,4 @@
-//! Random conversations: whatever was said in whatever order, the client ends with the server's view.
+//! Property test: after any sequence of steps, the client converges on the server's view.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ enum Step {
     Unsubscribe(TypeUrl, u8),
     /// The server reads one request.
     Serve,
-    /// The client reads one response; `true`: it rejects all of it.
+    /// The client reads one response, and NACKs it if `true`.
     Read(bool),
     Reconnect,
 }
@@ -102,7 +102,8 @@ impl Simulation {
         let received = self.client.receive(response).unwrap();
         let ack = match reject {
             false => self.client.accept(received),
-            // A client that rejects still applies removals and everything of its choice; here: all.
+            // A NACKing client still applies removals and any resources it chooses; here, all of
+            // them.
             true => {
                 let accepted: Vec<_> = received
                     .resources
@@ -182,7 +183,7 @@ proptest! {
         for kind in TypeUrl::ALL {
             prop_assert_eq!(sim.client.held(kind), &sim.expected(kind), "{}", kind.short());
         }
-        // What is held is not sent again to a server that knows nothing.
+        // A new server does not resend resources that the client holds.
         sim.reconnect();
         while let Some(request) = sim.requests.pop_front() {
             sim.server.request(request).unwrap();

@@ -1,5 +1,6 @@
-//! One test a rule, by the numbers of our list of what an xDS server must keep (A transport, B versions, C
-//! subscriptions, D contents and order, E reconnection). Rules that only state-of-the-world has are not here.
+//! One test per xDS server rule, numbered as in Maille's own list: A transport, B versions, C
+//! subscriptions, D contents and order, E reconnection. Omits the rules specific to state of the
+//! world.
 
 use std::collections::BTreeSet;
 
@@ -296,7 +297,7 @@ fn b5_nacked_response_is_bisected() {
     );
 }
 
-/// Of a thousand clusters the client refuses the bad ones, and holds all others in the end.
+/// Checks that, of 1,000 clusters, the client ends up rejecting only the bad ones.
 fn check_bisection(is_bad: impl Fn(&str) -> bool) {
     let mut server = Server::new();
     let mut mesh = FakeMesh::default();
@@ -320,7 +321,7 @@ fn check_bisection(is_bad: impl Fn(&str) -> bool) {
 #[test]
 fn b5_valid_resources_arrive_however_many_are_rejected() {
     check_bisection(|name| ("100".."900").contains(&name));
-    // One of each namespace's.
+    // As if each namespace had one bad resource.
     check_bisection(|name| name.ends_with('5'));
 }
 
@@ -877,7 +878,7 @@ fn e5_missing_resource_is_reported_again_after_a_reconnection() {
     );
 }
 
-/// Type, name, version's presence and what became of it, after a client named `a` and `b`.
+/// Returns each resource's name, whether it has a version, and its status.
 fn statuses(server: &Server) -> Vec<(String, bool, Standing)> {
     let states = server.stands().into_iter();
     states
@@ -923,7 +924,7 @@ fn resource_status_tracks_acks_and_nacks() {
     reply(&mut server, nonce, Some("no"));
     let rejected = Standing::Refused("no".into());
     check(&server, (true, rejected.clone()), Standing::Absent);
-    // What is said of another response changes nothing.
+    // An ACK with a stale nonce changes nothing.
     reply(&mut server, nonce, None);
     check(&server, (true, rejected), Standing::Absent);
     mesh.set(TypeUrl::Cluster, "a", "2");

@@ -1,8 +1,10 @@
-//! A conversation as text, so that a rule can be read off its test.
+//! A text format for xDS exchanges, so that each test reads like its rule.
 //!
-//! `mesh CDS a=1 b-` sets and deletes resources. `> CDS +a -b have:c=1 ack nack:why ack:7 locator:d` is a request
-//! (`ack` without a nonce means the type's last response), `> CDS` one without names. `< CDS 1: a=1 -b ?b` is a response, `?b` an
-//! error of it. `fill EDS` has missing endpoints replaced by empty ones.
+//! - `mesh CDS a=1 b-` sets and deletes resources.
+//! - `> CDS +a -b have:c=1 ack nack:why ack:7 locator:d` is a request; `> CDS` has no names.
+//! - A plain `ack` uses the nonce of the type's last response.
+//! - `< CDS 1: a=1 -b ?b` is a response, and `?b` a resource error.
+//! - `fill EDS` replaces missing endpoints with empty placeholders.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,7 +20,7 @@ use crate::mesh::FakeMesh;
 
 pub(crate) fn kind(short: &str) -> TypeUrl {
     let found = TypeUrl::ALL.into_iter().find(|kind| kind.short() == short);
-    found.unwrap_or_else(|| panic!("{short:?} is no type"))
+    found.unwrap_or_else(|| panic!("unknown type {short:?}"))
 }
 
 struct ScriptRunner {
@@ -27,7 +29,7 @@ struct ScriptRunner {
     last_nonces: BTreeMap<TypeUrl, u64>,
 }
 
-/// Plays the lines of a script that act, and compares what comes out with the lines that expect.
+/// Runs the input lines of a script, and compares the responses with its `<` lines.
 pub(crate) fn check(rule: &str, script: &str) {
     let lines: Vec<&str> = script
         .lines()
@@ -49,7 +51,7 @@ pub(crate) fn check(rule: &str, script: &str) {
             ("fill", rest) => runner.mesh.placeholder_types = rest.split(' ').map(kind).collect(),
             ("release", _) => runner.mesh.not_ready.clear(),
             ("restart", _) => runner.server = Server::new(),
-            _ => panic!("{line:?} is no line of a script"),
+            _ => panic!("invalid script line {line:?}"),
         }
         runner.record_responses(&mut transcript);
     }
@@ -156,6 +158,6 @@ fn apply_option(request: &mut DeltaDiscoveryRequest, word: &str, last_nonce: &st
             name: rest.into(),
             ..Default::default()
         }),
-        _ => panic!("{word:?} is no word of a request"),
+        _ => panic!("invalid request option {word:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Rules D and F: what a response must hold, in which order responses come, and what is said of what is missing.
+//! Rules D and F: response contents, response order and missing resources.
 
 use xds_api::sotw::Server;
 use xds_api::type_url::TypeUrl;

@@ -1,4 +1,4 @@
-//! Random conversations: whatever was said in whatever order, the client ends with the server's view.
+//! Property test: after any sequence of steps, the client converges on the server's view.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,20 +13,19 @@ use xds_api::type_url::TypeUrl;
 use crate::mesh::FakeMesh;
 use crate::script::request;
 
-/// What a client lists, beside everything.
 const WILDCARD: &str = "*";
 
 #[derive(Debug, Clone)]
 enum Step {
     Set(TypeUrl, u8, u8),
     Remove(TypeUrl, u8),
-    /// The client wants a name, or no more.
+    /// The client subscribes to a name, or unsubscribes from it.
     Toggle(TypeUrl, u8),
-    /// The client wants everything, or no more; only of the types where an omission is a deletion.
+    /// The client toggles the wildcard. Only for types whose responses carry the full state.
     ToggleAll(TypeUrl),
     /// The server reads one request.
     Serve,
-    /// The client reads one response; `true`: it rejects it, though it takes what it holds.
+    /// The client reads one response. If `true`, it NACKs it but still applies the resources.
     Read(bool),
     Reconnect,
 }
@@ -45,10 +44,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// One type of a client.
 #[derive(Default)]
 struct ClientTypeState {
-    /// All that it lists; `None`: it has never asked.
+    /// The subscribed names. `None` until the first request.
     subscribed: Option<BTreeSet<String>>,
     held: BTreeMap<String, Version>,
     nonce: String,
@@ -128,7 +126,7 @@ impl Simulation {
         self.send_request(kind, None);
     }
 
-    /// Sends all that is wanted, with the last nonce.
+    /// Sends the full subscription with the last nonce.
     fn send_request(&mut self, kind: TypeUrl, error: Option<Status>) {
         let state = &self.client[&kind];
         let names: Vec<&str> = state
@@ -184,7 +182,8 @@ impl Simulation {
         for kind in kinds {
             let state = self.client.get_mut(&kind).unwrap();
             (state.nonce, state.unacked) = (String::new(), 0);
-            // A type of which nothing is wanted any more is not opened again: without names that would mean everything.
+            // Do not reopen a type with an empty subscription: a request without names is a
+            // wildcard.
             match state
                 .subscribed
                 .as_ref()

@@ -1,8 +1,10 @@
-//! A conversation as text, so that a rule can be read off its test.
+//! A text format for xDS exchanges, so that each test reads like its rule.
 //!
-//! `mesh CDS a=1 b-` sets and deletes resources. `> CDS a b !ack` is a request that names `a` and `b` (`!ack` without a
-//! nonce means the type's last response; `!ack:7`, `!nack:why`, `!version:1`, `!locator:d`), `> CDS` one without names.
-//! `< CDS 1: a=1 ?b` is a response, `?b` an error of it. `fill EDS` has missing endpoints replaced by empty ones.
+//! - `mesh CDS a=1 b-` sets and deletes resources.
+//! - `> CDS a b !ack` is a request for `a` and `b`; `> CDS` has no names.
+//! - `!ack` uses the type's last nonce. Also: `!ack:7`, `!nack:why`, `!version:1`, `!locator:d`.
+//! - `< CDS 1: a=1 ?b` is a response, and `?b` a resource error.
+//! - `fill EDS` replaces missing endpoints with empty placeholders.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,10 +19,10 @@ use crate::mesh::FakeMesh;
 
 pub(crate) fn kind(short: &str) -> TypeUrl {
     let found = TypeUrl::ALL.into_iter().find(|kind| kind.short() == short);
-    found.unwrap_or_else(|| panic!("{short:?} is no type"))
+    found.unwrap_or_else(|| panic!("unknown type {short:?}"))
 }
 
-/// A request of this type for these names.
+/// Builds a request for these names.
 pub(crate) fn request(kind: TypeUrl, names: &[&str]) -> DiscoveryRequest {
     DiscoveryRequest {
         node: Some(Node::default()),
@@ -36,12 +38,12 @@ struct ScriptRunner {
     last_nonces: BTreeMap<TypeUrl, u64>,
 }
 
-/// Plays the lines of a script that act, and compares what comes out with the lines that expect.
+/// Runs the input lines of a script, and compares the responses with its `<` lines.
 pub(crate) fn check(rule: &str, script: &str) {
     run(rule, Server::of_the_world(), script);
 }
 
-/// The same on a stream of a client that never means everything by naming nothing.
+/// Like `check`, with the legacy wildcard disabled.
 pub(crate) fn check_names_only(rule: &str, script: &str) {
     run(rule, Server::of_the_world().names_only(), script);
 }
@@ -66,7 +68,7 @@ fn run(rule: &str, server: Server, script: &str) {
             ("hold", rest) => runner.mesh.not_ready = rest.split(' ').map(kind).collect(),
             ("fill", rest) => runner.mesh.placeholder_types = rest.split(' ').map(kind).collect(),
             ("release", _) => runner.mesh.not_ready.clear(),
-            _ => panic!("{line:?} is no line of a script"),
+            _ => panic!("invalid script line {line:?}"),
         }
         runner.record_responses(&mut transcript);
     }
@@ -158,6 +160,6 @@ fn apply_option(request: &mut DiscoveryRequest, word: &str, last_nonce: &str) {
             name: rest.into(),
             ..Default::default()
         }),
-        _ => panic!("{word:?} is no word of a request"),
+        _ => panic!("invalid request option {word:?}"),
     }
 }

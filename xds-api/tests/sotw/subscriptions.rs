@@ -1,4 +1,4 @@
-//! Rules C and E: what a list of names asks for, and what a client that returns is sent.
+//! Rules C and E: subscriptions and reconnection.
 
 use crate::script::{check, check_names_only};
 

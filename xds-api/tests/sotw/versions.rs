@@ -62,7 +62,7 @@ fn a5_nonce_of_another_type_is_ignored() {
     );
 }
 
-/// The answer to one request for these names, as its version.
+/// Returns the version of the response to a request for these names.
 fn version(mesh: &FakeMesh, kind: TypeUrl, names: &[&str]) -> Version {
     let mut server = Server::of_the_world();
     let request = server.differences(request(kind, names));
