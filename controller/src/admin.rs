@@ -1,6 +1,8 @@
-//! The admin API: over mutual TLS of the peers' CA, so that it answers without a quorum, and on a root-only local socket.
+//! The admin API, served over mTLS and on a root-only local socket. It uses the peer CA, so that it
+//! works without a quorum.
 //!
-//! One file per family of calls. What they need of the parts below stands in small traits, so that this module names none of them.
+//! Each group of RPCs has its own file. Small backend traits decouple this module from the
+//! components that it calls.
 
 mod principal;
 mod authority;

@@ -1,8 +1,9 @@
-//! Sidecars for pods: what the API server asks when a pod is made, and the same for files.
+//! Sidecar injection: the admission webhook for pods, and the same transformation for manifests.
 //!
-//! `inject` and `uninject` are pure: a pod's JSON in, a pod's JSON and the patch that says the same out. Fields that nobody here knows stay as they
-//! are. `settings` is one table of everything that can be set on a pod or its namespace; `files` does to workloads in YAML what the webhook does to
-//! pods; `server` is the webhook, which answers from what this controller knows: it takes neither a leader nor a majority.
+//! `inject` and `uninject` are pure: they map a pod's JSON to the new JSON and an equivalent patch,
+//! and preserve unknown fields. `settings` is the table of pod and namespace annotations. `files`
+//! injects workloads in YAML files. `server` is the webhook, which uses this controller's local
+//! state and needs no leader or quorum.
 
 mod conflicts;
 mod containers;

@@ -1,4 +1,4 @@
-//! The process: its command line, and the wiring of all parts in the order in which they start.
+//! The controller process: its command line, and the wiring of all components in startup order.
 
 mod arguments;
 mod clients;
@@ -39,12 +39,12 @@ use arguments::Arguments;
 pub use failure::{AppError, EXIT_CODES};
 pub use raft_options::RaftOptions;
 
-/// The whole process, from its command line to its exit code.
+/// Runs the command line and returns the exit code.
 pub fn main() -> ExitCode {
     exit_code(commands::dispatch(Arguments::parse().command))
 }
 
-/// `maille-controller run --config <config>`, over another engine than the product's.
+/// Runs `maille-controller run --config <config>` with custom Raft options.
 pub fn run(config: &Path, options: RaftOptions) -> ExitCode {
     exit_code(commands::run(config, options))
 }
@@ -62,7 +62,7 @@ fn exit_code(outcome: Result<(), AppError>) -> ExitCode {
     }
 }
 
-/// One line a cause; a cause that only repeats what was said is left out.
+/// Prints an error with one line per cause, skipping a cause that repeats the previous message.
 fn report(failure: &AppError) {
     let mut previous = failure.to_string();
     let mut report = format!("error: {previous}\n");

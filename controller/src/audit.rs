@@ -1,5 +1,5 @@
-//! Every refusal on the record: who asked at which port for what, and why it was refused. One place for all services: it looks at the status that
-//! goes out.
+//! The audit log of denied RPCs: caller, port, method and reason. It covers all services by
+//! inspecting the response status.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -19,20 +19,19 @@ use tracing::warn;
 use crate::telemetry::Metrics;
 use crate::tls::Caller;
 
-/// A port's refusals.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PortLabels {
     port: &'static str,
 }
 
-/// Where refusals are counted and logged. Cheap to clone.
+/// The counter and logger of denied RPCs. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Audit {
     denials: Family<PortLabels, Counter>,
 }
 
 impl Audit {
-    /// Counts in these metrics.
+    /// Registers the counter.
     pub fn new(metrics: &Metrics) -> Self {
         let denials: Family<PortLabels, Counter> = Family::default();
         let help = "RPCs denied as unauthenticated or unauthorized, by port";
@@ -40,7 +39,7 @@ impl Audit {
         Self { denials }
     }
 
-    /// A service of a port, watched.
+    /// Wraps a service of a port for auditing.
     pub fn wrap<S>(&self, port: &'static str, service: S) -> Audited<S> {
         Audited {
             service,
@@ -50,7 +49,7 @@ impl Audit {
     }
 }
 
-/// A service whose refusals are put on the record.
+/// A service whose denials are audited.
 #[derive(Clone)]
 pub struct Audited<S> {
     service: S,
@@ -104,7 +103,7 @@ where
     }
 }
 
-/// The status of an answer that is none because of who asks. It stands in the head where nothing else was answered.
+/// Returns the status of an authentication or authorization failure, from a trailers-only response.
 fn denial(response: &http::Response<Body>) -> Option<Status> {
     let status = Status::from_header_map(response.headers())?;
     matches!(

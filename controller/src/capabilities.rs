@@ -1,9 +1,12 @@
-//! What each kind of client keeps of what is written: one table. Translators ask it what they leave out and what they refuse, and a test translates an
-//! example of each row for every kind of client (`xds/translate/tests/promises`). Warnings, conditions and `docs/reference/client-support.md` are made from it.
+//! The client support matrix: which features each kind of client supports. Translators consult it
+//! to decide what to ignore or reject, and a test translates an example of each row for every kind
+//! of client (`xds/translate/tests/promises`). Warnings, conditions and
+//! `docs/reference/client-support.md` are generated from it.
 //!
-//! A restriction that a client cannot keep is refused there, and not passed over. The rest is *tuning*: kept as far as the client can, and said where it
-//! was written. One restriction is left out all the same: gRPC programs go on to take a revoked certificate. To refuse everybody of its identity would stop
-//! more than whoever revoked it has meant; so that is told, and left to them.
+//! A restriction that a client cannot enforce fails closed. Everything else is *tuning*: applied as
+//! far as the client can, with a warning on the object. There is one exception: proxyless gRPC apps
+//! still accept a revoked certificate. Denying its whole identity would block more than the
+//! operator intended, so they get a warning and the choice.
 
 mod dialect;
 mod re2_limits;
@@ -24,21 +27,21 @@ pub(crate) use table::TABLE;
 use crate::model::references::conditions::RouteCondition;
 use crate::model::{AnyObject, Kind, Mesh, MeshMode, Name};
 
-/// A way in which a kind of client keeps something.
+/// How far a kind of client supports a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SupportLevel {
-    /// As written.
+    /// Supported as written.
     Full,
-    /// In another way, which is this.
+    /// Supported with the described difference.
     Partial(&'static str),
-    /// Not at all: it is told nothing of it. What is there instead.
+    /// Not sent to the client. The text says what happens instead.
     Ignored(&'static str),
-    /// Not at all, and to pass it over would do what nobody has written: so what it is about is refused.
+    /// Unsupported and unsafe to ignore, so the affected traffic is rejected.
     Rejected(&'static str),
 }
 
 impl SupportLevel {
-    /// Whether a client is told of it.
+    /// Returns whether the feature is sent to the client.
     pub(crate) const fn is_sent(self) -> bool {
         matches!(self, Self::Full | Self::Partial(_))
     }
@@ -55,11 +58,12 @@ impl fmt::Display for SupportLevel {
     }
 }
 
-/// Whom a mesh tells what is written.
+/// The kinds of clients that are registered in a mesh.
 #[derive(Debug)]
 pub(crate) struct Audience<'a> {
     mesh: &'a Mesh,
-    /// As what they are registered. They may be many, and few objects say anything that not all of them keep: only for those they are looked at, and once.
+    /// The modes of the registered instances. Computed lazily and once, because instances may be
+    /// many and few objects need it.
     modes: OnceCell<BTreeSet<MeshMode>>,
 }
 
@@ -71,7 +75,7 @@ impl<'a> Audience<'a> {
         }
     }
 
-    /// Whether an object concerns anybody who speaks a dialect.
+    /// Returns whether an object affects any client of a dialect.
     fn affects(&self, dialect: Dialect, object: &AnyObject) -> bool {
         let instances = self.mesh.instances();
         if object.kind() == Kind::Workload {
@@ -86,7 +90,7 @@ impl<'a> Audience<'a> {
         self.modes.get_or_init(registered).contains(&dialect.mode())
     }
 
-    /// What some of them do otherwise than an object says: path and text.
+    /// Returns the path and message of each setting that some of the clients do not fully support.
     fn differences(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = Vec::new();
         for row in &TABLE {
@@ -105,7 +109,7 @@ impl<'a> Audience<'a> {
         found
     }
 
-    /// What is worth saying of an object that is written: path and text.
+    /// Returns the path and message of each warning about an object.
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
@@ -113,7 +117,8 @@ impl<'a> Audience<'a> {
         found
     }
 
-    /// The object's condition where some of them do otherwise than it says.
+    /// Returns the `PartiallyKept` condition if some of the clients do not fully support the
+    /// object.
     pub(crate) fn condition(&self, object: &AnyObject) -> Option<RouteCondition> {
         let differences = self.differences(object).into_iter();
         let texts = differences.map(|(path, text)| format!("{path}: {text}"));
@@ -127,7 +132,7 @@ impl<'a> Audience<'a> {
     }
 }
 
-/// `Audience::warnings` of one object.
+/// Returns `Audience::warnings` for one object.
 pub(crate) fn warnings(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     Audience::new(mesh).warnings(object)
 }

@@ -1,4 +1,5 @@
-//! A controller's configuration file: one typed value; every mistake is reported at once; the resolved value can be printed.
+//! The controller's configuration file: one typed, printable value. All validation errors are
+//! reported at once.
 
 use std::path::{Path, PathBuf};
 
@@ -15,90 +16,92 @@ pub use admission::{InjectionConfig, PullPolicy, WebhookConfig};
 pub use naming::split_ordinal;
 pub use resolve::resolve;
 
-/// Ports as DESIGN's table has them.
+/// Default ports.
 pub mod ports {
     /// xDS, identity and registration.
     pub const XDS: u16 = 4700;
-    /// Between controllers.
+    /// Raft traffic between controllers.
     pub const PEERS: u16 = 4701;
     /// The admin API.
     pub const ADMIN: u16 = 4702;
     /// Health and metrics.
     pub const HEALTH: u16 = 4704;
-    /// What the API server asks when a pod is made.
+    /// The admission webhook.
     pub const WEBHOOK: u16 = 8443;
 }
 
-/// A checked configuration with every default filled in.
+/// A validated configuration with all defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Config {
     /// This controller's name, unique in the cluster.
     pub name: String,
-    /// Where log, database and snapshots live. Belongs to one controller of one cluster.
+    /// Directory of the Raft log, database and snapshots. Belongs to one controller of one cluster.
     pub data_dir: PathBuf,
-    /// The directory made by `maille-controller init`.
+    /// The directory that `maille-controller init` creates.
     pub secrets: PathBuf,
     /// The mesh's SPIFFE trust domain.
     pub trust_domain: String,
-    /// Where to listen, `ip:port`.
+    /// Listen addresses, as `ip:port`.
     pub listen: ListenAddresses,
-    /// Where others reach this controller, `host:port`.
+    /// Advertised addresses, as `host:port`.
     pub advertise: AdvertiseAddresses,
-    /// The root-only socket for recovery.
+    /// The root-only Unix socket for recovery.
     pub admin_socket: PathBuf,
-    /// `host:port` of the controllers' peer ports, this one's may be among them.
+    /// The controllers' peer addresses, as `host:port`. May include this controller.
     pub peers: Vec<String>,
-    /// How many controllers found the cluster together. 0: this one joins an existing cluster by its token.
+    /// Number of controllers that bootstrap the cluster. With 0, this controller joins an existing
+    /// cluster with its join token.
     pub bootstrap_expect: u32,
-    /// Whether `peers` says who the members are: so it is where they are numbered, and nobody wrote them.
+    /// Whether `peers` defines the Raft membership. True if `peers` was not configured but derived
+    /// from a numbered controller name.
     pub peers_are_members: bool,
-    /// Where the token of a joining controller stands.
+    /// File that holds the join token of a joining controller.
     pub join_token_file: Option<PathBuf>,
-    /// Entries between two snapshots.
+    /// Log entries between two snapshots.
     pub snapshot_every: u64,
-    /// Entries kept in the log behind the snapshot, for followers that lag.
+    /// Log entries retained before the snapshot, for lagging followers.
     pub keep_log: u64,
-    /// New connections a second at the xDS port, on the long run: their handshakes must not cost an election.
+    /// Sustained rate limit for new xDS connections, so that handshakes cannot cause an election.
     pub accept_per_second: u32,
-    /// New connections there that may come at once after a quiet time.
+    /// Burst size of that rate limit.
     pub accept_burst: u32,
-    /// Streams above the controllers' mean that stay where they are.
+    /// Streams above the mean of all controllers that are tolerated without rebalancing.
     pub move_streams_above: u32,
-    /// How often clients are asked what they counted of their calls, seconds.
+    /// Interval of the clients' load reports (LRS).
     pub load_report_seconds: u64,
-    /// How long a workload's certificate lives, seconds.
+    /// Lifetime of a workload certificate.
     pub leaf_lifetime_seconds: u64,
-    /// How long after its end a workload's certificate is still renewed, seconds.
+    /// Grace period in which an expired workload certificate can still be renewed.
     pub renew_expired_for_seconds: u64,
-    /// How long after its end a workload's certificate stays in the issuance log, seconds.
+    /// How long an expired workload certificate stays in the issuance log.
     pub keep_issuance_seconds: u64,
-    /// A root brought along instead of one made at bootstrap.
+    /// A user-supplied root CA, used instead of one generated at bootstrap.
     pub root: Option<RootFiles>,
-    /// The Kubernetes that this cluster of controllers watches; none: there is none.
+    /// The Kubernetes cluster that the controllers watch, if any.
     pub kubernetes: Option<KubernetesConfig>,
-    /// Where that API server asks what is to become of a pod; none: it does not.
+    /// The admission webhook, if enabled.
     pub webhook: Option<WebhookConfig>,
-    /// What pods get; there wherever `webhook` is.
+    /// Sidecar injection settings. Always set if `webhook` is.
     pub injection: Option<InjectionConfig>,
-    /// The log.
+    /// Logging settings.
     pub log: LogConfig,
 }
 
-/// How the API server is reached.
+/// Access to the Kubernetes API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KubernetesConfig {
-    /// By whom; none: by the service account of the pod in which this controller runs.
+    /// The kubeconfig file. `None` uses the service account of this controller's pod.
     pub kubeconfig: Option<PathBuf>,
 }
 
-/// Where to listen.
+/// Listen addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ListenAddresses {
     /// xDS, identity and registration.
     pub xds: std::net::SocketAddr,
-    /// Other controllers.
+    /// Raft traffic between controllers.
     pub peers: std::net::SocketAddr,
     /// The admin API.
     pub admin: std::net::SocketAddr,
@@ -106,27 +109,27 @@ pub struct ListenAddresses {
     pub health: std::net::SocketAddr,
 }
 
-/// Where others reach this controller.
+/// Addresses at which clients and peers reach this controller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AdvertiseAddresses {
     /// xDS, identity and registration.
     pub xds: String,
-    /// Other controllers.
+    /// Raft traffic between controllers.
     pub peers: String,
     /// The admin API.
     pub admin: String,
 }
 
-/// A root certificate and its key, as PEM files. Only read while the cluster has no root yet.
+/// PEM files of a root certificate and its key. Read only while the cluster has no root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RootFiles {
-    /// The certificate.
+    /// The root certificate.
     pub certificate: PathBuf,
-    /// Its key, PKCS#8, P-256.
+    /// The private key: PKCS#8, P-256.
     pub key: PathBuf,
 }
 
-/// The log.
+/// Logging settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LogConfig {
     /// A level, or directives such as `info,maille_controller::raft=debug`.
@@ -143,14 +146,14 @@ fn format_name<S: serde::Serializer>(format: &LogFormat, serializer: S) -> Resul
     })
 }
 
-/// One thing that is wrong with a configuration file.
+/// A validation error in a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldError {
-    /// The field, for example `listen.xds`; empty for the file as a whole.
+    /// The field path, such as `listen.xds`. Empty if the error concerns the whole file.
     pub field: String,
-    /// From 1; 0 where it has no position.
+    /// 1-based, or 0 if the error has no position.
     pub line: u64,
-    /// What is wrong and what to do.
+    /// The problem and how to fix it.
     pub message: String,
 }
 
@@ -166,27 +169,23 @@ impl std::fmt::Display for FieldError {
     }
 }
 
-/// The configuration cannot be used.
+/// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {path}; pass its path with --config")]
     Read {
-        /// Where it was looked for.
         path: PathBuf,
-        /// Why not.
         source: std::io::Error,
     },
-    /// What the file says is wrong.
+    /// The file failed validation.
     #[error(
         "the configuration {path} has {}:\n{}",
         error_count(errors),
         lines(errors)
     )]
     Invalid {
-        /// The file.
         path: PathBuf,
-        /// All of them.
         errors: Vec<FieldError>,
     },
 }
@@ -207,7 +206,7 @@ fn lines(errors: &[FieldError]) -> String {
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and validates a configuration file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = xds_api::yaml::read_file(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
@@ -219,16 +218,16 @@ impl Config {
         })
     }
 
-    /// Whether this controller runs in a pod of the Kubernetes that it watches.
+    /// Whether this controller runs in a pod of the cluster that it watches.
     pub fn is_pod(&self) -> bool {
         let kubernetes = self.kubernetes.as_ref();
         kubernetes.is_some_and(|settings| settings.kubeconfig.is_none())
     }
 
-    /// The resolved value as YAML, as `check-config` prints it. Holds no secret: tokens stand in files.
+    /// Formats the resolved configuration for `check-config`. Contains no secrets: tokens are in
+    /// files.
     pub fn to_yaml(&self) -> String {
-        serde_saphyr::to_string(self)
-            .expect("a value of strings and numbers always has a YAML form")
+        serde_saphyr::to_string(self).expect("strings and numbers always serialize to YAML")
     }
 }
 

@@ -1,15 +1,15 @@
-//! Connections at ports where nobody has to say who he is: so many at once, and whoever comes beyond takes the place of the one that has been there longest.
-//! Else a few that ask nothing, or do not read the answer, would keep everybody out.
+//! Connection limit for unauthenticated ports. At the limit, a new connection evicts the oldest
+//! one, so that a few idle or stalled clients cannot lock out all others.
 
 use std::collections::VecDeque;
 
 use tokio_util::sync::CancellationToken;
 
-/// One port's connections.
+/// The connections of one port.
 #[derive(Debug)]
 pub(crate) struct ConnectionLimiter {
     max: usize,
-    /// The oldest first, some that have gone among them.
+    /// Oldest first. May include closed connections.
     connections: VecDeque<CancellationToken>,
 }
 
@@ -21,7 +21,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Lets one more in. Its connection is to end once the answer is cancelled, and cancels it when it has ended by itself.
+    /// Admits a connection. The caller must close it when the returned token is cancelled, and must
+    /// cancel the token if the connection closes first.
     pub(crate) fn admit(&mut self, stopping: &CancellationToken) -> CancellationToken {
         if self.connections.len() >= self.max {
             self.connections.retain(|token| !token.is_cancelled());

@@ -1,6 +1,6 @@
-//! What the parts above consensus need of it: the agreed state, writes, and who leads.
+//! The consensus interface: committed state, proposals, linearizable reads and leadership.
 //!
-//! Raft stands behind this trait, so that `identity`, `registration` and `admin` are tested against a state alone.
+//! Raft implements it, so that `identity`, `registration` and `admin` can be tested without Raft.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,38 +14,38 @@ use crate::model::{
     ApplyResult, Command, IssuanceRecord, Proposal, Rejection, RejectionCode, State,
 };
 
-/// A write or a read did not come through.
+/// A failed write or read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConsensusError {
-    /// It may or may not have happened. The same `(client, sequence)` can be proposed again.
+    /// The outcome is unknown. The same `(client, sequence)` can be proposed again.
     #[error("{0}; the write may or may not have been committed")]
     Unknown(String),
-    /// It did not happen: there is no leader, no quorum, no room.
+    /// The operation did not happen: there is no leader, no quorum or no space.
     #[error("{0}")]
     Unavailable(String),
 }
 
 /// The cluster, as seen from one controller.
 pub trait Consensus: fmt::Debug + Send + Sync + 'static {
-    /// The state that this controller has applied, as it changes.
+    /// Returns a watch of this controller's applied state.
     fn state(&self) -> watch::Receiver<Arc<State>>;
 
-    /// Whether this controller leads, as it changes.
+    /// Returns a watch of whether this controller is the leader.
     fn leader_watch(&self) -> watch::Receiver<bool>;
 
-    /// Writes, through whichever controller leads. `Ok` where it was agreed on; the answer may still be a refusal.
+    /// Proposes a write through the leader. `Ok` means committed, but may hold a rejection.
     fn propose(
         &self,
         proposal: Proposal,
     ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>>;
 
-    /// The state, at least as new as everything that was acknowledged to anybody before the call.
+    /// Reads linearizably: the state includes every write acknowledged before the call.
     fn read(&self) -> BoxFuture<'static, Result<Arc<State>, ConsensusError>>;
 
-    /// Tells the controller that leads which leases were renewed here. Nothing of it is written.
+    /// Reports to the leader which leases were renewed here. Writes nothing to the log.
     fn renew_leases(&self, leases: Vec<LeaseId>) -> BoxFuture<'static, Result<(), ConsensusError>>;
 
-    /// Records of certificates from this number on, in order, as many as go at once: also those that the state has forgotten since, as far as they are kept.
+    /// Returns a batch of issuance records from this number on, in order, including archived ones.
     fn issuance_records(
         &self,
         _from: u64,
@@ -54,57 +54,59 @@ pub trait Consensus: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// What only the controller that leads may write: nobody passes it on.
+/// Leader-only writes, which are never forwarded.
 pub trait LeaderConsensus: Consensus {
-    /// The term in which this controller leads, while it does.
+    /// Returns a watch of the term in which this controller is the leader, if it is.
     fn term(&self) -> watch::Receiver<Option<u64>>;
 
-    /// Writes as the leader, or not at all.
+    /// Proposes a write only if this controller is the leader.
     fn propose_as_leader(
         &self,
         proposal: Proposal,
     ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>>;
 }
 
-/// Takes renewals that other controllers passed on to this one, while it leads.
+/// The leader's receiver of lease renewals forwarded by other controllers.
 pub trait LeaseSink: fmt::Debug + Send + Sync + 'static {
-    /// Renews what is known and gives back the rest.
+    /// Renews the known leases and returns the unknown ones.
     fn renew(&self, leases: &[LeaseId]) -> Vec<LeaseId>;
 }
 
-/// Answers other controllers' question which xDS clients are here.
+/// This controller's xDS clients, as queried by its peers.
 pub trait LocalClients: fmt::Debug + Send + Sync + 'static {
-    /// Every client that has a stream at this controller.
+    /// Lists the clients that have a stream at this controller.
     fn proxies(&self) -> Vec<Proxy>;
 
-    /// How many streams there are.
+    /// Returns the number of streams.
     fn streams(&self) -> usize;
 
-    /// Whether clients can come here: before this controller was ready once, none is led to it.
+    /// Returns whether clients can reach this controller. None is routed here before it is first
+    /// ready.
     fn is_serving(&self) -> bool;
 
-    /// What a command would send to them, tried on a state of at least this mesh index.
+    /// Previews what a command would send to the clients, at this mesh index or later.
     fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, Result<Preview, Status>>;
 
-    /// What they have reported of their calls.
+    /// Returns the clients' load reports.
     fn loads(&self, request: &LoadsRequest) -> Result<LoadsResponse, Status>;
 }
 
-/// What each of the other controllers answers, by its name.
+/// The response of each peer, by controller name.
 pub type PeerResponses<T> = Vec<(String, Result<T, Status>)>;
 
-/// The other controllers, for what is not in the log.
+/// Queries to the other controllers, for data that is not in the log.
 pub trait PeerQueries: fmt::Debug + Send + Sync + 'static {
-    /// Every client that has a stream at another controller, by the controllers' names; those that do not answer within a second say why.
+    /// Lists the clients of each peer. A peer that does not respond within a second yields an
+    /// error.
     fn proxies(&self) -> BoxFuture<'static, PeerResponses<Vec<Proxy>>>;
 
-    /// How many streams each of them has that takes clients and answers within a second.
+    /// Returns the stream count of each peer that serves clients and responds within a second.
     fn streams(&self) -> BoxFuture<'static, Vec<u64>>;
 
-    /// What a command would send to the clients of every other controller, by the controllers' names.
+    /// Previews what a command would send to the clients of each peer.
     fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, PeerResponses<Preview>>;
 
-    /// What clients have reported of their calls to every other controller, by the controllers' names.
+    /// Returns the load reports of each peer.
     fn loads(&self, request: LoadsRequest) -> BoxFuture<'static, PeerResponses<LoadsResponse>>;
 }
 
@@ -114,7 +116,7 @@ impl From<ConsensusError> for Status {
     }
 }
 
-/// A refusal as callers over gRPC see it.
+/// Converts a rejected command to a gRPC status.
 pub fn rejection_status(rejection: &Rejection) -> Status {
     let text = rejection.message.clone();
     match rejection.code() {
@@ -132,7 +134,7 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
 
 #[cfg(test)]
 pub(crate) mod alone {
-    //! A cluster of one that agrees with itself at once.
+    //! A fake single-node cluster that commits immediately.
 
     use std::sync::Mutex;
 
@@ -140,14 +142,14 @@ pub(crate) mod alone {
     use crate::model::Command;
     use crate::model::command::Initialize;
 
-    /// Applies every proposal under a lock.
+    /// A fake that applies each proposal under a lock.
     #[derive(Debug)]
     pub(crate) struct FakeConsensus {
         state: watch::Sender<Arc<State>>,
         is_leader: watch::Sender<bool>,
         term: watch::Sender<Option<u64>>,
         log_index: Mutex<u64>,
-        /// When set, what `propose` answers instead.
+        /// If set, the error that `propose` returns.
         failure: Mutex<Option<ConsensusError>>,
         /// Every entry that was written.
         writes: Mutex<Vec<Proposal>>,
@@ -176,7 +178,7 @@ pub(crate) mod alone {
             Arc::new(fake)
         }
 
-        /// Has a command applied now, which must not be refused.
+        /// Applies a command, and panics if it is rejected.
         pub(crate) fn write(&self, command: Command) {
             let proposal = Proposal {
                 author: "test".to_owned(),
@@ -185,7 +187,9 @@ pub(crate) mod alone {
                 time_millis: now_millis(),
                 command,
             };
-            self.apply(&proposal).into_result().expect("it is accepted");
+            self.apply(&proposal)
+                .into_result()
+                .expect("the command is accepted");
         }
 
         pub(crate) fn apply(&self, proposal: &Proposal) -> ApplyResult {
@@ -266,7 +270,7 @@ pub(crate) mod alone {
                 }
             };
             Box::pin(async move {
-                // A real log takes a while: others may queue up behind.
+                // A real commit takes time, during which other proposals can queue up.
                 tokio::task::yield_now().await;
                 result
             })
@@ -288,7 +292,7 @@ pub(crate) mod alone {
             Box::pin(async move { error.map_or(Ok(()), Err) })
         }
 
-        /// One at a time.
+        /// Returns batches of one record.
         fn issuance_records(
             &self,
             from: u64,

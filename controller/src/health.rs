@@ -1,4 +1,5 @@
-//! `/live`, `/ready`, `/serving` and `/metrics` over plain HTTP, and the values from which readiness is made.
+//! Health endpoints over plain HTTP (`/live`, `/ready`, `/serving`, `/metrics`), and readiness
+//! tracking.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,23 +22,23 @@ use crate::connection_limit::ConnectionLimiter;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
-/// Connections at once. Kubelets and scrapers hold a handful; more than this is a mistake or an attack, and the kubelet must be heard all the same: it ends a
-/// controller that does not answer.
+/// Limit on concurrent connections. Kubelets and scrapers need only a few. The kubelet must get
+/// through even during an attack, because it kills a controller that does not respond.
 const MAX_CONNECTIONS: usize = 64;
-/// How long a client may take over its request's head.
+/// Timeout for reading request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the process still waits for before it is ready. Cheap to clone.
+/// The conditions that the process waits for before it is ready. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Readiness {
     pending: Arc<Mutex<BTreeMap<u64, String>>>,
     next_id: Arc<AtomicU64>,
-    /// Whether it was ready once.
+    /// Whether the process has ever been ready.
     was_ready: Arc<AtomicBool>,
 }
 
 impl Readiness {
-    /// Makes the process unready until the returned value is dropped. The reason is shown by `/ready`.
+    /// Marks the process unready until the guard is dropped. `/ready` shows the reason.
     pub fn wait_for(&self, reason: impl Into<String>) -> NotReadyGuard {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.reasons().insert(id, reason.into());
@@ -47,12 +48,13 @@ impl Readiness {
         }
     }
 
-    /// Why the process is not ready; empty where it is.
+    /// Returns why the process is not ready, or nothing if it is.
     pub fn pending_reasons(&self) -> Vec<String> {
         self.reasons().values().cloned().collect()
     }
 
-    /// Whether the process has been ready: since then it serves what it knows, whatever it has lost.
+    /// Whether the process has ever been ready. From then on it serves its last known state, even
+    /// while unready.
     pub fn is_serving(&self) -> bool {
         self.was_ready.load(Ordering::Relaxed)
     }
@@ -60,11 +62,11 @@ impl Readiness {
     fn reasons(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, String>> {
         self.pending
             .lock()
-            .expect("no code panics while it holds the reasons")
+            .expect("the readiness lock is never poisoned")
     }
 }
 
-/// One reason for not being ready. Drop it when the reason is gone.
+/// Guard that keeps the process unready until it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it at once says that the process is ready"]
 pub struct NotReadyGuard {
@@ -82,7 +84,7 @@ impl Drop for NotReadyGuard {
     }
 }
 
-/// Serves until the stage stops.
+/// Serves the health endpoints until the stage stops.
 pub fn serve(stage: &Stage, listener: TcpListener, readiness: Readiness, metrics: Metrics) {
     let accept = accept(stage.clone(), listener, ProbeHandler { readiness, metrics });
     stage.spawn_critical("health", accept);
@@ -103,7 +105,7 @@ async fn accept(stage: Stage, listener: TcpListener, handler: ProbeHandler) {
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Out of file descriptors, most likely: without a pause this would spin.
+                    // Most likely out of file descriptors. Sleep to avoid a busy loop.
                     warn!(failure = %error, "cannot accept a connection on the health port");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
@@ -257,7 +259,7 @@ mod tests {
             idle.push(tokio::net::TcpStream::connect(address).await.unwrap());
         }
         let result = tokio::time::timeout(HEADER_TIMEOUT / 2, get(address, "/live")).await;
-        let response = result.expect("the silent ones keep it out");
+        let response = result.expect("idle connections blocked the probe");
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         supervisor.stop().await;
     }

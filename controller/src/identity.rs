@@ -1,7 +1,8 @@
-//! The certificate authority: the root sealed in Raft, an issuing key of our own in memory, tokens, and a record of every leaf.
+//! The certificate authority (CA): a root key sealed in Raft, an in-memory issuing key per
+//! controller, join tokens, and an issuance record for every leaf.
 //!
-//! The root key is opened only for the moment of a signature; the data key likewise. Absent: who may talk to whom
-//! (`model`'s policies), and the peers' own CA.
+//! The root key and the data key are decrypted only while signing. Authorization policies (`model`)
+//! and the peer CA are elsewhere.
 
 mod token_review;
 mod authority;
@@ -36,7 +37,7 @@ pub use tokens::{TokenError, TokenSpec, new_token};
 
 pub(crate) use crate::pki::now;
 
-/// The identity under which every controller serves xDS.
+/// Returns the SPIFFE id under which every controller serves xDS.
 pub fn controller_identity(trust_domain: &str) -> String {
     format!("spiffe://{trust_domain}/ns/maille-system/sa/maille-controller")
 }

@@ -1,16 +1,23 @@
-//! Kubernetes as a source of the mesh: the controller that leads lists and watches, and proposes the differences from what is agreed on.
+//! Kubernetes integration. The leader lists and watches the cluster, and proposes the differences
+//! from the committed state.
 //!
-//! `translate` (pure) turns Kubernetes' own objects into ours; `topology` (pure) decides what a service leaves to the cluster; `catalogue` (pure) holds those
-//! that the mesh's own language describes, of which `routes` reads Gateway API's by what `grants` permit, in the version that `versions` (pure) chooses;
-//! `book` (pure) compares what was seen with the agreed state and makes observations of it; `watch` is the conversation with the API server, and `storage`
-//! notices that its storage was restored; `observer` lets the controller that leads do all this, and nobody else.
+//! - `translate` (pure) converts built-in objects; `topology` (pure) resolves topology-aware
+//!   routing.
+//! - `resource_index` (pure) indexes custom resources. `routes` reads Gateway API routes, as
+//!   `reference_grant` permit, in the API version that `versions` (pure) selects.
+//! - `pending` (pure) diffs observed objects against the committed state.
+//! - `watch` lists and watches; `etcd_restore` detects an etcd restore; `timeout` adds request
+//!   timeouts.
+//! - `sync` runs this sync loop, on the leader only.
+//! - `token_review` reviews tokens, and `access_review` checks a user's RBAC permissions.
+//! - `cache` caches small kinds on every controller.
+//! - `reconcile` reconciles the objects that the leader maintains; `secrets` stores the cluster's
+//!   secrets; `replicas` reads the desired number of controllers.
+//! - `status` (pure) computes the status of an object, and `writer` writes it.
 //!
-//! Nothing is deleted but by a complete list or by the API server's own word, and not much at once without a second list that agrees. An API server
-//! that is away, or refuses, stops changes and nothing else. `accounts` asks it whose a token
-//! is, and `rules` what its rules permit a person; `bounded` gives up a call that nobody answers; `known` is what there is of small kinds, at every controller; `upkeep` is what the leader keeps there, `secrets` what the cluster has of its own,
-//! `replicas` how many controllers it wants.
-//! `status` (pure) says what the status of an object shall be, and `reporter` writes it. Absent: who may have which certificate (`identity`), what a pod
-//! with a sidecar looks like (`admission`).
+//! Only a complete list or a delete event removes an object, and a mass deletion needs a second
+//! list to confirm it. An unreachable or failing API server only pauses updates. Certificates
+//! (`identity`) and sidecar injection (`admission`) are elsewhere.
 
 mod token_review;
 mod pending;

@@ -1,7 +1,8 @@
-//! Maille's control plane: a Raft cluster that agrees on the mesh, holds the CA key sealed, and serves xDS.
+//! Maille's control plane: a Raft cluster that replicates the mesh state, stores the sealed CA key,
+//! and serves xDS.
 //!
-//! Modules stand leaves first; a module uses only modules above it. `model` knows nothing of xDS or Raft; openraft is
-//! named only under `raft`, sled only under `store`.
+//! Modules are listed leaves first, and each uses only those above it. `model` is independent of
+//! xDS and Raft. openraft appears only under `raft`, and sled only under `store`.
 
 pub mod supervise;
 mod connection_limit;

@@ -1,9 +1,9 @@
-//! `maille-controller`: the command line over `maille_controller::app`.
+//! The `maille-controller` binary, a thin wrapper around `maille_controller::app`.
 
 use std::process::ExitCode;
 
-/// A write makes and drops many small values on several threads, in which the system's allocator spent a quarter of a busy controller's
-/// time. Its settings stand in `.cargo/config.toml`.
+/// Writes allocate many small values across threads, which costs the system allocator a quarter of
+/// a busy controller's CPU time. jemalloc's settings are in `.cargo/config.toml`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,8 +1,9 @@
-//! What a person writes, as objects of the mesh: YAML or JSON, one or several documents.
+//! Manifest parsing and validation: turns YAML or JSON documents into mesh objects.
 //!
-//! Everything that is wrong is reported at once, with file, line, column, the field's path and what to do. A document
-//! is read as a tree, walked along its kind's table of fields, turned into its strict type, and looked at as a whole.
-//! Whether objects fit to each other and to the mesh is `model::relations`' question, and asked where they are written.
+//! All errors are reported at once, each with its file, line, column, field path and a fix. A
+//! document is parsed into a tree, validated against its kind's schema, deserialized into its type,
+//! and then checked across fields. `model::references` checks references between objects when they
+//! are written.
 
 pub mod validate;
 pub mod crd;
@@ -37,14 +38,14 @@ use problem::Findings;
 pub use problem::ManifestProblem;
 use schema::{Shape, walk};
 
-/// What a set of documents says.
+/// The result of parsing a set of manifests.
 #[derive(Debug, Default)]
 pub struct ParsedManifests {
-    /// The objects, in the order of the text; complete only where there are no problems.
+    /// The objects, in input order. Complete only if `problems` is empty.
     pub objects: Vec<ParsedObject>,
-    /// Everything that is wrong.
+    /// The validation errors.
     pub problems: Vec<ManifestProblem>,
-    /// What is legal and probably not meant.
+    /// Warnings about input that is valid but probably unintended.
     pub warnings: Vec<ManifestProblem>,
     /// The number of objects that do not concern the mesh. Each has a warning.
     pub skipped: usize,
@@ -55,19 +56,19 @@ pub struct ParsedManifests {
     pub memory: usize,
 }
 
-/// An object and where it was written.
+/// An object and its source location.
 #[derive(Debug)]
 pub struct ParsedObject {
-    /// What it is called.
+    /// The object's kind, namespace and name.
     pub key: ObjectKey,
-    /// The object.
+    /// The validated object.
     pub object: AnyObject,
     file: String,
     node: Node,
 }
 
 impl ParsedObject {
-    /// A problem with a field of this object, at the field's place in the text.
+    /// Returns a problem located at one of this object's fields.
     pub fn problem(&self, path: &str, message: impl Into<String>) -> ManifestProblem {
         ManifestProblem {
             file: self.file.clone(),
@@ -86,8 +87,8 @@ fn object_key(object: &AnyObject) -> ObjectKey {
     )
 }
 
-/// An object with more values than this exceeds `OBJECT_BYTES` as JSON. Counting them first avoids
-/// copies of a huge tree.
+/// An object with more values than this exceeds `MAX_OBJECT_BYTES` as JSON. Counting them first
+/// avoids copies of a huge tree.
 const MAX_OBJECT_VALUES: usize = MAX_OBJECT_BYTES / 2;
 
 /// Validates one object. Returns `None` if `findings` has errors.
@@ -161,7 +162,7 @@ fn check_fields(node: &Node, kind: Kind, findings: &mut Findings) {
     }
 }
 
-/// Applies the rules that some kinds add to those of every name.
+/// Applies the kind-specific rules for `metadata.name`.
 fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
     let name = metadata.get("name").and_then(Node::text);
     let Some(name) = name.filter(|name| StringFormat::Subdomain.check(name).is_ok()) else {
@@ -197,7 +198,7 @@ fn deserialize(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyOb
     }
 }
 
-/// One meaning, one text: the long name of the core group is its short one.
+/// Replaces the API group `core` with its short form, so that equal objects serialize identically.
 fn canonicalize(mut object: AnyObject) -> AnyObject {
     let Some(route) = object.route_mut() else {
         return object;

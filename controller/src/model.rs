@@ -1,10 +1,12 @@
-//! The mesh as one immutable value, and the commands that change it.
+//! The replicated state machine: the mesh as one immutable value, and the commands that change it.
 //!
-//! Pure and deterministic: the same log gives the same bytes on every controller. What needs a clock, randomness or a
-//! signature carries it in the command. Absent: IO, Raft, xDS, Kubernetes, the text that people write.
+//! Pure and deterministic: the same log yields the same bytes on every controller. Times, random
+//! values and signatures are carried in the commands. IO, Raft, xDS, Kubernetes and manifest
+//! parsing are elsewhere.
 //!
-//! [`State`] is all that the log agrees on. Its [`Mesh`] part is configuration and moves the *mesh index*; tokens,
-//! issuance records, sealed secrets, members and the memory of answered writes stand beside it and do not.
+//! [`State`] is the whole committed state. Its [`Mesh`] is the configuration, and changing it
+//! advances the *mesh index*. Tokens, issuance records, sealed secrets, members and the cached
+//! responses to writes do not.
 
 pub mod response;
 pub mod apply;
@@ -53,11 +55,13 @@ pub use trust::{Issuer, Root, RootPhase, SealedSecret};
 
 /// The feature level of an empty state, and of clients that report none.
 pub const FIRST_LEVEL: u32 = 1;
-/// The lowest and the highest feature level that this binary implements. Sidecars may be far behind: as long as a level is in it, translation has its words.
+/// The range of feature levels that this binary implements. Proxies may be much older, so
+/// translation supports every level in the range.
 ///
-/// What is new in what controllers agree on comes with a level, too: a command, a field or a value, in objects as well, and whatever `apply` decides otherwise than
-/// before. Until the mesh is at that level, nothing of it is proposed: controllers of the version before would agree on something else. [`kinds::levels`]
-/// has the table that sees to it for fields and kinds of objects.
+/// Every change to the replicated state needs a new level: a command, a field or a value, also
+/// within objects, or different behaviour of `apply`. None of it is proposed until the mesh reaches
+/// that level, because older controllers would diverge. [`kinds::feature_levels`] enforces this for
+/// the fields and kinds of objects.
 pub const LEVELS: std::ops::RangeInclusive<u32> = 1..=LEVEL;
 
 /// The feature level from which the mesh follows kube-proxy in which endpoints a Kubernetes Service

@@ -1,6 +1,8 @@
-//! The peers' own CA: the secrets directory, each controller's short-lived peer certificate, and administrators' certificates.
+//! The peer CA: the secrets directory, each controller's short-lived peer certificate, and
+//! administrators' certificates.
 //!
-//! Never in Raft: controllers would need Raft to reach Raft. The admin port trusts it too, so it answers without a quorum.
+//! It is not stored in Raft, because controllers need it to reach Raft. The admin port also trusts
+//! it, and so works without a quorum.
 
 mod bundle;
 mod credentials;
@@ -24,15 +26,15 @@ pub use k8s_user::{AccessRequest, K8sRbac, K8sUser, user_certificate};
 pub use secrets::{ClusterSecrets, Kek, SecretsError};
 pub use verify::PeerIdentity;
 
-/// The names in the secrets directory.
+/// File names in the secrets directory.
 pub mod names {
-    /// The peer CA's certificates, PEM; the one that signs first. A list, so that it can rotate.
+    /// The peer CA's certificates as PEM, the signing one first. A list, to allow rotation.
     pub const CA_CERTIFICATE: &str = "peer-ca.crt";
     /// The key of its first certificate.
     pub const CA_KEY: &str = "peer-ca.key";
     /// The key-encryption key: 32 random bytes.
     pub const KEK: &str = "kek";
-    /// The cluster's id, a UUID. Another cluster's data directory is told by it.
+    /// The cluster's UUID, which detects a data directory of another cluster.
     pub const CLUSTER_ID: &str = "cluster-id";
     /// The trust domain, as given to `init`.
     pub const TRUST_DOMAIN: &str = "trust-domain";

@@ -1,6 +1,6 @@
-//! Keys and certificates as values: made by rcgen, parsed by x509-parser, signed by aws-lc.
+//! PKI primitives: keys and X.509 certificates, built on rcgen, x509-parser and aws-lc.
 //!
-//! Absent: who may have which certificate (`peer_ca`, `identity`), and TLS itself (`tls`).
+//! Issuance policy is in `peer_ca` and `identity`, and TLS is in `tls`.
 
 mod certificate;
 mod key;

@@ -1,4 +1,4 @@
-//! How much of a thing one caller may have at a time, at the controller that is asked. It leaves the others theirs.
+//! Per-caller resource quotas, local to each controller, so that one caller cannot starve others.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::telemetry::Metrics;
 
-/// A caller would have too much.
+/// A request would exceed the caller's quota.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{caller} may have at most {limit} {resource} at a time")]
 pub struct QuotaExceeded {
@@ -17,7 +17,7 @@ pub struct QuotaExceeded {
     resource: &'static str,
 }
 
-/// What all callers have.
+/// Tracks each caller's usage of one resource.
 #[derive(Debug)]
 pub struct Quota {
     resource: &'static str,
@@ -26,15 +26,14 @@ pub struct Quota {
     rejected: Counter,
 }
 
-/// By one caller.
 #[derive(Debug, Default)]
 struct CallerUsage {
     amount: usize,
-    /// The log says once that it wants too much, until it has nothing any more.
+    /// Whether a rejection has been logged. Resets when the usage drops to zero.
     is_logged: bool,
 }
 
-/// One of the things that make up what a caller has. Given back when dropped.
+/// A share of a caller's quota, released on drop.
 #[derive(Debug)]
 pub struct QuotaPermit {
     quota: Arc<Quota>,
@@ -43,7 +42,7 @@ pub struct QuotaPermit {
 }
 
 impl Quota {
-    /// `most` for each caller. `what` is their name, in the plural.
+    /// Creates a quota of `limit` per caller. `resource` is a plural noun for messages.
     pub fn new(resource: &'static str, limit: usize) -> Arc<Self> {
         Arc::new(Self {
             resource,
@@ -53,7 +52,7 @@ impl Quota {
         })
     }
 
-    /// Shows in these metrics, under this name, how often somebody was refused.
+    /// Registers the rejection counter under `name`.
     pub fn register_metrics(&self, metrics: &Metrics, name: &'static str) {
         let help = format!(
             "Rejections because one caller exceeded its quota of {}",
@@ -62,10 +61,7 @@ impl Quota {
         metrics.register(|registry| registry.register(name, help, self.rejected.clone()));
     }
 
-    /// Lets `who` have so much more.
-    ///
-    /// # Errors
-    /// That is too much, with what it has.
+    /// Acquires `amount` for `caller`. Fails if the caller's total would exceed the limit.
     pub fn acquire(
         self: &Arc<Self>,
         caller: String,
@@ -109,10 +105,8 @@ impl Quota {
 }
 
 impl QuotaPermit {
-    /// Makes it larger by `more`, then smaller by `less`.
-    ///
-    /// # Errors
-    /// That is too much, with what the caller has beside it. Then it is as it was.
+    /// Grows the permit by `more` and shrinks it by `less`. Fails, leaving the permit unchanged, if
+    /// the caller's total would exceed the limit.
     pub fn resize(&mut self, less: usize, more: usize) -> Result<(), QuotaExceeded> {
         let amount = self.amount - less + more;
         self.quota.update(&self.caller, self.amount, amount)?;
@@ -123,7 +117,7 @@ impl QuotaPermit {
 
 impl Drop for QuotaPermit {
     fn drop(&mut self) {
-        // Less is never refused.
+        // Shrinking never fails.
         self.quota.update(&self.caller, self.amount, 0).ok();
     }
 }

@@ -1,7 +1,8 @@
-//! The cluster: openraft over `store`, its messages over `maille.v1.Peer`, the agreed state as a `watch`.
+//! Raft consensus: openraft on top of `store`, with `maille.v1.Peer` as its transport and the
+//! committed state published through a `watch` channel.
 //!
-//! openraft is named only here. Raft, its log and its calls run on a runtime of their own: a storm of handshakes elsewhere must not cost an
-//! election.
+//! Only this module names openraft. Raft, its log and its RPCs run on a dedicated runtime, so that
+//! a burst of handshakes elsewhere cannot cause an election.
 
 mod addresses;
 mod consensus;
@@ -70,44 +71,44 @@ pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing
 pub use status::{MemberStatus, RaftStatus};
 pub use types::NodeId;
 
-/// Threads for Raft, its calls and its TLS.
+/// Worker threads for Raft, its RPCs and its TLS.
 const THREADS: usize = 2;
-/// How long a call waits for a leader to be found: two elections that fail and one that does not.
+/// How long a request waits for a leader: two failed elections and a successful one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A pause before asking again after an answer that will change soon.
+/// Delay before a retry after a transient failure.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long stopping waits for the engine, and for the runtime's blocking work (a snapshot being written).
+/// Shutdown timeout for the engine, and for blocking work such as writing a snapshot.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Peers connect seldom and stay; a handful of handshakes at once is plenty.
+/// Peer connections are few and long-lived, so low handshake limits are enough.
 const PEER_LIMITS: AcceptLimits = AcceptLimits {
     handshakes: 16,
     per_second: 50,
     burst: 100,
 };
-/// How often a peer is asked whether it is there, and how long the answer may take: what a dead host leaves open goes after both.
+/// Keepalive interval and timeout. A connection to a dead host closes after their sum.
 const PEER_KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// This controller cannot take part.
+/// An error that prevents this controller from taking part in the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
-    /// The disk.
+    /// A storage error.
     #[error("cannot use the store")]
     Store(#[from] StoreError),
-    /// A runtime or a port.
+    /// The runtime or the peer port could not be set up.
     #[error("cannot {0}")]
     Io(&'static str, #[source] std::io::Error),
-    /// Settings that do not fit together.
+    /// The settings are inconsistent.
     #[error("invalid Raft settings: {0}")]
     Settings(String),
-    /// openraft refused what it found.
+    /// openraft failed to start.
     #[error("cannot start Raft: {0}")]
     Engine(String),
-    /// The cluster refused this controller.
+    /// The cluster rejected this controller.
     #[error("{0}")]
     Rejected(String),
 }
 
-/// This controller's part in the cluster. Cheap to clone.
+/// A handle to the local Raft node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Raft(Arc<Inner>);
 
@@ -123,25 +124,27 @@ struct Inner {
     state: watch::Sender<Arc<State>>,
     leadership: watch::Sender<Leadership>,
     is_leader: watch::Sender<bool>,
-    /// The term in which this controller leads, while it does.
+    /// The current term, while this controller is the leader.
     term: watch::Sender<Option<u64>>,
     proposals: mpsc::Sender<QueuedProposal>,
     queue: Mutex<Option<mpsc::Receiver<QueuedProposal>>>,
     leases: OnceLock<Arc<dyn LeaseSink>>,
     clients: OnceLock<Arc<dyn LocalClients>>,
-    /// What the formation waits for, in words.
+    /// A description of what bootstrap is waiting for.
     waiting_for: watch::Sender<String>,
-    /// Whether this controller is to vote and does not yet, as far as it knows.
+    /// Whether this controller believes that it is a learner waiting for promotion.
     is_catching_up: watch::Sender<bool>,
     match_indexes: MatchIndexes,
-    /// Held while a member is removed: each removal counts who is left.
+    /// Serializes member removals, because each one counts the remaining members.
     removal_lock: tokio::sync::Mutex<()>,
 }
 
 impl Raft {
-    /// Opens the store, serves the peer port and finds, founds or joins the cluster in the background.
+    /// Opens the store, serves the peer port, and resumes, founds or joins the cluster in the
+    /// background.
     ///
-    /// `directory` is this controller's data directory, `listener` its peer port; `stage` ends it.
+    /// `directory` is the data directory and `listener` the peer port. Stopping `stage` stops the
+    /// node.
     pub async fn start(
         settings: RaftSettings,
         directory: Arc<DataDirectory>,
@@ -194,7 +197,7 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Serves the peer port, from before there is a cluster.
+    /// Starts the peer server, which must run before the cluster exists.
     fn serve(&self, listener: std::net::TcpListener, tls: &PeerTls) -> Result<(), RaftError> {
         let _guard = self.0.handle.enter();
         let io_error = |e| RaftError::Io("listen for peers", e);
@@ -210,7 +213,7 @@ impl Raft {
         let service = service::server(self.clone(), PEER_KEEPALIVE);
         let stopping = self.0.stage.stopping();
         let serving = async move {
-            // Not gracefully: a leader's stream of entries has no end of its own.
+            // No graceful shutdown: the leader's replication stream never finishes.
             tokio::select! {
                 () = stopping.cancelled() => {}
                 result = service.serve_with_incoming(connections) => {
@@ -226,51 +229,52 @@ impl Raft {
         Ok(())
     }
 
-    /// The state that this controller has applied, as it changes.
+    /// Subscribes to the state that this controller has applied.
     pub fn state(&self) -> watch::Receiver<Arc<State>> {
         self.0.state.subscribe()
     }
 
-    /// Who leads, as it changes.
+    /// Subscribes to leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.subscribe()
     }
 
-    /// Who takes renewals of leases while this controller leads. Only the first call counts.
+    /// Sets the handler for lease renewals received as leader. Later calls are ignored.
     pub fn set_lease_sink(&self, sink: Arc<dyn LeaseSink>) {
         if self.0.leases.set(sink).is_err() {
             tracing::warn!("a lease handler is already registered");
         }
     }
 
-    /// Who names this controller's xDS clients to others. Only the first call counts.
+    /// Sets the source of the xDS clients reported to peers. Later calls are ignored.
     pub fn set_client_source(&self, source: Arc<dyn LocalClients>) {
         if self.0.clients.set(source).is_err() {
             tracing::warn!("a source of xDS clients is already registered");
         }
     }
 
-    /// This controller's node id, once it is a member.
+    /// Returns this controller's node ID, once it is a member.
     pub fn node(&self) -> Option<NodeId> {
         self.core().map(|core| core.node)
     }
 
-    /// This controller's directory id.
+    /// Returns the ID of this controller's data directory.
     pub fn directory(&self) -> DirectoryId {
         self.0.directory.id()
     }
 
-    /// What the formation waits for, in words; empty once this controller is a member.
+    /// Subscribes to a description of what bootstrap is waiting for. Empty once this is a member.
     pub fn waiting_for(&self) -> watch::Receiver<String> {
         self.0.waiting_for.subscribe()
     }
 
-    /// Whether this controller is a member that is to vote and does not yet, for its log lacks too much.
+    /// Subscribes to whether this controller is a learner whose log lags too far for promotion.
     pub fn catching_up(&self) -> watch::Receiver<bool> {
         self.0.is_catching_up.subscribe()
     }
 
-    /// Returns once this controller is a member, has heard of a leader and has applied all that it had applied before it was last stopped.
+    /// Waits until this controller is a member, knows a leader, and has reapplied everything that
+    /// it had applied before it last stopped.
     pub async fn ready(&self) {
         let mut cores = self.0.core.subscribe();
         let core = match cores.wait_for(Option::is_some).await {
@@ -296,15 +300,12 @@ impl Raft {
         })
     }
 
-    /// Whether this controller is in a cluster: before, it knows no members.
-    ///
-    /// # Errors
-    /// It is in none yet; the text says what it waits for.
+    /// Fails if this controller has not joined a cluster yet, and so knows no members. The error
+    /// says what it is waiting for.
     pub fn ensure_joined(&self) -> Result<(), ConsensusError> {
         self.require_core().map(drop)
     }
 
-    /// Waits for a leader to be known.
     async fn wait_for_leader(&self, deadline: Instant) -> Result<NodeId, ConsensusError> {
         let until = deadline.min(Instant::now() + LEADER_TIMEOUT);
         let mut leadership = self.leadership();
@@ -326,22 +327,24 @@ impl Raft {
         })
     }
 
-    /// Runs what makes connections within raft's own runtime, so that it drives them.
+    /// Runs `work` in the Raft runtime's context, so that this runtime drives new connections.
     fn in_runtime<T>(&self, work: impl FnOnce() -> T) -> T {
         let _guard = self.0.handle.enter();
         work()
     }
 
-    /// Ends this controller's part: hands leadership over where it leads (unless `abrupt`), closes the store.
+    /// Stops the node and closes the store. A leader first transfers leadership, unless `abrupt`.
     pub async fn stop(&self, abrupt: bool) {
         if !abrupt {
             self.transfer_before_shutdown().await;
         }
         let core = self.0.core.send_replace(None);
-        // Both at once: peers' streams end with the engine, and the engine must not be reported as failed.
+        // Stop both concurrently: peer streams close with the engine, and its exit must not be
+        // reported as a failure.
         let engine = async {
             let Some(core) = &core else { return };
-            // Where the disk is full it may wait for an answer of the log's, which comes once that is closed.
+            // On a full disk the engine may be waiting for the log, which responds only once
+            // closed.
             match tokio::time::timeout(STOP_TIMEOUT, core.engine.shutdown()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "Raft did not stop cleanly"),
@@ -353,21 +356,21 @@ impl Raft {
             self.0
                 .queue
                 .lock()
-                .expect("held to take the queue only")
+                .expect("lock is only held to take the queue")
                 .take(),
         );
         let runtime = self
             .0
             .runtime
             .lock()
-            .expect("held to take the runtime only")
+            .expect("lock is only held to take the runtime")
             .take();
         let directory = self.0.directory.clone();
         let task = tokio::task::spawn_blocking(move || {
             if let Some(runtime) = runtime {
                 runtime.shutdown_timeout(STOP_TIMEOUT);
             }
-            // Waits for the writers; only then is the directory anybody else's.
+            // Dropping the core waits for the writers. Only then may the directory be released.
             drop(core);
             directory.release();
         });
@@ -393,7 +396,8 @@ impl Raft {
 }
 
 impl Drop for Inner {
-    /// A runtime may not be dropped where others run; without `stop` it is left to end by itself.
+    /// Shuts down in the background if `stop` was not called: a runtime must not be dropped in an
+    /// async context.
     fn drop(&mut self) {
         if let Ok(mut runtime) = self.runtime.lock()
             && let Some(runtime) = runtime.take()

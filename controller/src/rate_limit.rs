@@ -1,4 +1,5 @@
-//! How often one caller may have something written that all controllers keep: so many at once, then one now and then. In memory, at the controller that is asked.
+//! Per-caller rate limit (burst, then a steady rate) for requests that write to the Raft log. Each
+//! controller tracks its own callers in memory.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,10 +11,11 @@ use tracing::warn;
 
 use crate::telemetry::Metrics;
 
-/// Callers that are remembered, each until it has its whole allowance again: a few megabytes. Where there are more, all begin anew: nobody is refused for others.
+/// The limit on tracked callers, a few megabytes. Each is tracked until its bucket is full again.
+/// Beyond the limit, all are reset, so that no caller is rejected because of others.
 const MAX_CALLERS: usize = 16_384;
 
-/// A caller has asked too often.
+/// A caller has exceeded its rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("rate limit exceeded: too many {resource} for one caller; retry in {seconds} s")]
 pub struct RateLimited {
@@ -27,7 +29,8 @@ impl From<RateLimited> for Status {
     }
 }
 
-/// What each caller may have. Whoever is over it is told when to come again; a connection that is accepted waits instead (`tls`).
+/// A token bucket per caller. It rejects with a retry delay, whereas the accept limit in `tls`
+/// waits.
 #[derive(Debug)]
 pub struct RateLimiter {
     resource: &'static str,
@@ -38,14 +41,15 @@ pub struct RateLimiter {
 
 #[derive(Debug)]
 struct Bucket {
-    /// When the caller has its whole allowance again.
+    /// When the bucket is full again.
     full_at: Instant,
-    /// The log says once that it asks too often, until then.
+    /// Whether the violation was logged. It is logged once until the bucket is full again.
     is_logged: bool,
 }
 
 impl RateLimiter {
-    /// `burst` at once for each caller. `what` is their name, in the plural.
+    /// Creates a limiter with a per-caller `burst`. `resource` names the limited items, in the
+    /// plural.
     pub fn new(resource: &'static str, burst: u32) -> Self {
         Self {
             resource,
@@ -55,7 +59,7 @@ impl RateLimiter {
         }
     }
 
-    /// Shows in these metrics how many were refused.
+    /// Registers the counter of rejected requests.
     pub fn register_metrics(&self, metrics: &Metrics) {
         let name = format!("{}_over_limit", self.resource);
         let help = format!(
@@ -65,10 +69,8 @@ impl RateLimiter {
         metrics.register(|registry| registry.register(name, help, self.rejected.clone()));
     }
 
-    /// Takes one of what `who` may have at `now`; another comes after `every`.
-    ///
-    /// # Errors
-    /// There is none left. That costs nothing.
+    /// Takes one token from the bucket of `who`, which refills by one each `interval`. Fails if the
+    /// bucket is empty; a failed attempt costs nothing.
     pub fn try_acquire(
         &self,
         who: &str,
@@ -107,7 +109,7 @@ impl RateLimiter {
         })
     }
 
-    /// Gives back what was taken and came to nothing.
+    /// Refunds a token that was not used.
     pub fn refund(&self, caller: &str, interval: Duration) {
         if let Some(bucket) = self.callers().get_mut(caller) {
             bucket.full_at -= interval;
@@ -140,7 +142,11 @@ mod tests {
             assert_eq!(Ok(()), acquire("one", 0));
         }
         assert_eq!(limited(61), acquire("one", 0));
-        assert_eq!(limited(21), acquire("one", 40), "asking costs nothing");
+        assert_eq!(
+            limited(21),
+            acquire("one", 40),
+            "a rejected attempt costs nothing"
+        );
         assert_eq!(Ok(()), acquire("other", 40));
         assert_eq!(Ok(()), acquire("one", 60));
         assert_eq!(limited(61), acquire("one", 60));

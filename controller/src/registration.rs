@@ -1,6 +1,8 @@
-//! Hosts' registrations: sidecars say where their workload is, keep a lease on it, and are taken out when it ends.
+//! Service registration for hosts. A sidecar registers its workload and renews a lease on it. The
+//! instance is removed when the lease expires.
 //!
-//! Only beginnings, changes and ends are written to the log. Leases live in the memory of the controller that leads.
+//! Only registrations, updates and removals are written to the Raft log. Leases are kept in the
+//! leader's memory.
 
 mod leases;
 mod renewals;
@@ -12,7 +14,7 @@ pub use service::RegistrationService;
 
 use std::time::Duration;
 
-/// How long a registration lives without a renewal; clients renew at a third of it.
+/// How long a registration lasts without renewal. Clients renew after a third of this.
 pub const LEASE_TTL: Duration = Duration::from_secs(15);
 
 #[cfg(test)]

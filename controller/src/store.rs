@@ -1,13 +1,14 @@
-//! What a controller keeps on its disk: the log, the tables, the snapshots, and who the directory is.
+//! Durable storage: the Raft log, tables, snapshots and the data directory's identity.
 //!
-//! It knows neither Raft's library nor the mesh: entries, rows and snapshot chunks are bytes here.
+//! This module depends on neither openraft nor the mesh model. Entries, rows and snapshot chunks
+//! are opaque bytes.
 //!
 //! ```text
 //! <dataDir>/lock             held while a process uses the directory
-//! <dataDir>/identity         cluster, node and directory ids
+//! <dataDir>/identity         cluster, node and directory IDs
 //! <dataDir>/log/             segment files and the high-water mark
 //! <dataDir>/tables/          sled, and the commit hint
-//! <dataDir>/snapshots/       one file a snapshot
+//! <dataDir>/snapshots/       one file per snapshot
 //! ```
 
 pub mod commit_hint;

@@ -1,4 +1,5 @@
-//! Where tasks are started: each has a name, a vital one that ends takes the process with it, stages stop in reverse.
+//! Task supervision. Every task has a name, the exit of a critical task stops the process, and
+//! stages shut down in reverse order.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -12,25 +13,25 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
-/// How long one stage's tasks may take to end once told to. Longer than any single request that a stage serves; past it
-/// the process goes on stopping, since whoever stops it will lose patience before long and kill.
+/// Shutdown timeout for one stage, longer than any single request. After it shutdown continues,
+/// because the process would soon be killed anyway.
 const STAGE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A vital task that ended although nobody had asked it to.
+/// The unexpected exit of a critical task.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the critical task `{stage}/{task}` exited unexpectedly ({reason}); the controller cannot continue without it"
 )]
 pub struct CriticalTaskExit {
-    /// The stage it belonged to.
+    /// The task's stage.
     pub stage: String,
-    /// Its name.
+    /// The task's name.
     pub task: String,
     /// `returned` or `panicked`.
     pub reason: &'static str,
 }
 
-/// Owns the stages of the process in the order in which they were started.
+/// Owns the process's stages, in start order.
 #[derive(Debug)]
 pub struct Supervisor {
     stages: Vec<Stage>,
@@ -45,9 +46,9 @@ impl Default for Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor without stages.
+    /// Creates a supervisor with no stages.
     pub fn new() -> Self {
-        // Unbounded is bounded here: a task sends at most once, when it ends.
+        // The channel is bounded in practice, because each task sends at most once.
         let (exit_tx, exit_rx) = mpsc::unbounded_channel();
         Self {
             stages: Vec::new(),
@@ -56,7 +57,7 @@ impl Supervisor {
         }
     }
 
-    /// Opens the next stage. Stages are stopped in the reverse of the order in which they were opened.
+    /// Creates the next stage. Stages stop in reverse order of creation.
     pub fn stage(&mut self, name: &str) -> Stage {
         let stage = Stage {
             name: name.into(),
@@ -68,7 +69,7 @@ impl Supervisor {
         stage
     }
 
-    /// Waits until a vital task ends on its own.
+    /// Waits until a critical task exits unexpectedly.
     pub async fn critical_task_exited(&mut self) -> CriticalTaskExit {
         self.exit_rx
             .recv()
@@ -76,7 +77,7 @@ impl Supervisor {
             .expect("the supervisor itself holds a sender")
     }
 
-    /// Stops every stage, the latest first, and waits for each within `STAGE_STOP_LIMIT`.
+    /// Stops all stages in reverse order, waiting up to `STAGE_STOP_TIMEOUT` for each.
     pub async fn stop(self) {
         for stage in self.stages.into_iter().rev() {
             stage.stop().await;
@@ -94,17 +95,17 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Is cancelled once the stage is to stop. A task watches it and returns.
+    /// Returns a token that is cancelled when the stage stops. Tasks should then return.
     pub fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
     }
 
-    /// Starts a task that must live as long as the stage.
+    /// Spawns a task that must run for as long as the stage does.
     pub fn spawn_critical(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_critical_on(&Handle::current(), name, task);
     }
 
-    /// Like `vital`, on another runtime.
+    /// Like `spawn_critical`, on another runtime.
     pub fn spawn_critical_on(
         &self,
         runtime: &Handle,
@@ -122,7 +123,7 @@ impl Stage {
             };
             if !stopping.is_cancelled() {
                 error!(stage, task, reason, "a critical task exited unexpectedly");
-                // Nobody listens once the process is already stopping.
+                // The receiver is gone if the process is already shutting down.
                 exit_tx
                     .send(CriticalTaskExit {
                         stage,
@@ -134,7 +135,7 @@ impl Stage {
         });
     }
 
-    /// Starts a task that may end when its work is done: one connection, one stream.
+    /// Spawns a task that may finish, such as one for a connection or a stream.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_on(&Handle::current(), name, task);
     }
@@ -147,8 +148,8 @@ impl Stage {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let stage = self.name.clone();
-        // There are tens of thousands of these: each is one task, without another that watches it, and without an async block around it, which
-        // would have room for it twice.
+        // There are tens of thousands of these tasks, so avoid a watcher task, and avoid a wrapping
+        // async block, which would double the future's size.
         let task = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
             if outcome.is_err() {
                 error!(stage = &*stage, task = name, "panicked");
@@ -157,17 +158,17 @@ impl Stage {
         self.tasks.spawn_on(task, runtime);
     }
 
-    /// How many tasks the stage has now.
+    /// Returns the number of running tasks.
     pub fn len(&self) -> usize {
         self.tasks.len()
     }
 
-    /// Whether the stage has no task.
+    /// Returns whether no tasks are running.
     pub fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
 
-    /// Tells the stage's tasks to end and waits for them within `STAGE_STOP_LIMIT`.
+    /// Cancels the stage and waits up to `STAGE_STOP_TIMEOUT` for its tasks.
     pub async fn stop(&self) {
         debug!(stage = &*self.name, tasks = self.tasks.len(), "stopping");
         self.stopping.cancel();
@@ -211,7 +212,7 @@ mod tests {
         let mut supervisor = Supervisor::new();
         supervisor
             .stage("xds")
-            .spawn_critical("serve", async { panic!("on purpose") });
+            .spawn_critical("serve", async { panic!("intentional panic") });
         assert_eq!("panicked", supervisor.critical_task_exited().await.reason);
     }
 

@@ -1,4 +1,4 @@
-//! What the process tells of itself: the log, and the registry of its metrics.
+//! Logging setup and the metrics registry.
 
 use std::error::Error;
 use std::fmt;
@@ -11,35 +11,35 @@ use tracing_subscriber::fmt::{MakeWriter, SubscriberBuilder};
 use xds_api::log_filter::{self, LogFilterError};
 use xds_api::stderr::{self, Stderr};
 
-/// How log lines look.
+/// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// The log could not be set up.
+/// An error setting up logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The level's text is no filter.
+    /// The level is not a valid filter.
     #[error(
         "`{level}` is not a valid log level; use, for example, `info` or `info,maille_controller::raft=debug`"
     )]
     Level {
-        /// What was given.
+        /// The invalid filter.
         level: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// The text has a word that is neither a level nor a module path.
+    /// The filter contains a word that is neither a level nor a module path.
     #[error(transparent)]
     Filter(#[from] LogFilterError),
-    /// Somebody set the log up before.
+    /// A global subscriber is already installed.
     #[error("logging is already set up in this process")]
     AlreadySet,
-    /// Nobody would write it.
+    /// The writer thread could not be started.
     #[error("cannot start the logging thread")]
     Thread(#[source] std::io::Error),
 }
@@ -50,8 +50,8 @@ pub fn check_level(level: &str) -> Result<String, LogError> {
     Ok(log_filter::normalize(level)?)
 }
 
-/// Libraries whose every `info` would drown ours, and one whose warnings hold what the API server has answered, Secrets among it; a level that names them
-/// wins.
+/// Libraries that log only errors unless the filter names them. Two are too noisy at `info`, and
+/// `kube_client`'s warnings contain API server responses, including Secrets.
 const QUIET_LIBRARIES: [&str; 3] = ["openraft", "sled", "kube_client"];
 
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
@@ -61,7 +61,7 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
             directives.push_str(&format!(",{library}=error"));
         }
     }
-    // A short expression can take all the memory that there is.
+    // Disable regexes, because a short one can exhaust memory.
     let builder = EnvFilter::builder().with_regex(false);
     let parsed = builder.parse(&directives);
     parsed.map_err(|source| LogError::Level {
@@ -70,7 +70,7 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
     })
 }
 
-/// Sends the log to standard error: standard output is for what a command was asked for. Nobody who logs waits for its reader.
+/// Starts non-blocking logging to stderr. Stdout is reserved for command output.
 pub fn init_logging(level: &str, format: LogFormat) -> Result<(), LogError> {
     let lines = subscriber_builder(filter(level)?, || Stderr);
     let result = match format {
@@ -89,7 +89,8 @@ pub fn init_logging(level: &str, format: LogFormat) -> Result<(), LogError> {
     .map_err(LogError::Thread)
 }
 
-/// Lines that go to a writer. One that cannot be written is lost: the library would say so on standard error, and panic where nobody reads that any more.
+/// Builds a subscriber that silently drops unwritable lines. By default the library reports them on
+/// stderr, and panics if that is closed.
 fn subscriber_builder<W>(
     filter: EnvFilter,
     writer: W,
@@ -103,7 +104,8 @@ where
         .log_internal_errors(false)
 }
 
-/// An error with its causes in one line, for the log: libraries say in the last one what is wrong. What was said already is left out.
+/// Formats an error and its sources on one line, omitting repeated messages. Libraries often put
+/// the useful detail in the last source.
 pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -117,7 +119,7 @@ pub fn error_chain(error: &dyn Error) -> String {
     text
 }
 
-/// The process's metrics. Cheap to clone; parts register theirs as they start.
+/// The process's metrics registry. Cheap to clone. Components register their metrics at startup.
 #[derive(Clone)]
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
@@ -130,14 +132,14 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A registry whose metrics all begin with `maille_controller_`.
+    /// Creates a registry with the prefix `maille_controller_`.
     pub fn new() -> Self {
         Self {
             registry: Arc::new(Mutex::new(Registry::with_prefix("maille_controller"))),
         }
     }
 
-    /// Lets a part register its metrics.
+    /// Runs `register` on the registry, to add a component's metrics.
     pub fn register(&self, register: impl FnOnce(&mut Registry)) {
         register(
             &mut self
@@ -147,7 +149,7 @@ impl Metrics {
         );
     }
 
-    /// The metrics in Prometheus' text form (OpenMetrics 1.0).
+    /// Encodes the metrics in the Prometheus text format (OpenMetrics 1.0).
     pub fn encode(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(

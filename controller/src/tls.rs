@@ -1,4 +1,4 @@
-//! TLS as the controller uses it: version 1.3 only, certificates that change under running servers, connections with callers.
+//! TLS for the controller: TLS 1.3 only, hot certificate rotation, and caller identification.
 
 mod accept;
 mod connect;
@@ -15,13 +15,13 @@ pub use connect::Connector;
 pub use rotating::RotatingCertificate;
 pub use serve::{DrainHandle, Http2Limits, serve};
 
-/// The protocol that our ports speak inside TLS.
+/// The ALPN protocol of the controller's ports.
 pub const ALPN_H2: &[u8] = b"h2";
 
-/// What Kubernetes' API server speaks with webhooks.
+/// The ALPN protocol that the Kubernetes API server uses for webhooks.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// aws-lc, with X25519MLKEM768 first.
+/// Returns the aws-lc crypto provider, which prefers X25519MLKEM768.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }

@@ -1,7 +1,8 @@
-//! The mesh over xDS: to native proxies by delta ADS, and in every other form that the protocol has.
+//! The xDS server: delta ADS for native proxies, and all other protocol variants.
 //!
-//! `translate` makes resources of the mesh, `cache` keeps and shares them, `session` is one stream's state, `server` its
-//! IO, `roster` what is known of all streams; `loads` is what clients report of their calls. Absent: who may be whom (`identity`), and how the mesh came to be (`model`).
+//! `translate` turns the mesh into resources, and `cache` shares them. `session` is one stream's
+//! state, `server` its IO, and `clients` the registry of all streams. `loads` handles load reports.
+//! Identities are in `identity`, and the mesh's state is in `model`.
 
 mod cache;
 mod invalidation;

@@ -1,4 +1,4 @@
-//! The certificate authority as an operator sees it: roots, issuers, and the record of every leaf.
+//! Admin RPCs of the certificate authority: roots, issuers and the issuance log.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,13 +18,12 @@ use crate::model::{self, Root, RootPhase, State};
 use crate::pki;
 use crate::supervise::Stage;
 
-/// Records on their way to a reader that is slow.
+/// The number of records buffered for a slow reader.
 const RECORD_BUFFER: usize = 256;
 
-/// The issuance log, record by record.
+/// A stream of issuance records.
 pub(super) type RecordStream = Pin<Box<dyn Stream<Item = Result<IssuanceRecord, Status>> + Send>>;
 
-/// The authority's calls.
 #[derive(Debug, Clone)]
 pub(super) struct AuthorityHandler {
     authority: Authority,
@@ -36,12 +35,12 @@ impl AuthorityHandler {
         Self { authority, stage }
     }
 
-    /// Whether this controller cannot sign.
+    /// Returns whether this controller cannot sign.
     fn is_sealed(&self) -> bool {
         *self.authority.state().borrow() != CaState::Issuing
     }
 
-    /// From this controller's state: it must answer without a quorum too.
+    /// Describes the CA from the local state, to work without a quorum.
     pub(super) fn describe(&self) -> Result<AuthorityResponse, Status> {
         let state = self.authority.consensus().state().borrow().clone();
         let roots: Result<Vec<_>, Status> = state.mesh().roots().iter().map(root_view).collect();
@@ -64,7 +63,8 @@ impl AuthorityHandler {
         })
     }
 
-    /// What is kept of old records, then those of one agreed state, so that the chain's end is the head that `describe` shows or a later one.
+    /// Streams the archived records and then those of one committed state, so that the chain ends
+    /// at or after the head that `describe` reports.
     pub(super) async fn issuance_log(
         &self,
         request: IssuanceLogRequest,
@@ -75,7 +75,7 @@ impl AuthorityHandler {
         self.stage.spawn("issuance log", async move {
             let result = send_records(&consensus, &state, &request, &sender).await;
             if let Err(status) = result {
-                // The reader may have gone.
+                // The client may have disconnected.
                 drop(sender.send(Err(status)).await);
             }
         });
@@ -83,7 +83,7 @@ impl AuthorityHandler {
     }
 }
 
-/// Sends the records that are asked for, until the reader goes.
+/// Sends the matching records until the client disconnects.
 async fn send_records(
     consensus: &Arc<dyn Consensus>,
     state: &State,
@@ -120,7 +120,7 @@ fn matches_filter(record: &model::IssuanceRecord, request: &IssuanceLogRequest) 
         && record.not_before + pki::BACKDATE_SECS >= request.since
 }
 
-/// A root with where it stands.
+/// Converts a root and its rotation phase to the API type.
 pub(super) fn root_view(root: &Root) -> Result<Certificate, Status> {
     let phase = match root.phase() {
         RootPhase::Active => api::RootPhase::Active,
@@ -178,7 +178,7 @@ mod tests {
     use crate::model::Command;
     use crate::model::command::{Issue, IssueCertificate};
 
-    /// Issued and ended so many seconds from now.
+    /// Builds an issuance command, with times in seconds from now.
     fn certificate(issued: i64, expires: i64) -> Command {
         let record = model::IssuanceRecord {
             not_before: now() + issued - pki::BACKDATE_SECS,

@@ -1,4 +1,4 @@
-//! What the admin API passes on to the parts that know: objects, the cluster, xDS clients.
+//! The backend traits of the admin API: objects, the Raft cluster and xDS clients.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,19 +19,19 @@ use xds_api::maille::v1::{
 use super::Principal;
 use crate::model::{Command, State};
 
-/// A snapshot file, piece by piece.
+/// A snapshot file as a stream of chunks.
 pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
-/// Which clients are asked for, by their nodes: `<namespace>/<workload>`.
+/// A predicate on the node IDs of clients, `<namespace>/<workload>`.
 pub type NodeFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// Whether something of a namespace may be shown to whoever asks.
+/// A predicate for the namespaces that the caller may view.
 pub type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The mesh's objects.
 #[async_trait]
 pub trait ObjectBackend: Debug + Send + Sync + 'static {
-    /// Writes objects, all or none.
+    /// Writes objects atomically.
     async fn apply(
         &self,
         principal: &Principal,
@@ -39,7 +39,7 @@ pub trait ObjectBackend: Debug + Send + Sync + 'static {
     ) -> Result<ApplyResponse, Status>;
     /// Reads objects.
     async fn get(&self, request: GetRequest) -> Result<GetResponse, Status>;
-    /// Deletes objects, all or none.
+    /// Deletes objects atomically.
     async fn delete(
         &self,
         principal: &Principal,
@@ -56,55 +56,56 @@ pub trait ClusterBackend: Debug + Send + Sync + 'static {
     fn disk_space(&self) -> Option<DiskSpace>;
     /// Returns the latest periodic digest of the state.
     fn state_digest(&self) -> Option<StateDigest>;
-    /// Who belongs to it.
+    /// Lists the members.
     async fn members(&self) -> Result<MembersResponse, Status>;
-    /// Takes a member out.
+    /// Removes a member.
     async fn remove_member(
         &self,
         principal: &Principal,
         request: RemoveMemberRequest,
     ) -> Result<RemoveMemberResponse, Status>;
-    /// Hands leadership over.
+    /// Transfers leadership.
     async fn transfer_leadership(
         &self,
         principal: &Principal,
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status>;
-    /// A consistent snapshot.
+    /// Streams a consistent snapshot.
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status>;
 }
 
 /// xDS clients of all controllers.
 #[async_trait]
 pub trait ClientsBackend: Debug + Send + Sync + 'static {
-    /// All that are known.
+    /// Lists all known clients.
     async fn proxies(&self) -> Result<ProxiesResponse, Status>;
-    /// Waits until every live client has acknowledged all up to a mesh index, one has refused something, or the time is up.
-    /// Of those behind whom the caller does not see, there is only a count.
+    /// Waits until every live client has ACKed a mesh index, one has NACKed it, or the timeout
+    /// expires. Lagging clients that the caller may not view are only counted.
     async fn await_live(
         &self,
         index: u64,
         timeout: Duration,
         visible: NodeFilter,
     ) -> Result<AwaitLiveResponse, Status>;
-    /// Who does not trust the mesh's newest root yet, said as in `await_live`.
+    /// Reports the clients that do not trust the newest root yet, in the format of `await_live`.
     async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse;
-    /// What a command would send to whom, tried on a state of at least this mesh index.
+    /// Reports which resources a command would send to which clients, at this mesh index or later.
     async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status>;
-    /// What the clients of this controller were sent and said to it, with the resources themselves if `contents`; and how many streams did not answer.
+    /// Returns the CSDS status of this controller's clients, with resource bodies if `contents` is
+    /// set, and the number of streams that timed out.
     async fn client_status(
         &self,
         filter: NodeFilter,
         contents: bool,
     ) -> Result<(Vec<ClientConfig>, u32), Status>;
-    /// What clients reported of their calls to any controller, as far as whoever asks may see it.
+    /// Returns the load reports of all controllers that the caller may view.
     async fn loads(
         &self,
         request: LoadsRequest,
         visible: NamespaceFilter,
     ) -> Result<LoadsResponse, Status>;
-    /// Open streams at this controller.
+    /// Returns the number of open streams at this controller.
     fn streams(&self) -> u32;
-    /// SHA-256 over name and version of each native resource of this state, by type, hex.
+    /// Returns the hex SHA-256 over the names and versions of the native resources, by type.
     async fn resource_hashes(&self, state: &Arc<State>) -> BTreeMap<String, String>;
 }

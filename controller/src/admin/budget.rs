@@ -36,7 +36,7 @@ pub(super) async fn reserve(documents: &[api::Document]) -> Result<Reservation, 
     POOL.reserve(bytes).await
 }
 
-/// Parses documents to put, within the budget.
+/// Parses the documents of an apply, within the budget.
 pub(super) async fn plan_puts(
     documents: Vec<api::Document>,
     namespace: String,

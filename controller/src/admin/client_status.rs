@@ -1,4 +1,4 @@
-//! CSDS: what each client was sent, and what it said to it. The names are the standard's, so that its tools can read it.
+//! CSDS: the config sent to each client and its ACK/NACK status, readable by standard xDS tools.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use super::{Authenticator, Principal, backends, permissions};
 use crate::supervise::Stage;
 use crate::tls::Caller;
 
-/// The largest request: node matchers that a person or a tool has written.
+/// The request size limit. A request holds only node matchers.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
-/// How many streams did not say anything, in the head of an answer that came all the same.
+/// The header of a partial response that counts the streams that timed out.
 const TIMED_OUT_HEADER: &str = "maille-silent-streams";
 
-/// Answers `envoy.service.status.v3.ClientStatusDiscoveryService` for the clients that have a stream at this controller.
+/// The `ClientStatusDiscoveryService` for the clients connected to this controller.
 #[derive(Debug, Clone)]
 pub struct ClientStatusService {
     clients: Arc<dyn ClientsBackend>,
@@ -32,7 +32,7 @@ pub struct ClientStatusService {
 }
 
 impl ClientStatusService {
-    /// The tonic service. `tls::Caller` must stand in each request's extensions.
+    /// Creates the tonic service. Each request's extensions must contain a `tls::Caller`.
     pub fn server(
         stage: &Stage,
         authenticator: Authenticator,
@@ -76,7 +76,7 @@ impl ClientStatusDiscoveryService for ClientStatusService {
         let service = self.clone();
         let responses = request.into_inner().then(move |request| {
             let service = service.clone();
-            // It may have been revoked since the last.
+            // The certificate may have been revoked since the previous request.
             let principal = service.authenticator.authenticate_caller(caller.as_ref());
             async move {
                 let (status, _) = service.query(principal?, request?).await?;

@@ -1,4 +1,4 @@
-//! The cluster's calls: status, members, handing over, snapshots.
+//! Admin RPCs of the Raft cluster: status, members, leadership transfer and snapshots.
 
 use std::sync::Arc;
 
@@ -18,10 +18,9 @@ use crate::model::State;
 use crate::raft::{Consistency, MemberStatus, MembershipError, Raft};
 use crate::store::snapshot::SnapshotFile;
 
-/// Bytes of a snapshot in one message.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
-/// Answers the cluster's calls from Raft.
+/// The Raft implementation of the cluster RPCs.
 #[derive(Debug, Clone)]
 pub struct RaftClusterBackend {
     raft: Raft,
@@ -29,7 +28,7 @@ pub struct RaftClusterBackend {
 }
 
 impl RaftClusterBackend {
-    /// The calls of the controller with this name.
+    /// Creates the backend of the named controller.
     pub fn new(raft: Raft, controller: &str) -> Self {
         Self {
             raft,
@@ -37,7 +36,7 @@ impl RaftClusterBackend {
         }
     }
 
-    /// What this controller has applied, with its age: these calls answer without a quorum.
+    /// Returns the locally applied state and its age. These RPCs work without a quorum.
     async fn read_local(&self) -> Result<(ReadState, Arc<State>), Status> {
         let read = self.raft.read(Consistency::Stale).await?;
         let state = ReadState {
@@ -164,7 +163,7 @@ fn to_status(error: MembershipError) -> Status {
     }
 }
 
-/// The file in pieces; a failure ends the stream with its text.
+/// Streams a snapshot file in chunks. A read error ends the stream with its message.
 fn snapshot_chunks(
     file: SnapshotFile,
 ) -> impl futures_util::Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static {

@@ -1,4 +1,4 @@
-//! From documents to a command, and from a refusal back to the lines that it is about. Pure.
+//! Converts manifests to write commands, and maps rejections back to source positions. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -29,10 +29,10 @@ use crate::{
     },
 };
 
-/// Problems in one answer: more are not read, and an answer has to fit into a header block.
+/// The limit on errors per response, which must fit in a header block.
 const MAX_REPORTED_ERRORS: usize = 100;
 
-/// What a request would write, and where each part of it was written down.
+/// The write that a request would perform, with the source positions of its objects.
 #[derive(Debug)]
 pub(super) struct WritePlan {
     pub(super) write: WriteObjects,
@@ -46,7 +46,7 @@ pub(super) struct WritePlan {
     pub(super) permit: Option<SemaphorePermit<'static>>,
 }
 
-/// Documents to put.
+/// Plans an apply of documents.
 pub(super) fn plan_puts(documents: &[api::Document], namespace: &str) -> Result<WritePlan, Status> {
     let manifests = parse_documents(documents, namespace)?;
     let put = |parsed: &ParsedObject| PutObject {
@@ -76,7 +76,7 @@ pub(super) fn plan_puts(documents: &[api::Document], namespace: &str) -> Result<
     })
 }
 
-/// A reference, or documents, to delete.
+/// Plans a delete by references or by documents.
 pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, Status> {
     if !request.objects.is_empty() {
         let keys = request.objects.iter().map(|object| {
@@ -99,7 +99,7 @@ pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, St
         let key = ObjectKey::new(kind, qualify(kind, &request.namespace, &request.name));
         return Ok(delete_plan([key].into(), Vec::new()));
     }
-    // What a document says is of no matter here, but one that is wrong may name something else than is meant.
+    // Only the names matter, but an invalid document may name an unintended object.
     let manifests = parse_documents(&request.documents, &request.namespace)?;
     let keys = manifests.objects.iter().map(|parsed| parsed.key.clone());
     let keys = keys.chain(manifests.skipped_keys.iter().cloned()).collect();
@@ -172,7 +172,7 @@ fn parse_documents(
 }
 
 impl WritePlan {
-    /// Demands that an author may write all of it.
+    /// Checks that the principal may perform the whole write.
     pub(super) async fn authorize(&self, principal: &Principal) -> Result<(), Status> {
         let [_, update] = permissions::put(Kind::Service);
         for namespace in self.foreign_namespaces() {
@@ -190,7 +190,8 @@ impl WritePlan {
         Ok(())
     }
 
-    /// Other namespaces to which its routes send what others ask of a service: what a `ReferenceGrant` allows where a route is written with kubectl.
+    /// Returns the other namespaces to which the plan's routes send a local service's traffic. With
+    /// kubectl, this would require a `ReferenceGrant`.
     fn foreign_namespaces(&self) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         for parsed in &self.objects {
@@ -211,12 +212,11 @@ impl WritePlan {
         found
     }
 
-    /// Its command.
     pub(super) fn command(&self) -> Command {
         Command::WriteObjects(self.write.clone())
     }
 
-    /// What clients of this mesh do otherwise than it is written.
+    /// Returns warnings about settings that some clients of this mesh do not honour as written.
     pub(super) fn capability_warnings(&self, mesh: &Mesh) -> Vec<String> {
         let warnings_for = |parsed: &ParsedObject| {
             let found = capabilities::warnings(mesh, &parsed.object).into_iter();
@@ -226,12 +226,12 @@ impl WritePlan {
         self.objects.iter().flat_map(warnings_for).collect()
     }
 
-    /// What the state would answer. `apply` itself says so, on a copy that is thrown away.
+    /// Applies the plan to a discarded copy of the state, and returns the response.
     pub(super) fn dry_run(&self, state: &State, author_name: &str) -> ApplyResult {
         state.dry_run(author_name, self.command()).1
     }
 
-    /// A refusal as the caller sees it: with the places in the documents that it is about.
+    /// Converts a rejection to a gRPC status with source positions.
     pub(super) fn to_status(&self, rejection: &Rejection) -> Status {
         if rejection.code() != RejectionCode::BrokenReferences {
             return rejection_status(rejection);
@@ -251,7 +251,7 @@ impl WritePlan {
     }
 }
 
-/// INVALID_ARGUMENT with everything that is wrong in its details, as `maille.v1.Problems`.
+/// Returns INVALID_ARGUMENT, with the validation errors as `maille.v1.Problems` in its details.
 fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
     problems.sort();
     let count = problems.len();
@@ -290,7 +290,7 @@ fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
     )
 }
 
-/// The kinds that a name means: one, or `all`.
+/// Parses a kind's name or `all`.
 pub(super) fn parse_kinds(name: &str) -> Result<Vec<Kind>, Status> {
     match name {
         "all" => Ok(Kind::ALL.to_vec()),
@@ -298,12 +298,12 @@ pub(super) fn parse_kinds(name: &str) -> Result<Vec<Kind>, Status> {
     }
 }
 
-/// One kind by any usual form of its name.
+/// Parses a kind's name or alias.
 pub(super) fn parse_kind(name: &str) -> Result<Kind, Status> {
     kind::from_alias(name).ok_or_else(|| Status::invalid_argument(kind::unknown_alias(name)))
 }
 
-/// Where an object lives: the one `MeshSettings` has a namespace of its own, and others are in `default` unless told.
+/// Qualifies an object name. `MeshSettings` has a fixed namespace; others default to `default`.
 pub(super) fn qualify(kind: Kind, namespace: &str, name: &str) -> Name {
     if kind == Kind::MeshSettings {
         return Name::new(settings_name().namespace, name);
@@ -318,7 +318,7 @@ pub(super) fn qualify(kind: Kind, namespace: &str, name: &str) -> Name {
     )
 }
 
-/// What became of each object.
+/// Returns the outcome for each object.
 pub(super) fn results(applied: &ApplyResult) -> Vec<api::ObjectResult> {
     let result = |outcome: &crate::model::ObjectOutcome| api::ObjectResult {
         kind: outcome.key.kind().name().to_owned(),

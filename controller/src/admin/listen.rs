@@ -1,4 +1,4 @@
-//! Serving the admin API at both of its doors.
+//! Serves the admin API on its TLS port and its local socket.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,39 +18,35 @@ use crate::audit::Audited;
 use crate::supervise::Stage;
 use crate::tls::{self, AcceptLimits};
 
-/// People and their scripts.
+/// Sized for operators and their scripts.
 const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
     handshakes: 32,
     per_second: 200,
     burst: 400,
 };
-/// A dead client is found after two of these.
+/// A dead client is detected after two intervals.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Where the admin API listens.
 #[derive(Debug)]
 pub struct AdminListeners {
     /// The admin port.
     pub port: TcpListener,
-    /// Its TLS: `peer_ca::admin_server_config`.
+    /// The port's TLS configuration, from `peer_ca::admin_server_config`.
     pub tls: Arc<ServerConfig>,
     /// The root-only socket.
     pub socket: PathBuf,
 }
 
-/// What is served there.
+/// The gRPC services of the admin API.
 #[derive(Debug, Clone)]
 pub struct AdminServices {
-    /// Maille's own.
+    /// `maille.v1.Admin`.
     pub admin: Audited<AdminServer<AdminService>>,
     /// CSDS.
     pub client_status: Audited<ClientStatusDiscoveryServiceServer<ClientStatusService>>,
 }
 
-/// Serves until the stage stops.
-///
-/// # Errors
-/// The local socket cannot be made.
+/// Serves until the stage stops. Fails if the local socket cannot be bound.
 pub async fn serve(
     stage: &Stage,
     listeners: AdminListeners,

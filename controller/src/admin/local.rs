@@ -1,4 +1,5 @@
-//! The local socket: only root and the controller's own user get in, by the kernel's word and not by the file's mode alone.
+//! The local admin socket. Peer credentials, and not only the file mode, restrict it to root and
+//! the controller's user.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -17,31 +18,23 @@ use tracing::warn;
 use crate::supervise::Stage;
 use crate::tls::Caller;
 
-/// Connections that wait for the server to take them: people at a console.
+/// Accepted connections that wait for the server. Small, because the users are interactive.
 const ACCEPT_QUEUE: usize = 4;
-/// After a failed accept: without a pause it would spin.
+/// The delay after a failed accept, which prevents a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The socket cannot be made.
+/// A failure to bind the socket.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LocalSocketError {
-    /// A process answers there.
+    /// Another process is listening on it.
     #[error("another process is listening on {path}; give each controller its own adminSocket")]
-    InUse {
-        /// Where.
-        path: PathBuf,
-    },
-    /// Something that is no socket stands there, or the directory refuses.
+    InUse { path: PathBuf },
+    /// The path exists and is not a socket, or its directory is not usable.
     #[error("cannot listen on {path}")]
-    Listen {
-        /// Where.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
+    Listen { path: PathBuf, source: io::Error },
 }
 
-/// A socket file that goes with its listener.
+/// A Unix listener that removes its socket file when dropped.
 #[derive(Debug)]
 pub(super) struct LocalListener {
     listener: UnixListener,
@@ -49,7 +42,7 @@ pub(super) struct LocalListener {
 }
 
 impl LocalListener {
-    /// Binds, in place of a socket that nobody listens at any more.
+    /// Binds the socket, replacing a stale one.
     pub(super) async fn bind(path: &Path) -> Result<Self, LocalSocketError> {
         let listen_error = |source: io::Error| LocalSocketError::Listen {
             path: path.to_owned(),
@@ -60,7 +53,7 @@ impl LocalListener {
                 Err(failure) if failure.kind() != io::ErrorKind::WouldBlock => {
                     remove_socket(path).map_err(listen_error)?;
                 }
-                // It would block where the queue is full: somebody listens then, too.
+                // `WouldBlock` means a full backlog, so a process is listening in that case too.
                 _ => {
                     return Err(LocalSocketError::InUse {
                         path: path.to_owned(),

@@ -1,13 +1,13 @@
-//! Which clients somebody asks for: the node matchers of CSDS, compiled.
+//! Compiled CSDS node matchers, which select xDS clients.
 
 use regex::{Regex, RegexBuilder};
 use tonic::Status;
 use xds_api::envoy::r#type::matcher::v3::NodeMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
-/// Matchers of one request. Far more than anybody writes.
+/// The limit per request, far above practical use.
 const MAX_MATCHERS: usize = 256;
-/// A compiled pattern's size.
+/// The size limit of a compiled regex.
 const MAX_REGEX_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
@@ -18,15 +18,15 @@ enum NodePattern {
     Regex(Regex),
 }
 
-/// Some clients, or all of them.
+/// A set of node ID patterns. An empty set matches all clients.
 #[derive(Debug)]
 pub(super) struct NodeMatchers(Vec<NodePattern>);
 
 impl NodeMatchers {
-    /// Reads a request's matchers: a client is meant if one of them takes its id; without any, everybody is.
+    /// Compiles the matchers of a request.
     ///
     /// # Errors
-    /// One cannot be honoured: by metadata, without case, without a pattern that is known, or with one that is none.
+    /// A matcher uses metadata or `ignore_case`, has no supported pattern, or has an invalid regex.
     pub(super) fn compile(matchers: &[NodeMatcher]) -> Result<Self, Status> {
         if matchers.len() > MAX_MATCHERS {
             return Err(invalid(&format!(
@@ -40,7 +40,7 @@ impl NodeMatchers {
             .map(Self)
     }
 
-    /// Whether a client is meant.
+    /// Returns whether any pattern matches a node ID, or the set is empty.
     pub(super) fn matches(&self, node: &str) -> bool {
         let is_match = |pattern: &NodePattern| match pattern {
             NodePattern::Exact(text) => node == text,

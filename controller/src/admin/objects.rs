@@ -1,4 +1,4 @@
-//! Apply, get and delete: the mesh's objects over the admin API.
+//! The apply, get and delete RPCs for mesh objects.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -16,25 +16,24 @@ use crate::{
     model::{ApplyResult, State},
 };
 
-/// A state, and how sure it is.
+/// A state with its staleness.
 #[derive(Clone, Debug)]
 pub struct ReadView {
-    /// The state.
     pub state: Arc<State>,
-    /// How long ago this controller last heard of a leader; nothing where the state is confirmed.
+    /// The time since this controller's last contact with a leader; zero for a confirmed read.
     pub age: Duration,
 }
 
-/// Reads of the asked freshness.
+/// A source of reads at a requested consistency level.
 pub trait StateReader: fmt::Debug + Send + Sync + 'static {
-    /// The state, as fresh as asked.
+    /// Reads the state.
     fn read(
         &self,
         consistency: api::Consistency,
     ) -> BoxFuture<'static, Result<ReadView, ConsensusError>>;
 }
 
-/// The mesh's objects, as the admin API asks for them.
+/// The object backend of the admin API.
 #[derive(Clone, Debug)]
 pub struct MeshObjects {
     consensus: Arc<dyn Consensus>,
@@ -43,7 +42,7 @@ pub struct MeshObjects {
 }
 
 impl MeshObjects {
-    /// Objects of this cluster, answered by the controller of this name.
+    /// Creates the backend of the named controller.
     pub fn new(
         consensus: Arc<dyn Consensus>,
         reader: Arc<dyn StateReader>,
@@ -56,10 +55,10 @@ impl MeshObjects {
         }
     }
 
-    /// Writes a plan, or gives the answer that it would get.
+    /// Authorizes and writes a plan, or applies it to a discarded copy of the state for a dry run.
     ///
-    /// A dry run is the real thing on a copy of the state that is thrown away. A write is not tried first: `apply` says the
-    /// same, and asking twice would cost every good write for the sake of the bad ones.
+    /// A real write is not dry-run first: `apply` reports the same errors, and checking twice would
+    /// slow down every valid write.
     async fn write(
         &self,
         plan: &WritePlan,
@@ -68,7 +67,7 @@ impl MeshObjects {
         plan.authorize(options.principal).await?;
         let applied = if options.dry_run {
             let state = self.consensus.read().await?;
-            // Nothing is in force by it, so the index is the one that it was tried at.
+            // Nothing takes effect, so report the index at which it was evaluated.
             ApplyResult {
                 index: state.mesh().index(),
                 ..plan.dry_run(&state, options.principal.as_str())
@@ -113,7 +112,7 @@ impl ObjectBackend for MeshObjects {
             )
             .await?;
         let mut state = self.consensus.state().borrow().clone();
-        // A dry run is in no state, and what went through another controller comes here a moment later.
+        // The local state lacks a dry run's changes, and may lag behind a forwarded write.
         if dry_run || state.mesh().index() < applied.index {
             state = Arc::new(state.dry_run(principal.as_str(), plan.command()).0);
         }

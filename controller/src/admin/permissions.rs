@@ -1,17 +1,17 @@
-//! What each call takes: a role in a certificate, or a right by Kubernetes' rules. `docs/guides/admin-access.md` has the same table for people.
+//! The permission that each RPC requires, as a certificate role and as a Kubernetes RBAC rule.
+//! `docs/guides/admin-access.md` documents the same table.
 
 use crate::manifest::kind;
 use crate::model::Kind;
 use crate::peer_ca::Role;
 
-/// One thing that somebody may do.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Permission {
-    /// A certificate's, at least.
+    /// The minimum certificate role.
     pub(super) role: Role,
-    /// Kubernetes' verb …
+    /// The Kubernetes verb.
     pub(super) verb: &'static str,
-    /// … and resource, in the group `maille.dev`.
+    /// The Kubernetes resource, in the group `maille.dev`.
     pub(super) resource: &'static str,
 }
 
@@ -43,26 +43,26 @@ pub(super) const UNREVOKE: Permission = permission(Role::Admin, "delete", "revoc
 pub(super) const VIEW_PROXIES: Permission = permission(Role::Viewer, "get", "proxies");
 pub(super) const VIEW_LOADS: Permission = permission(Role::Viewer, "get", "loads");
 
-/// To look at objects of a kind.
+/// The permission to view objects of a kind.
 pub(super) fn view(kind: Kind) -> Permission {
     permission(Role::Viewer, "get", plural(kind))
 }
 
-/// To put objects of a kind, whether they are there already or not.
+/// The permissions to write objects of a kind, whether or not they exist.
 pub(super) fn put(kind: Kind) -> [Permission; 2] {
     ["create", "update"].map(|verb| permission(Role::Editor, verb, plural(kind)))
 }
 
-/// To delete objects of a kind.
+/// The permission to delete objects of a kind.
 pub(super) fn delete(kind: Kind) -> Permission {
     permission(Role::Editor, "delete", plural(kind))
 }
 
-/// As Kubernetes has it, or would.
+/// Returns the kind's Kubernetes resource name.
 fn plural(kind: Kind) -> &'static str {
     let mut aliases = kind::aliases(kind).iter();
     let found = aliases.find(|name| name.ends_with('s'));
-    found.expect("people say each kind in the plural")
+    found.expect("every kind has a plural alias")
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Who calls: an administrator by certificate, a person whom Kubernetes knows, or root at the local socket. Recorded with every write.
+//! Authentication and authorization of admin API callers: administrators by certificate, Kubernetes
+//! users, and root on the local socket. Every write records its principal.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,10 +17,10 @@ use crate::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
 use crate::pki::{self, CertificateInfo};
 use crate::tls::Caller;
 
-/// The longest name of a namespace (RFC 1123).
+/// The longest namespace name (RFC 1123).
 const MAX_NAMESPACE_LEN: usize = 63;
 
-/// Finds out who calls. Cheap to clone.
+/// The authenticator of admin API callers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Authenticator {
     trust_domain: Arc<str>,
@@ -28,7 +29,8 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Administrators of `trust_domain`, and people by Kubernetes' `rules` where there are any. `state` knows which namespaces there are.
+    /// Accepts administrators of `trust_domain`, and Kubernetes users if `reviewer` is set. `state`
+    /// provides the namespaces.
     pub fn new(
         trust_domain: &str,
         state: watch::Receiver<Arc<State>>,
@@ -41,15 +43,15 @@ impl Authenticator {
         }
     }
 
-    /// Who sent the request. `tls::Caller` must stand in its extensions.
+    /// Authenticates a request, whose extensions must contain a `tls::Caller`.
     ///
     /// # Errors
-    /// The caller is nobody: it has no certificate, or one for something else, or without a role.
+    /// The caller has no certificate, one that is not an administrator's, or one without a role.
     pub(super) fn authenticate<T>(&self, request: &Request<T>) -> Result<Principal, Status> {
         self.authenticate_caller(request.extensions().get())
     }
 
-    /// The same, for whoever goes on calling on an open stream.
+    /// Authenticates a connection's caller, for example again on an open stream.
     pub(super) fn authenticate_caller(&self, caller: Option<&Caller>) -> Result<Principal, Status> {
         let caller = caller
             .ok_or_else(|| Status::internal("cannot determine the caller of this connection"))?;
@@ -95,7 +97,7 @@ impl Authenticator {
         })
     }
 
-    /// Lets no administrator call whose certificate was revoked. By this controller's own state: it must answer without a quorum, too.
+    /// Rejects a revoked administrator certificate. Uses the local state, to work without a quorum.
     fn check_not_revoked(&self, leaf: &CertificateInfo, id: &SpiffeId) -> Result<(), Status> {
         let issued_at = leaf.validity.not_before + pki::BACKDATE_SECS;
         let state = self.state.borrow();
@@ -131,7 +133,8 @@ impl Authenticator {
     }
 }
 
-/// Who wrote something: a SPIFFE id, `Kubernetes user <name>` or `local user <uid>`; and what that one may.
+/// An authenticated caller with its permissions. Its name is a SPIFFE ID, `Kubernetes user <name>`
+/// or `local user <uid>`.
 #[derive(Debug, Clone)]
 pub struct Principal {
     name: String,
@@ -140,9 +143,9 @@ pub struct Principal {
 
 #[derive(Debug, Clone)]
 enum Authorizer {
-    /// It was said once and for all.
+    /// A fixed grant.
     Grant(AdminGrant),
-    /// Kubernetes' rules are asked.
+    /// Kubernetes RBAC, queried for each check.
     Rbac(RbacAuthorizer),
 }
 
@@ -154,7 +157,7 @@ struct RbacAuthorizer {
 }
 
 impl Principal {
-    /// Demands a role of whoever has one by certificate.
+    /// Requires a minimum role if the principal has a fixed grant.
     pub(super) fn require_role(&self, role: Role) -> Result<(), Status> {
         match &self.authorizer {
             Authorizer::Grant(grant) if grant.role < role => {
@@ -167,7 +170,7 @@ impl Principal {
         }
     }
 
-    /// Demands a right that is of no namespace.
+    /// Requires a cluster-wide permission.
     pub(super) async fn require(&self, permission: Permission) -> Result<(), Status> {
         match &self.authorizer {
             Authorizer::Grant(_) => self.require_role(permission.role),
@@ -175,7 +178,7 @@ impl Principal {
         }
     }
 
-    /// Demands a right in a namespace, or in all of them where it is empty.
+    /// Requires a permission in a namespace, or in all namespaces if it is empty.
     pub(super) async fn require_in_namespace(
         &self,
         namespace: &str,
@@ -190,14 +193,14 @@ impl Principal {
         }
     }
 
-    /// Demands a right to an object.
+    /// Requires a permission on an object.
     pub(super) async fn require_on_object(
         &self,
         key: &ObjectKey,
         permission: Permission,
     ) -> Result<(), Status> {
         match (&self.authorizer, key.kind()) {
-            // In Kubernetes they have no namespace.
+            // MeshSettings are cluster-scoped in Kubernetes.
             (Authorizer::Rbac(_), Kind::MeshSettings) => self.require(permission).await,
             _ => {
                 self.require_in_namespace(&key.name.namespace, permission)
@@ -206,10 +209,8 @@ impl Principal {
         }
     }
 
-    /// The same author, who sees what a right lets him see, and nothing else.
-    ///
-    /// # Errors
-    /// That is nothing.
+    /// Returns this principal restricted to the namespaces in which it has a permission. Fails if
+    /// there are none.
     pub(super) async fn scoped_to(&self, permission: Permission) -> Result<Self, Status> {
         let grant = match &self.authorizer {
             Authorizer::Grant(grant) => {
@@ -239,17 +240,18 @@ impl Principal {
         )))
     }
 
-    /// Whether something of a namespace may be shown. Whom Kubernetes' rules hold sees nothing before `seeing`.
+    /// Returns whether a namespace is visible. Always false for a Kubernetes user before
+    /// `scoped_to`.
     pub(super) fn can_view(&self, namespace: &str) -> bool {
         matches!(&self.authorizer, Authorizer::Grant(grant) if grant.covers(namespace))
     }
 
-    /// Whether a client may be shown, by its node: `<namespace>/<workload>`.
+    /// Returns whether the client with the node ID `<namespace>/<workload>` is visible.
     pub(super) fn can_view_node(&self, node: &str) -> bool {
         self.can_view(node.split_once('/').map_or("", |(namespace, _)| namespace))
     }
 
-    /// A command of this author's. With the caller's own name and number it is applied once, however often he sends it.
+    /// Builds a proposal by this principal. The client name and sequence number make it idempotent.
     pub(super) fn proposal(&self, (client, sequence): (String, u64), command: Command) -> Proposal {
         Proposal {
             author: self.name.clone(),
@@ -260,7 +262,7 @@ impl Principal {
         }
     }
 
-    /// What was answered to such a command, where it was applied before.
+    /// Returns the response to a proposal that was already applied.
     pub(super) fn cached_response<'a>(
         &self,
         state: &'a State,
@@ -270,8 +272,9 @@ impl Principal {
         state.cached_result(&self.client_id(client), sequence)
     }
 
-    /// The name under which all controllers remember the last write of a program of this author's. Nobody else can take it, who would have that program refused,
-    /// and it is short, whatever the program calls itself.
+    /// Returns the key under which a client's last write is deduplicated. The hash bounds its
+    /// length, and includes the principal so that another caller cannot get the client's writes
+    /// rejected.
     fn client_id(&self, client: &str) -> String {
         match client {
             "" => String::new(),
@@ -279,7 +282,7 @@ impl Principal {
         }
     }
 
-    /// Whoever a test says, with every right.
+    /// Creates a test principal with all permissions.
     #[cfg(test)]
     pub(super) fn named(name: &str) -> Self {
         Self {
@@ -288,7 +291,7 @@ impl Principal {
         }
     }
 
-    /// Whoever may write in one namespace alone.
+    /// Creates a test principal that may write in only one namespace.
     #[cfg(test)]
     pub(super) fn editor_of(namespace: &str) -> Self {
         let grant = AdminGrant {
@@ -301,7 +304,7 @@ impl Principal {
         }
     }
 
-    /// As it is recorded.
+    /// Returns the name that is recorded with writes.
     pub fn as_str(&self) -> &str {
         &self.name
     }
@@ -309,7 +312,7 @@ impl Principal {
 
 impl RbacAuthorizer {
     async fn is_allowed(&self, permission: Permission, namespace: &str) -> Result<bool, Status> {
-        // The answer is kept, and with it the name.
+        // The result is cached, with the namespace in its key.
         if namespace.len() > MAX_NAMESPACE_LEN {
             return Err(Status::invalid_argument(format!(
                 "a namespace name must have at most {MAX_NAMESPACE_LEN} characters"
@@ -350,7 +353,7 @@ impl RbacAuthorizer {
         )))
     }
 
-    /// Where the right holds, as if a certificate said so.
+    /// Returns a grant for the namespaces in which the user has the permission.
     async fn visible_grant(
         &self,
         name: &str,
@@ -375,7 +378,7 @@ impl RbacAuthorizer {
                 visible.push(namespace.clone());
             }
         }
-        // A grant without namespaces is for all of them: only who has that right gets past this.
+        // An empty list grants all namespaces, so it requires the cluster-wide permission.
         if visible.is_empty() {
             self.require(name, permission, "").await?;
         }
@@ -383,7 +386,7 @@ impl RbacAuthorizer {
     }
 }
 
-/// Where there is anything that could be shown.
+/// Returns the namespaces that have instances, services or workloads.
 fn namespaces(state: &State) -> BTreeSet<String> {
     let mesh = state.mesh();
     let (instances, services) = (mesh.instances().keys(), mesh.services().keys());

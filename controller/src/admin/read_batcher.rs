@@ -1,5 +1,7 @@
-//! One read for many callers. Each needs a state from after its call, which asks the leader and a majority: what begins next serves all that wait.
-//! Streams, which come by the thousand, have `xds::server`'s gate for that: it reads at a pace, and gives up sooner.
+//! Coalesces linearizable reads. Each caller needs a read that starts after its call and costs a
+//! quorum round, so the next read serves all waiting callers. xDS streams, which arrive by the
+//! thousand, use the read barrier of `xds::server` instead: it is rate-limited and times out
+//! sooner.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,27 +14,28 @@ use crate::model::State;
 
 type ReadResult = Result<Arc<State>, ConsensusError>;
 
-/// Reads one after the other, however many ask at once.
+/// Runs one read at a time, shared by all concurrent callers.
 #[derive(Debug, Default)]
 pub(super) struct ReadBatcher {
-    /// Moments that were counted: each beginning, and each failure.
+    /// A logical clock that ticks when a read starts and when one fails.
     clock: AtomicU64,
     last: Mutex<LastRead>,
 }
 
-/// What the last read came to.
+/// The outcome of the last read.
 #[derive(Debug, Default)]
 struct LastRead {
-    /// It is for everybody who had come before this moment.
+    /// The outcome applies to callers that arrived before this tick.
     covers_until: u64,
     error: Option<ConsensusError>,
 }
 
 impl ReadBatcher {
-    /// Returns once `read` has succeeded that began after this call, the caller's own or another's.
+    /// Returns once a `read` that started after this call has succeeded, whichever caller ran it.
     ///
     /// # Errors
-    /// It failed. So hears whoever came while it was under way, too: another would take as long.
+    /// The read failed. Callers that arrived during it also get the error: a retry would take as
+    /// long.
     pub(super) async fn read(
         &self,
         read: impl FnOnce() -> BoxFuture<'static, ReadResult>,
@@ -65,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// How many reads twenty callers cost who come together, and then one more.
+    /// Counts the reads caused by twenty concurrent callers, and then by one more.
     async fn check(result: Result<(), ConsensusError>, expected: [u64; 2]) {
         let (batcher, started) = (ReadBatcher::default(), Arc::new(AtomicU64::new(0)));
         let call = || {
@@ -73,7 +76,7 @@ mod tests {
             batcher.read(|| {
                 Box::pin(async move {
                     started.fetch_add(1, Ordering::SeqCst);
-                    // The others come meanwhile.
+                    // Let the other callers arrive.
                     tokio::task::yield_now().await;
                     result.map(|()| Arc::default())
                 })

@@ -1,4 +1,4 @@
-//! The deny list as an operator sees it: a certificate or an identity is revoked, listed, taken back.
+//! Revocation RPCs: revoke a certificate or an identity, list revocations, and lift them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,23 +14,22 @@ use crate::identity::{Authority, controller_identity, now};
 use crate::model::command::Unrevoke;
 use crate::model::{Command, IssuanceRecord, MeshMode, Revocation, State, TokenRecord};
 
-/// A revoked certificate is remembered for so long after it is of no use any more, seconds: a sidecar whose clock is behind would still take it.
+/// How long a revocation outlives its certificate, which a sidecar with a slow clock would accept.
 const CLOCK_SKEW_SECONDS: i64 = 600;
 
-/// The deny list's calls.
 #[derive(Debug, Clone)]
 pub(super) struct RevocationHandler {
     consensus: Arc<dyn Consensus>,
-    /// How long after its end a certificate still renews.
+    /// How long after expiry a certificate can still be renewed.
     renew_expired_for: Duration,
 }
 
-/// What an operator names.
+/// The certificate or identity that an operator specifies.
 #[derive(Debug, PartialEq, Eq)]
 enum RevocationSubject {
     /// Lower-case hex.
     Digest(String),
-    /// Lower-case hex without leading zeroes, as the issuance log has it.
+    /// Lower-case hex without leading zeroes, as in the issuance log.
     Serial(String),
     Identity(SpiffeId),
 }
@@ -44,12 +43,13 @@ impl RevocationSubject {
                 Status::invalid_argument(format!("{text:.200} is not a valid SPIFFE ID: {error}"))
             });
         }
-        // As OpenSSL writes it, too.
+        // Also accept OpenSSL's notation.
         let hex = text.replace(':', "").to_ascii_lowercase();
         let serial = hex.trim_start_matches('0').to_owned();
         match hex.len() {
             64 if is_hex(&hex) => Ok(Self::Digest(hex)),
-            // No certificate has the number 0 (RFC 5280, section 4.1.2.2), and revoked identities have none.
+            // Serial numbers are positive (RFC 5280, section 4.1.2.2), and revoked identities have
+            // none.
             1..=40 if is_hex(&hex) && !serial.is_empty() => Ok(Self::Serial(serial)),
             _ => Err(Status::invalid_argument(format!(
                 "{text:.200} is not a certificate's SHA-256 (64 hex digits), a serial number (see \
@@ -78,7 +78,7 @@ impl RevocationHandler {
         request: api::RevokeRequest,
     ) -> Result<api::RevokeResponse, Status> {
         let subject = RevocationSubject::parse(&request.subject)?;
-        // A read: the certificate may have been issued a moment ago.
+        // A linearizable read, because the certificate may have just been issued.
         let state = self.consensus.read().await?;
         let mut requested = match subject {
             RevocationSubject::Identity(id) => for_identity(&state, &id, request.lifetime_seconds)?,
@@ -108,7 +108,7 @@ impl RevocationHandler {
             )
             .await?;
         let state = self.consensus.state().borrow().clone();
-        // What was said before stands where this says the same.
+        // If this repeats an earlier revocation, that one stays in effect.
         let committed = state.mesh().revocations().get(&requested.subject);
         let committed = committed.map_or(requested, |committed| Revocation::clone(committed));
         let unknown =
@@ -154,7 +154,7 @@ impl RevocationHandler {
         Ok(api::RevocationsResponse { revocations })
     }
 
-    /// Of a certificate that is good, or could still be renewed.
+    /// Builds the revocation of a certificate that is valid or still renewable.
     fn for_certificate(
         &self,
         state: &State,
@@ -205,7 +205,7 @@ fn for_identity(state: &State, id: &SpiffeId, seconds: u32) -> Result<Revocation
     })
 }
 
-/// A certificate's record.
+/// Finds a certificate's issuance record.
 fn find_record<'a>(
     state: &'a State,
     subject: &RevocationSubject,
@@ -231,7 +231,7 @@ fn find_record<'a>(
     })
 }
 
-/// What a revocation does not reach, and what else it does.
+/// Returns warnings about the limits and side effects of a revocation.
 fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
     let mut warnings = Vec::new();
     if revocation.is_administrator() {
@@ -283,7 +283,7 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
     warnings
 }
 
-/// The ids of good join tokens that somebody has made.
+/// Returns the IDs of the valid, unused join tokens that an author has created.
 fn unused_tokens<'a>(state: &'a State, creator: &str) -> Vec<&'a str> {
     let is_valid =
         |token: &TokenRecord| token.used_at == 0 && token.expires_at > state.time_seconds();
@@ -292,7 +292,7 @@ fn unused_tokens<'a>(state: &'a State, creator: &str) -> Vec<&'a str> {
     valid.map(|token| token.id.as_str()).collect()
 }
 
-/// The serial numbers of good certificates that were got by renewing this one, or one got by that.
+/// Returns the serial numbers of the valid certificates that descend from this one by renewal.
 fn successors(state: &State, revocation: &Revocation) -> Vec<String> {
     let mut lineage = BTreeSet::from([revocation.serial.as_str()]);
     let mut valid = Vec::new();

@@ -1,4 +1,4 @@
-//! What a change would do before it is written, and a change that goes to a part of the clients first.
+//! Previews of changes, and staged rollouts that reach only some clients at first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects
 use crate::model::rollout::bucket;
 use crate::model::{ApplyResult, Command, Name, State};
 
-/// Answers what concerns changes that are not everybody's yet.
+/// The handler of the preview and rollout RPCs.
 #[derive(Debug, Clone)]
 pub(super) struct RolloutHandler {
     consensus: Arc<dyn Consensus>,
     clients: Arc<dyn ClientsBackend>,
 }
 
-/// The clients that a change concerns, in the order in which it reaches them.
+/// The sorted rollout buckets of the clients that a change affects.
 struct AffectedClients(Vec<u32>);
 
 impl AffectedClients {
@@ -37,7 +37,8 @@ impl AffectedClients {
         Self(buckets)
     }
 
-    /// The last place of a share of them, at least one; where it concerns nobody, of all places.
+    /// Returns the last bucket that covers `share` percent of the clients, and at least one.
+    /// Without clients, covers that share of all buckets.
     fn cutoff_bucket(&self, share: u32) -> u32 {
         let reached = (self.0.len() * share as usize).div_ceil(100);
         match self.0.get(reached.saturating_sub(1)) {
@@ -61,7 +62,7 @@ impl RolloutHandler {
         Self { consensus, clients }
     }
 
-    /// What an apply would do, with whom. Nothing is written.
+    /// Reports what an apply would do and which clients it would affect. Writes nothing.
     pub(super) async fn preview(
         &self,
         principal: &Principal,
@@ -88,7 +89,7 @@ impl RolloutHandler {
         })
     }
 
-    /// Begins a rollout.
+    /// Starts a rollout.
     pub(super) async fn stage(
         &self,
         principal: &Principal,
@@ -133,7 +134,7 @@ impl RolloutHandler {
         })
     }
 
-    /// Moves a rollout on.
+    /// Widens, finishes or aborts a rollout.
     pub(super) async fn advance(
         &self,
         principal: &Principal,
@@ -203,7 +204,7 @@ impl RolloutHandler {
         })
     }
 
-    /// Whom a rollout concerns: those that it would reach yet, and those that would go back were it aborted.
+    /// Returns the clients that widening would reach, plus those that an abort would revert.
     async fn affected_clients(&self, state: &State, id: u64) -> Result<AffectedClients, Status> {
         let salt = state.mesh().rollout().map_or(0, |rollout| rollout.salt());
         let mut previews = Vec::new();
@@ -221,7 +222,7 @@ impl RolloutHandler {
     }
 }
 
-/// What the author may see of a preview: some clients, and what is sent to them.
+/// Removes the clients that the principal may not view, and the resources sent only to them.
 fn redact(principal: &Principal, mut preview: api::Preview) -> api::Preview {
     let total = preview.clients.len();
     preview
@@ -239,7 +240,7 @@ fn redact(principal: &Principal, mut preview: api::Preview) -> api::Preview {
         let resource = indices.next();
         resource.is_some_and(|resource| visible.contains(&resource))
     });
-    // They keep their order.
+    // The remaining resources keep their order.
     let new_indices: BTreeMap<u32, u32> = visible.into_iter().zip(0..).collect();
     for client in &mut preview.clients {
         for resource in &mut client.resources {
@@ -249,7 +250,7 @@ fn redact(principal: &Principal, mut preview: api::Preview) -> api::Preview {
     preview
 }
 
-/// A rollout, for people.
+/// Describes the rollout in progress, if any.
 pub(super) fn describe(state: &State) -> Option<api::Rollout> {
     let rollout = state.mesh().rollout()?;
     Some(api::Rollout {
@@ -260,7 +261,7 @@ pub(super) fn describe(state: &State) -> Option<api::Rollout> {
     })
 }
 
-/// What is told of a beginning, but for how many it has reached.
+/// Builds the response for a started rollout, without the client counts.
 fn stage_response(plan: &WritePlan, state: &State, applied: &ApplyResult) -> api::StageResponse {
     let is_new = applied.objects.iter().any(|object| object.outcome != 0);
     api::StageResponse {
@@ -272,7 +273,7 @@ fn stage_response(plan: &WritePlan, state: &State, applied: &ApplyResult) -> api
     }
 }
 
-/// The same to a caller that asks again because it has not heard the answer.
+/// Builds the response to a retried request.
 fn replayed_stage_response(
     plan: &WritePlan,
     state: &State,
@@ -285,7 +286,7 @@ fn replayed_stage_response(
 }
 
 fn warnings(plan: &WritePlan, state: &State) -> Vec<String> {
-    // As if it were written: its objects may be about each other.
+    // Evaluate on the resulting state, because the objects may refer to each other.
     let (applied_state, _) = state.dry_run("", plan.command());
     let mut warnings = plan.warnings.clone();
     warnings.extend(plan.capability_warnings(applied_state.mesh()));
@@ -302,7 +303,7 @@ fn check_share(share: u32) -> Result<(), Status> {
     Err(Status::invalid_argument(text))
 }
 
-/// The same for the same write, so that asking twice is asking once.
+/// Derives the salt from the idempotency key, so that a retry selects the same clients.
 fn salt(client: &str, sequence: u64) -> u64 {
     let hash = digest(&SHA256, format!("{client} {sequence}").as_bytes());
     let first = hash.as_ref().first_chunk();
@@ -339,7 +340,7 @@ mod tests {
             file: "mesh.yaml".to_owned(),
             text: service("web") + policy,
         };
-        let plan = documents::plan_puts(&[document], "").expect("it can be read");
+        let plan = documents::plan_puts(&[document], "").expect("the documents are valid");
         let text = warnings(&plan, &TestLog::new().state).join("\n");
         assert!(text.contains("selects no workloads"), "{text}");
     }

@@ -1,4 +1,4 @@
-//! The change of the mesh's root as an operator sees it: begun, taken back, and how far it is.
+//! Root CA rotation RPCs: start, abort and progress.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use crate::consensus::rejection_status;
 use crate::identity::{Authority, RootUsage, RotationError, inactive_root, now};
 use crate::model::{Command, RootPhase};
 
-/// The rotation's calls.
 #[derive(Debug, Clone)]
 pub(super) struct RotationHandler {
     authority: Authority,
@@ -30,7 +29,7 @@ impl RotationHandler {
     ) -> Result<api::RotateResponse, Status> {
         let consensus = self.authority.consensus();
         let state = consensus.read().await?;
-        // Asked again, it would find its own change under way.
+        // A retried request would otherwise conflict with the rotation that it started.
         let cached = principal.cached_response(&state, &request.client, request.sequence);
         let applied = match cached.cloned() {
             Some(cached) => cached,
@@ -53,7 +52,7 @@ impl RotationHandler {
         Ok(api::RotateResponse { index })
     }
 
-    /// From a state of this moment; of those that are waited for, whom the author may see.
+    /// Reports the current progress. Lists only the lagging clients that the principal may view.
     pub(super) async fn describe(
         &self,
         principal: Principal,

@@ -1,4 +1,4 @@
-//! The service: every call is an administrator's, and goes to its family.
+//! The admin gRPC service: authenticates and authorizes each RPC, then dispatches it to a backend.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,12 +39,12 @@ use crate::model::{Kind, Name, ObjectKey};
 use crate::peer_ca::Role;
 use crate::supervise::Stage;
 
-/// The largest apply: a whole mesh in one file. Far above what a person writes, far below what would hurt.
+/// The request size limit. Fits a whole mesh in one file, and is still harmless.
 const MAX_REQUEST_BYTES: usize = 32 << 20;
-/// The longest wait of one call: a caller that went away is noticed by then.
+/// The longest wait of one RPC, which bounds how long a vanished caller goes unnoticed.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
-/// The parts that answer.
+/// The backends of the admin API.
 #[derive(Debug, Clone)]
 pub struct AdminBackends {
     /// The mesh's objects.
@@ -53,11 +53,11 @@ pub struct AdminBackends {
     pub cluster: Arc<dyn ClusterBackend>,
     /// xDS clients.
     pub clients: Arc<dyn ClientsBackend>,
-    /// The certificate authority, and through it the agreed state.
+    /// The certificate authority, which also gives access to the committed state.
     pub authority: Authority,
 }
 
-/// Answers `maille.v1.Admin`.
+/// The implementation of `maille.v1.Admin`.
 #[derive(Debug, Clone)]
 pub struct AdminService {
     objects: Arc<dyn ObjectBackend>,
@@ -76,7 +76,7 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// The tonic service. `tls::Caller` must stand in each request's extensions.
+    /// Creates the tonic service. Each request's extensions must contain a `tls::Caller`.
     pub fn server(
         stage: &Stage,
         authenticator: Authenticator,
@@ -116,7 +116,8 @@ impl AdminService {
         }
     }
 
-    /// Who calls to change something, by a state that has every revocation: this controller's own may be old, or empty.
+    /// Authenticates a writer after a linearizable read, so that every revocation is seen. The
+    /// local state may be stale or empty.
     async fn authenticate_writer<T: Sync>(
         &self,
         request: &Request<T>,
@@ -126,20 +127,20 @@ impl AdminService {
         self.authenticator.authenticate(request)
     }
 
-    /// The same, of this role at least where a certificate says one. Kubernetes' rules are asked of each object.
+    /// Authenticates a writer and requires the editor role. Kubernetes RBAC is checked per object.
     async fn require_editor<T: Sync>(&self, request: &Request<T>) -> Result<Principal, Status> {
         let principal = self.authenticate_writer(request).await?;
         principal.require_role(Role::Editor)?;
         Ok(principal)
     }
 
-    /// Who calls, and has a right that is of no namespace.
+    /// Authenticates the caller and requires a cluster-wide permission.
     async fn authorize<T: Sync>(
         &self,
         request: &Request<T>,
         permission: Permission,
     ) -> Result<Principal, Status> {
-        // A copy of the state is also for when there is no majority left.
+        // Saving a snapshot must also work after the quorum is lost.
         let principal = match permission.role == Role::Admin && permission.resource != "snapshots" {
             true => self.authenticate_writer(request).await?,
             false => self.authenticator.authenticate(request)?,

@@ -1,4 +1,5 @@
-//! The admin service over a cluster of one: who may call, tokens from making to revoking, and the issuance log's chain.
+//! The admin service on a single-node cluster: authorization, the token lifecycle, and the issuance
+//! log's hash chain.
 #![allow(clippy::unwrap_used)]
 
 mod local;
@@ -29,7 +30,7 @@ use crate::pki::{CertificateInfo, P256Key, Validity};
 use crate::supervise::Supervisor;
 use crate::tls::Caller;
 
-/// Parts that nobody calls in these tests.
+/// Backends that these tests do not exercise.
 #[derive(Debug)]
 struct StubBackend;
 
@@ -115,7 +116,7 @@ impl ClientsBackend for StubBackend {
     async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse {
         self.await_live(0, Duration::ZERO, visible)
             .await
-            .expect("it answers")
+            .expect("the stub succeeds")
     }
     async fn preview(&self, _: Command, _: u64) -> Result<Preview, Status> {
         not_implemented()
@@ -319,7 +320,7 @@ async fn token_is_created_used_listed_and_revoked() {
             .service
             .revoke_token(as_root(revoke_request.clone()))
             .await;
-        revoked.expect("asked again, it says the same again");
+        revoked.expect("a retried revocation succeeds");
     }
     let error = fixture
         .authority
@@ -353,7 +354,7 @@ async fn issuance_log_verifies_against_the_reported_head() {
     while fixture.consensus.current().issuance().count() == 0 {
         assert!(
             tokio::time::Instant::now() < deadline,
-            "the controller's own leaf is not on record"
+            "the controller's own certificate was not recorded"
         );
         tokio::task::yield_now().await;
     }
@@ -399,7 +400,6 @@ async fn issuance_log_verifies_against_the_reported_head() {
     fixture.supervisor.stop().await;
 }
 
-/// What calls of some kinds come to by a certificate's role and namespaces.
 #[tokio::test]
 async fn role_and_namespaces_limit_the_allowed_rpcs() {
     let fixture = fixture().await;
@@ -437,7 +437,7 @@ async fn role_and_namespaces_limit_the_allowed_rpcs() {
         let text = response.expect_err(expected);
         assert!(text.contains(expected), "{text}");
     };
-    // Who is let in comes to what the test does not have.
+    // An authorized call reaches the stub backend.
     const AUTHORIZED: &str = "not in this test";
     assert_error(get("viewer", "", "").await, AUTHORIZED);
     assert_error(get("viewer", "shop,bench", "bench").await, AUTHORIZED);

@@ -1,4 +1,4 @@
-//! Join tokens: made, listed, revoked.
+//! Join token RPCs: create, list and revoke.
 
 use std::sync::Arc;
 
@@ -15,7 +15,6 @@ use crate::identity::{TokenError, TokenSpec, new_token};
 use crate::model::command::RevokeToken;
 use crate::model::{Command, TokenPurpose};
 
-/// The tokens' calls.
 #[derive(Debug, Clone)]
 pub(super) struct TokenHandler {
     consensus: Arc<dyn Consensus>,
@@ -42,7 +41,7 @@ impl TokenHandler {
             service_account: request.service_account,
             lifetime_seconds: request.lifetime_seconds,
         };
-        // A read, so that members and roots that were agreed on a moment ago stand in the token.
+        // A linearizable read, so that the token includes the latest members and roots.
         let state = self.consensus.read().await?;
         let (token, join_token) = new_token(&state, &spec).map_err(|error| match error {
             // Clients retry `Unavailable` until their timeout.
@@ -51,8 +50,8 @@ impl TokenHandler {
         })?;
         let (id, expires_at, spiffe_id) =
             (token.id.clone(), token.expires_at, token.spiffe_id.clone());
-        // Not deduplicated by the caller's sequence: the secret is never stored, so a repeated call cannot be answered
-        // with the first one's token. It makes another, and the first expires unused.
+        // Not idempotent: the secret is never stored, so a retry cannot return the first token. It
+        // creates another, and the first expires unused.
         let proposal = principal.proposal((String::new(), 0), Command::CreateToken(token));
         let applied = self.consensus.propose(proposal).await?.into_result();
         let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
@@ -90,7 +89,7 @@ impl TokenHandler {
         principal: &Principal,
         request: RevokeTokenRequest,
     ) -> Result<RevokeTokenResponse, Status> {
-        // A caller that asks again hears that it was revoked, and not that there is no such token.
+        // Idempotent, so that a retry succeeds instead of reporting an unknown token.
         let idempotency_key = (request.client, request.sequence);
         let command = Command::RevokeToken(RevokeToken { id: request.id });
         let proposal = principal.proposal(idempotency_key, command);

@@ -155,7 +155,7 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
                 let sets = changed_labels.entry(name.namespace).or_default();
                 sets.extend(labels);
             }
-            // A revoked identity is no endpoint.
+            // An instance with a revoked identity is not an endpoint.
             MeshChange::Revocations => services.extend(new.services().keys().cloned()),
             MeshChange::Vip(_)
             | MeshChange::Roots

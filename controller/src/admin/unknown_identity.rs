@@ -15,10 +15,10 @@ use crate::model::{Kind, Revocation, State};
 /// How long the search of the issuance log may delay the response. The log can hold millions of
 /// records, and the revocation is already in effect.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// An identity is suggested if it differs by at most this many characters. That covers a slip in
+/// An identity is suggested if it differs by at most this many characters. That covers a typo in
 /// both the namespace and the service account.
 const MAX_WORKLOAD_DISTANCE: usize = 4;
-/// The same for the name of an administrator, where a transposition counts as two.
+/// The limit for the name of an administrator, where a transposition counts as two.
 const MAX_ADMIN_DISTANCE: usize = 2;
 
 /// Returns a warning if nothing shows that the revoked identity exists.

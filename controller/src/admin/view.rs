@@ -1,4 +1,4 @@
-//! Objects as `maille get` shows them: their stored text with a status, and cells for a table. Pure.
+//! Renders objects for `maille get`: their stored JSON with a status, and table cells. No I/O.
 
 mod explain;
 mod implicit;
@@ -26,7 +26,7 @@ pub(super) use explain::explain;
 
 /// Lists the objects that a request asks for, ordered by kind and name.
 ///
-/// `all` lists only stored objects, so that it exports exactly what was applied.
+/// `listed` lists only stored objects, so that it exports exactly what was applied.
 pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Object>, Status> {
     let kinds = parse_kinds(&request.kind)?;
     let audience = &Audience::new(mesh);
@@ -55,12 +55,12 @@ pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Ob
     Ok(listed)
 }
 
-/// What is shown of one object beside its text.
+/// The status and table cells of one object.
 #[derive(Default)]
 struct ObjectView {
     status: Value,
     cells: Vec<(&'static str, String)>,
-    /// Only where all is to be shown.
+    /// Cells that appear only in wide output.
     wide: Vec<(&'static str, String)>,
 }
 
@@ -92,7 +92,7 @@ fn to_proto(
         _ => Some(settings::settings_view(mesh)),
     };
     let mut view = view.unwrap_or_default();
-    // What is stored was read before it was written.
+    // Stored objects were validated before they were written.
     let parsed = AnyObject::from_json(kind, stored.json).ok();
     let condition = parsed.as_ref().and_then(|any| audience.condition(any));
     if let Some(condition) = condition {
@@ -103,7 +103,7 @@ fn to_proto(
     }
     let mut text = stored.json.to_string();
     if !view.status.is_null() {
-        // Canonical text is one object, so its last byte is the brace that closes it.
+        // Canonical JSON is one object, so its last byte is the closing brace.
         text.truncate(text.len() - 1);
         text = format!("{text},\"status\":{}}}", view.status);
     }
@@ -131,7 +131,7 @@ fn to_proto(
     }
 }
 
-/// Adds a condition to a status: to that of each parent, where it is a route's.
+/// Adds a condition to a status, or to each parent of a route's status.
 fn add_condition(status: &mut Value, condition: &Value) {
     if let Some(parents) = status.get_mut("parents").and_then(Value::as_array_mut) {
         parents
@@ -145,7 +145,7 @@ fn add_condition(status: &mut Value, condition: &Value) {
     }
 }
 
-/// What clients that are there do otherwise than the object says.
+/// Lists the settings of an object that existing clients do not honour as written.
 fn warnings(audience: &Audience<'_>, object: &AnyObject) -> String {
     let found = audience.warnings(object).into_iter();
     let texts = found.map(|(path, text)| format!("{path}: {text}"));
@@ -318,7 +318,7 @@ fn authorization_policy_view(
     }
 }
 
-/// Every workload and instance of a namespace, in order.
+/// Returns the sorted names of a namespace's workloads and instances.
 fn workloads_of(mesh: &Mesh, namespace: &str) -> Vec<Name> {
     let start = Name::new(namespace, "");
     let workloads = mesh

@@ -1,37 +1,38 @@
-//! The names by which a pod says what it wants, and by which it is known what was done to it.
+//! The annotation and label keys, container and volume names, and ports that injection uses.
 
-/// Whether a pod, or every pod of a namespace, gets a sidecar: an annotation or a label.
+/// The annotation or label that enables injection for a pod or a namespace.
 pub(super) const INJECT: &str = "maille.dev/inject";
-/// Which sidecar: an annotation.
+/// The annotation that selects the kind of sidecar.
 pub(super) const SIDECAR: &str = "maille.dev/sidecar";
-/// What a pod has: the annotation that makes it a meshed one to the control plane.
+/// The annotation that names the injected sidecar, and marks the pod as meshed for the control
+/// plane.
 pub(super) const INJECTED: &str = "maille.dev/injected";
-/// What its sidecar is to write of whatever comes in, where that was asked for: an annotation. The control plane reads it.
+/// The annotation with the requested inbound access log format. The control plane reads it.
 pub(super) const ACCESS_LOG: &str = "maille.dev/access-log";
-/// How its node is to redirect its traffic, as arguments of `maille-init`: an annotation, which the container runtime passes on to the plugin.
+/// The annotation with the `maille-init` arguments. The container runtime passes it to the CNI
+/// plugin.
 pub(super) const REDIRECTION: &str = "maille.dev/redirection";
-/// What stood there before, as far as it cannot be told from what was added: an annotation.
+/// The annotation with the pre-injection state that `uninject` cannot infer.
 pub(super) const ORIGINAL: &str = "maille.dev/original";
-/// Before the name of a setting.
+/// The prefix of the annotations that hold settings.
 pub(super) const SETTING_PREFIX: &str = "config.maille.dev/";
 /// Linkerd's `INJECT`.
 pub(super) const LINKERD_INJECT: &str = "linkerd.io/inject";
 
-/// The container that redirects traffic, or sees that the node has done so.
+/// The container that redirects traffic, or verifies the CNI plugin's redirection.
 pub(super) const INIT_CONTAINER: &str = "maille-init";
 /// The sidecar.
 pub(super) const PROXY_CONTAINER: &str = "maille-proxy";
-/// The Envoy beside it, where there is one.
+/// The optional Envoy container.
 pub(super) const ENVOY_CONTAINER: &str = "maille-envoy";
-/// Every container that we put into a pod.
 pub(super) const INJECTED_CONTAINERS: [&str; 3] =
     [INIT_CONTAINER, PROXY_CONTAINER, ENVOY_CONTAINER];
-/// What the sidecar proves itself with.
+/// The volume with the sidecar's credentials.
 pub(super) const IDENTITY_VOLUME: &str = "maille-identity";
-/// What the sidecar keeps.
+/// The volume with the sidecar's state.
 pub(super) const DATA_VOLUME: &str = "maille-data";
 
 /// The proxy's port for probes and metrics.
 pub(super) const METRICS_PORT: u16 = 4791;
-/// Every port that the sidecar listens on: outbound, mesh, DNS, administration, probes and metrics.
+/// Every port that the sidecar listens on: outbound, mesh, DNS, admin, and probes and metrics.
 pub(super) const SIDECAR_PORTS: [u16; 5] = [4740, 4743, 4753, 4790, METRICS_PORT];

@@ -1,4 +1,4 @@
-//! What of a pod's own stands where its sidecar has to stand.
+//! Conflicts between a pod's spec and the sidecar: names, user IDs, ports and unsupported settings.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use super::envoy::ADMIN_PORT;
 use super::settings::{SettingError, SidecarKind, SidecarSettings};
 use super::skip::containers;
 
-/// Everything that is in the way.
+/// Returns all conflicts that prevent injection.
 pub(super) fn conflicts(spec: &Value, settings: &SidecarSettings) -> Vec<SettingError> {
     let problem = |name: String, text: String| SettingError {
         name,

@@ -1,4 +1,4 @@
-//! The containers and volumes that a pod gets.
+//! The containers and volumes that are injected into a pod.
 
 use serde_json::{Map, Value, json};
 
@@ -8,22 +8,22 @@ use super::annotations::{
 use super::proxy_config::{DATA_PATH, IDENTITY_PATH};
 use super::settings::{SidecarKind, SidecarSettings};
 
-/// The audience that the control plane wants in a pod's token.
+/// The audience that the control plane requires in a pod's token.
 const AUDIENCE: &str = crate::identity::AUDIENCE;
-/// The kubelet fetches a new token at four fifths of it; the first certificate needs one only once.
+/// The kubelet refreshes the token at 80 % of this. Only the first certificate needs a token.
 const TOKEN_SECONDS: u32 = 3_600;
-/// Where the leader writes the mesh's roots, in every namespace.
+/// The ConfigMap with the mesh's roots, which the leader writes to every namespace.
 const ROOTS_CONFIG_MAP: &str = crate::k8s::ROOTS_CONFIG_MAP;
-/// Key, certificate and the last good configuration of a large mesh fit many times over. Memory is the pod's.
+/// Ample for the key, the certificate and a large mesh's cached config. Counts as pod memory.
 const DATA_LIMIT: &str = "64Mi";
-/// Where Kubernetes puts the token for its own API into every container that has nothing there: the application's rights are none of the sidecar's.
+/// Where Kubernetes mounts its API token unless the path is taken. The sidecar must not get the
+/// application's permissions.
 const API_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Nobody's user id.
 const NOBODY_UID: u32 = 65_534;
-/// By its whole path: an image from nothing need not say where programs are looked for.
+/// An absolute path, because a scratch image may have no `PATH`.
 const AWAIT_COMMAND: [&str; 2] = ["/usr/bin/maille-proxy", "await"];
 
-/// What the sidecar proves itself with: the pod's own token, and whom to trust first.
+/// Returns the volume with the sidecar's credentials: the pod's token and the initial trust roots.
 pub(super) fn identity_volume() -> Value {
     let token = json!({"audience": AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"});
     let roots =
@@ -32,12 +32,12 @@ pub(super) fn identity_volume() -> Value {
     json!({"name": IDENTITY_VOLUME, "projected": {"sources": sources}})
 }
 
-/// What the sidecar keeps as long as the pod lives.
+/// Returns the volume for the sidecar's state, which lasts as long as the pod.
 pub(super) fn data_volume() -> Value {
     json!({"name": DATA_VOLUME, "emptyDir": {"medium": "Memory", "sizeLimit": DATA_LIMIT}})
 }
 
-/// How the pod's traffic is redirected, as arguments of `maille-init`. None has a space in it.
+/// Returns the `maille-init` arguments for traffic redirection. None contains a space.
 pub(super) fn redirect_args(settings: &SidecarSettings) -> Vec<String> {
     let mut arguments = vec!["--mode=pod".to_owned()];
     arguments.push(format!("--proxy-uid={}", settings.uid));
@@ -52,7 +52,8 @@ pub(super) fn redirect_args(settings: &SidecarSettings) -> Vec<String> {
     arguments
 }
 
-/// Redirects the pod's traffic, once. `awaits`: ends only when the sidecar is ready, which then has to start before.
+/// Returns the init container that redirects the pod's traffic. With `await_proxy`, it exits only
+/// when the sidecar, which must start first, is ready.
 pub(super) fn init_container(settings: &SidecarSettings, await_proxy: bool) -> Value {
     let security = json!({
         "allowPrivilegeEscalation": false,
@@ -70,16 +71,17 @@ pub(super) fn init_container(settings: &SidecarSettings, await_proxy: bool) -> V
         arguments.push("--await-proxy".to_owned());
     }
     container.insert("args".to_owned(), json!(arguments));
-    // Legacy iptables locks a file there.
+    // Legacy iptables needs a lock file in `/run`.
     let mounts = json!([{"name": DATA_VOLUME, "mountPath": "/run"}, mask_api_token()]);
     container.insert("volumeMounts".to_owned(), mounts);
     Value::Object(container)
 }
 
-/// Sees that the node has redirected the pod's traffic. Nothing else of the pod starts before.
+/// Returns the init container that blocks the pod until it has verified the CNI plugin's
+/// redirection.
 pub(super) fn verify_container(settings: &SidecarSettings) -> Value {
     let mut security = restricted_context(settings);
-    // The sidecar's own traffic never is.
+    // It needs a different UID, because the sidecar's own traffic is never redirected.
     let is_proxy_uid = settings.uid == NOBODY_UID;
     security["runAsUser"] = json!(NOBODY_UID - u32::from(is_proxy_uid));
     let mut container = container(INIT_CONTAINER, &settings.init_image, settings, security);
@@ -90,7 +92,8 @@ pub(super) fn verify_container(settings: &SidecarSettings) -> Value {
     Value::Object(container)
 }
 
-/// The sidecar, or the agent beside an Envoy. `holds`: the next container starts only when it is ready.
+/// Returns the sidecar, or the agent for an Envoy. With `blocks_start`, the next container starts
+/// only when it is ready.
 pub(super) fn proxy_container(
     settings: &SidecarSettings,
     configuration: &str,
@@ -114,7 +117,7 @@ pub(super) fn proxy_container(
         json!([{"name": "maille-metrics", "containerPort": METRICS_PORT}]),
     );
     set("livenessProbe", http_probe("/live", 10));
-    // It is back within seconds where it has ended unasked.
+    // A short period, because it restarts within seconds after a crash.
     set("readinessProbe", http_probe("/ready", 2));
     let mounts = json!([
         {"name": IDENTITY_VOLUME, "mountPath": IDENTITY_PATH, "readOnly": true},
@@ -132,12 +135,13 @@ pub(super) fn proxy_container(
     Value::Object(container)
 }
 
-/// A volume without a token in the token's place. All of it: for a part of one the kubelet runs `mount` twice before each container.
+/// Returns a mount that masks the API token. It avoids `subPath`, for which the kubelet runs
+/// `mount` twice per container.
 pub(super) fn mask_api_token() -> Value {
     json!({"name": DATA_VOLUME, "mountPath": API_TOKEN_PATH, "readOnly": true})
 }
 
-/// The rights of what stands in the way of traffic: those of any program, and none more.
+/// Returns the unprivileged security context of the containers on the data path.
 pub(super) fn restricted_context(settings: &SidecarSettings) -> Value {
     let mut security = json!({
         "allowPrivilegeEscalation": false,
@@ -166,7 +170,7 @@ pub(super) fn container(
     set("image", json!(image));
     set("imagePullPolicy", json!(settings.pull_policy.name()));
     set("securityContext", security);
-    // So that `kubectl describe` says why it ended.
+    // Lets `kubectl describe` show why the container exited.
     set("terminationMessagePolicy", json!("FallbackToLogsOnError"));
     container
 }
@@ -174,7 +178,7 @@ pub(super) fn container(
 fn lifecycle(settings: &SidecarSettings, blocks_start: bool) -> Map<String, Value> {
     let mut lifecycle = Map::new();
     if blocks_start {
-        // The next container starts when this returns; a probe would let it wait for up to a second more.
+        // The next container starts when this returns. A probe would add up to a second.
         lifecycle.insert(
             "postStart".to_owned(),
             json!({"exec": {"command": AWAIT_COMMAND}}),
@@ -187,7 +191,7 @@ fn lifecycle(settings: &SidecarSettings, blocks_start: bool) -> Map<String, Valu
     lifecycle
 }
 
-/// What Kubernetes knows of the pod and puts into the configuration.
+/// Returns the downward API variables that Kubernetes substitutes into the configuration.
 pub(super) fn environment() -> Value {
     let field_ref = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     json!([

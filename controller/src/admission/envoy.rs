@@ -1,4 +1,5 @@
-//! An Envoy in the sidecar's place: a second container beside `maille-proxy agent`, which holds the certificate and the way to the controllers.
+//! Envoy as the sidecar: a second container next to `maille-proxy agent`, which holds the
+//! certificate and the connection to the controllers.
 
 use serde_json::{Map, Value, json};
 
@@ -8,38 +9,40 @@ use super::probes::ProxiedProbe;
 use super::proxy_config::DATA_PATH;
 use super::settings::SidecarSettings;
 
-/// Where Envoy is administered, loopback only.
+/// Envoy's admin port, on loopback only.
 pub(super) const ADMIN_PORT: u16 = 4792;
-/// The cluster that is the agent, and the authority of its calls.
+/// The agent's cluster name, and the authority of RPCs to it.
 const AGENT_CLUSTER: &str = "agent";
-/// Connections live on so long after what they rest on has been revoked. Envoy's own ten minutes are too long.
+/// How long connections outlive a revocation. Envoy's default of ten minutes is too long.
 const DRAIN_SECONDS: &str = "10";
-/// Lines of the access log wait so long to be written. Envoy's own ten seconds are longer than whoever looks at a log waits.
+/// The flush interval of the access log. Envoy's default of ten seconds is too slow for tailing.
 const FLUSH_MILLISECONDS: &str = "1000";
-/// For its first configuration: as long as it takes. After 15 s Envoy would call itself ready, without a listener.
+/// No timeout. With the default of 15 s, Envoy would report ready without a listener.
 const INITIAL_FETCH_TIMEOUT: &str = "0s";
-/// How many seconds it may take until it is ready. One that waits for a controller would, started anew, wait for the kubelet's pauses, too.
+/// Long enough never to restart an Envoy that waits for a controller, which would add the kubelet's
+/// backoff.
 const STARTUP_TIMEOUT_SECONDS: u32 = 86_400;
-/// Envoy's own limit for expressions is less than a long name of somebody who is kept out needs.
+/// Envoy's default limit is too small for the regex that denies a long identity.
 const MAX_REGEX_PROGRAM_SIZE: u32 = 512;
 
-/// The Unix socket, which both containers see.
+/// Returns the path of the Unix socket that both containers share.
 fn socket_path() -> String {
     format!("{DATA_PATH}/agent.sock")
 }
 
-/// What the agent's configuration says of it.
+/// Returns the `agent_config` section of the proxy's configuration.
 pub(super) fn agent_config() -> Value {
     json!({"kind": "envoy", "socket": socket_path()})
 }
 
-/// Envoy is ready when it has its listeners. The kubelet cannot ask it, but the agent can.
+/// Returns the probe for Envoy having its listeners. The agent relays it, as the kubelet cannot
+/// reach the admin port.
 pub(super) fn readiness_probe() -> ProxiedProbe {
     let handler = json!({"port": ADMIN_PORT, "path": "/ready", "host": "127.0.0.1"});
     ProxiedProbe::new(ENVOY_CONTAINER, "startup", "http", handler)
 }
 
-/// The container. `image`: of an Envoy whose entrypoint takes Envoy's arguments.
+/// Returns the Envoy container. The entrypoint of `image` must accept Envoy's arguments.
 pub(super) fn envoy_container(settings: &SidecarSettings, image: &str, account: &str) -> Value {
     let security = containers::restricted_context(settings);
     let mut container: Map<String, Value> = container(ENVOY_CONTAINER, image, settings, security);
@@ -71,7 +74,8 @@ pub(super) fn envoy_container(settings: &SidecarSettings, image: &str, account: 
     Value::Object(container)
 }
 
-/// Everything comes through the agent's socket. Kubernetes puts the pod's name in; there is no other dollar sign.
+/// Returns the bootstrap, which fetches all config through the agent's socket. Its only dollar
+/// signs are for the pod's name, which Kubernetes substitutes.
 fn bootstrap(account: &str) -> Value {
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
     let ads_source = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": INITIAL_FETCH_TIMEOUT});

@@ -1,4 +1,5 @@
-//! What became of a pod, told to its owner: whoever wrote a Deployment never sees a warning that its ReplicaSet got.
+//! Kubernetes events about injection, published on the pod's owner. The author of a Deployment
+//! never sees the admission warnings that its ReplicaSet gets.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,18 +14,18 @@ use tracing::debug;
 
 use crate::supervise::Stage;
 
-/// Events that wait for the API server. More than these in one moment say nothing new.
+/// Events that wait for the API server. A larger burst adds no information.
 const QUEUE_CAPACITY: usize = 256;
-/// An owner is told the same thing so often: a rollout of a hundred pods is one event.
+/// Repeats for an owner are suppressed for this long, so a rollout of 100 pods is one event.
 const DEDUP_WINDOW: Duration = Duration::from_secs(300);
-/// How many owners are told something in that time. Whoever reaches the webhook can name owners, and the API server keeps each event for an hour.
+/// The limit on events per window. Any caller of the webhook can make up owners, and the API server
+/// stores each event for an hour.
 const MAX_TRACKED: usize = 4_096;
-/// A server that does not answer must not hold up what comes after.
+/// An unresponsive API server must not block later events.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Whose events they are.
+/// The reporting controller of the events.
 const REPORTER: &str = "maille.dev/injector";
 
-/// What can be told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum InjectionEventKind {
     Injected,
@@ -37,7 +38,7 @@ struct InjectionEvent {
     text: String,
 }
 
-/// Tells owners, in its own time.
+/// A handle to the background task that publishes events.
 #[derive(Debug, Clone)]
 pub(super) struct EventPublisher {
     queue: mpsc::Sender<InjectionEvent>,
@@ -45,7 +46,7 @@ pub(super) struct EventPublisher {
 }
 
 impl EventPublisher {
-    /// Tells until the stage stops.
+    /// Starts the task, which runs until the stage stops.
     pub(super) fn start(stage: &Stage, client: Client, dropped: Counter) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let stopping = stage.stopping();
@@ -59,7 +60,8 @@ impl EventPublisher {
         Self { queue, dropped }
     }
 
-    /// Of a pod that nobody owns nothing is told: whoever makes it gets the warning.
+    /// Queues an event for the pod's owner. Skips a pod without one, whose creator sees the
+    /// warning.
     pub(super) fn publish(
         &self,
         namespace: &str,
@@ -149,7 +151,7 @@ fn is_recent(at: &Instant) -> bool {
     at.elapsed() < DEDUP_WINDOW
 }
 
-/// Whether one more owner can be told something.
+/// Returns whether another event may be published, evicting expired entries if necessary.
 fn has_capacity(recent: &mut BTreeMap<(String, InjectionEventKind), Instant>) -> bool {
     if recent.len() >= MAX_TRACKED {
         recent.retain(|_, at| is_recent(at));

@@ -1,4 +1,5 @@
-//! Workloads in YAML or JSON, as people keep them: every pod in them is injected, or taken back. What has no pod in it comes out as it went in.
+//! Injects and uninjects the pod templates of YAML or JSON manifests. Other documents are
+//! unchanged.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,12 +11,12 @@ use xds_api::yaml::{self, Budget};
 use super::inject::{InjectOutcome, InjectionContext, Injector};
 use super::uninject::uninject;
 
-/// What became of one workload.
+/// The outcome for one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InjectionReport {
-    /// `deployment web`.
+    /// The kind and name, such as `deployment web`.
     pub object: String,
-    /// For a person.
+    /// A human-readable description.
     pub text: String,
 }
 
@@ -25,18 +26,18 @@ impl std::fmt::Display for InjectionReport {
     }
 }
 
-/// Nothing comes out.
+/// An error that prevents any output.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InjectFileError {
-    /// A document cannot be read.
+    /// A document cannot be parsed.
     #[error("document {number} is not valid YAML or JSON: {text}")]
     Parse {
-        /// From 1.
+        /// The 1-based number of the document.
         number: usize,
-        /// What is wrong with it.
+        /// The parser's message.
         text: String,
     },
-    /// Some workloads ask for what they cannot have.
+    /// Some workloads have invalid or conflicting settings.
     #[error("{}", lines(.0))]
     Rejected(Vec<InjectionReport>),
 }
@@ -46,10 +47,10 @@ fn lines(reports: &[InjectionReport]) -> String {
     lines.join("\n")
 }
 
-/// Injects every workload that does not say that it is not to be. Namespaces in the same text count with their annotations.
+/// Injects every workload that does not opt out. Annotations of namespaces in the same text apply.
 ///
 /// # Errors
-/// The text cannot be read, or a workload must not be injected as it is.
+/// The text cannot be parsed, or a workload is rejected.
 pub fn inject_file(
     text: &str,
     injector: &Injector,
@@ -89,10 +90,7 @@ pub fn inject_file(
     }
 }
 
-/// Takes sidecars out again.
-///
-/// # Errors
-/// The text cannot be read.
+/// Removes injected sidecars. Fails if the text cannot be parsed.
 pub fn uninject_file(text: &str) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
     Ok(rewrite(
         text,
@@ -104,7 +102,7 @@ pub fn uninject_file(text: &str) -> Result<(String, Vec<InjectionReport>), Injec
     ))
 }
 
-/// A document, and its bytes in the text.
+/// A document with its byte range in the text.
 struct SourceDocument {
     bytes: Range<usize>,
     value: Value,
@@ -138,7 +136,7 @@ fn namespaces(documents: &[SourceDocument]) -> BTreeMap<String, Value> {
     by_name.collect()
 }
 
-/// Replaces the documents that `with` changes, and copies the rest of the text.
+/// Replaces the documents that `transform` changes, and copies the rest of the text.
 fn rewrite(
     text: &str,
     documents: Vec<SourceDocument>,
@@ -167,7 +165,7 @@ fn rewrite(
     (output + &text[copied..], reports)
 }
 
-/// A list's items are objects of their own.
+/// Visits an object, or each item of a `List`.
 fn for_each_object(value: &mut Value, transform: &mut dyn FnMut(&mut Value)) {
     let is_list = value["kind"]
         .as_str()

@@ -1,4 +1,4 @@
-//! A pod with a sidecar of one without, or the reason why it stays as it is. Pure.
+//! Sidecar injection into one pod, or the reason to skip or reject it. No I/O.
 
 use json_patch::Patch;
 use serde_json::{Value, json};
@@ -21,58 +21,56 @@ use crate::config::InjectionConfig;
 use crate::k8s::ResourcePolicy;
 use crate::model::kinds::mesh_settings::VipRange;
 
-/// The container that kubectl takes where none is named.
+/// The annotation that selects kubectl's default container.
 pub(super) const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
-/// Which pods a namespace takes.
+/// The namespace label that sets the enforced Pod Security level.
 const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
-/// Injects pods as the controllers' configuration says.
+/// The sidecar injector, configured from the controller's settings.
 #[derive(Debug, Clone)]
 pub struct Injector {
     mesh: MeshConnection,
     settings: SidecarSettings,
     native_sidecars: bool,
-    /// Whether nodes redirect.
+    /// Whether the CNI plugin redirects traffic.
     cni: bool,
     linkerd: bool,
 }
 
-/// What else counts than the pod itself.
+/// The inputs of injection besides the pod.
 #[derive(Debug, Clone, Copy)]
 pub struct InjectionContext<'a> {
-    /// The `metadata` of its namespace, or null where nobody knows it.
+    /// The namespace's `metadata`, or null if unknown.
     pub namespace: &'a Value,
-    /// Whether it comes from a file: then nobody has to ask for a sidecar, and the API server has not filled in yet what is left out.
+    /// Whether the pod comes from a file. It then needs no opt-in, and lacks the API server's
+    /// defaults.
     pub is_file: bool,
-    /// Where the mesh's virtual addresses come from, by its settings; none where it has no settings, or nobody knows them.
+    /// The virtual IP range of the mesh settings; `None` if they are absent or unknown.
     pub vip_range: Option<&'a VipRange>,
     /// The namespace's LimitRanges and ResourceQuotas, if they are known.
     pub resource_policy: Option<&'a ResourcePolicy>,
 }
 
-/// What became of a pod.
+/// The result of injecting a pod.
 #[derive(Debug, Clone, PartialEq)]
 pub enum InjectOutcome {
-    /// It has a sidecar now.
+    /// The pod has a sidecar.
     Injected {
-        /// The whole of it.
+        /// The complete injected pod.
         pod: Value,
-        /// What was changed.
+        /// The changes to the original pod.
         patch: Patch,
-        /// What its owner should know.
+        /// Warnings for the pod's owner.
         warnings: Vec<String>,
     },
-    /// It stays as it is.
+    /// The pod is unchanged.
     Skipped(SkipReason),
-    /// It must not start: it asks for a sidecar in a way that cannot be understood, or leaves it no room.
+    /// The pod must not start: its sidecar settings are invalid or conflict with its spec.
     Rejected(Vec<SettingError>),
 }
 
 impl Injector {
-    /// Checks what holds for all pods.
-    ///
-    /// # Errors
-    /// Everything that is wrong with `injection.defaults`.
+    /// Creates an injector. Fails with all validation errors of `injection.defaults`.
     pub fn new(injection: &InjectionConfig, trust_domain: &str) -> Result<Self, Vec<SettingError>> {
         Ok(Self {
             settings: SidecarSettings::from_config(injection)?,
@@ -128,7 +126,7 @@ impl Injector {
         }
     }
 
-    /// What is wrong with what a namespace says of its pods, by its `metadata`: each of them would be refused for it.
+    /// Validates a namespace's `metadata`. Any error would reject each of its pods.
     pub(super) fn validate_namespace(&self, namespace: &Value) -> Vec<SettingError> {
         let context = InjectionContext {
             namespace,
@@ -145,7 +143,8 @@ impl Injector {
         problems
     }
 
-    /// The pod's own word counts, then its namespace's; annotations before labels, ours before Linkerd's.
+    /// Returns why the pod does not opt in, if it does not. The pod takes precedence over its
+    /// namespace, annotations over labels, and Maille's keys over Linkerd's.
     fn skip_reason(
         &self,
         pod: &Value,
@@ -166,7 +165,7 @@ impl Injector {
                 return match value {
                     "enabled" => Ok(None),
                     "disabled" => Ok(Some(SkipReason::Disabled)),
-                    // An ingress is a pod like any other here.
+                    // Maille treats an ingress like any other pod.
                     "ingress" if *name == LINKERD_INJECT => Ok(None),
                     _ => Err(SettingError {
                         name: (*name).to_owned(),
@@ -191,16 +190,16 @@ impl Injector {
         settings.apply_annotations(overrides, "the pod", self.linkerd, &mut problems);
         settings.use_cni &= self.cni;
         if settings.use_cni {
-            // It may have had no plugin when it made the pod's network.
+            // The node may have lacked the CNI plugin when it created the pod's network.
             settings.proxy.insert("redirection", json!("required"));
         }
-        // A pod that is to come to an end never would with a sidecar that does not know when.
+        // A pod that runs to completion would never finish with a classic sidecar.
         let runs_to_completion = pod["spec"]["restartPolicy"]
             .as_str()
             .is_some_and(|policy| policy != "Always");
         settings.native_sidecar =
             self.native_sidecars && (settings.native_sidecar || runs_to_completion);
-        // A native one ends after the others by itself.
+        // The kubelet already stops a native sidecar after the other containers.
         if settings.native_sidecar || pre_stop::grace_period(pod) <= 0 {
             settings.wait_before_exit = 0;
         }
@@ -269,7 +268,7 @@ impl Injector {
             probes.push(envoy::readiness_probe());
         }
         let spec = &pod.value()["spec"];
-        // The API server has put it there; in a file it may be left out.
+        // The API server defaults it, but a file may omit it.
         let account = spec["serviceAccountName"]
             .as_str()
             .filter(|name| !name.is_empty());
@@ -280,7 +279,7 @@ impl Injector {
 
         pod.insert(&["spec", "volumes"], volumes, parts::identity_volume());
         pod.insert(&["spec", "volumes"], volumes + 1, parts::data_volume());
-        // What redirects waits for a native one.
+        // With a native sidecar, the redirecting init container does the waiting.
         let blocks_start = settings.await_proxy && (settings.use_cni || !settings.native_sidecar);
         let proxy = parts::proxy_container(settings, &configuration, blocks_start);
         let proxy = with_resources(proxy, &resources.proxy);
@@ -310,7 +309,7 @@ impl Injector {
     }
 }
 
-/// Handles a pod whose injection is complete, but for the positions of its containers.
+/// Handles a pod whose injection is complete, except for the order of its containers.
 fn reorder(pod: &Value) -> InjectOutcome {
     let mut edit = PatchBuilder::new(pod.clone());
     order::restore(&mut edit);
@@ -332,8 +331,9 @@ fn with_resources(mut container: Value, resources: &Value) -> Value {
     container
 }
 
-/// What comes to its end before the application starts. A native sidecar could look for itself whether its node redirects, but keeps nothing from starting:
-/// the kubelet goes on once it has seen it run, even if it has ended since.
+/// Returns the init container that must finish before the application starts. A native sidecar
+/// could verify the redirection itself, but cannot block the pod: the kubelet proceeds once it has
+/// seen it running, even if it has exited since.
 fn select_init_container(settings: &SidecarSettings) -> Value {
     match settings.use_cni {
         true => parts::verify_container(settings),
@@ -341,7 +341,7 @@ fn select_init_container(settings: &SidecarSettings) -> Value {
     }
 }
 
-/// A sidecar that the kubelet starts before all other containers, so that these are in the mesh, too.
+/// Inserts a native sidecar, which starts first so that the other init containers are meshed too.
 fn insert_native(
     settings: &SidecarSettings,
     pod: &mut PatchBuilder,
@@ -349,8 +349,9 @@ fn insert_native(
     proxy: Value,
     envoy: Option<Value>,
 ) {
-    // What redirects comes after the sidecar, which gets ready while the kubelet has yet to notice that the other has ended. What looks whether the
-    // node has done so listens at the sidecar's port, and has to be gone before.
+    // The redirecting container follows the sidecar, which gets ready while the kubelet is still
+    // noticing that container's exit. The verifying container listens on the sidecar's port, so it
+    // must exit first.
     let first = match settings.use_cni {
         true => [init, proxy],
         false => [proxy, init],
@@ -360,7 +361,7 @@ fn insert_native(
     }
 }
 
-/// A sidecar among the application's containers. kubectl still takes the application's where none is named.
+/// Inserts a classic sidecar as a regular container, keeping the application as kubectl's default.
 fn insert_classic(
     settings: &SidecarSettings,
     pod: &mut PatchBuilder,
@@ -368,7 +369,8 @@ fn insert_classic(
     init: Value,
     proxy: Value,
 ) {
-    // What redirects comes after all others: nobody would take their traffic yet. What looks whether the node has done so comes before.
+    // The redirecting container goes last, because no sidecar would serve the other init containers
+    // yet. The verifying container goes first.
     let index = match settings.use_cni {
         true => 0,
         false => count(&pod.value()["spec"], "initContainers"),
@@ -383,7 +385,8 @@ fn insert_classic(
     }
 }
 
-/// What is no list or map though something has to be put into it. A file may say anything, and the API server asks before it has checked a pod.
+/// Reports fields that injection extends but that are not lists or maps. Files are unvalidated, and
+/// the API server calls the webhook before it validates a pod.
 fn validate_shape(pod: &Value) -> Vec<SettingError> {
     let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
     let is_map = |value: &Value| value.is_null() || value.is_object();

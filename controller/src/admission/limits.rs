@@ -1,4 +1,5 @@
-//! Room for questions. Whoever reaches the port can ask, and what is a few bytes on the wire may be hundreds in memory.
+//! Memory and concurrency limits for admission requests. The port is unauthenticated, and a few
+//! bytes of JSON can take hundreds in memory.
 
 use std::error::Error;
 use std::time::Duration;
@@ -11,21 +12,22 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::review::{self, AdmissionRequest};
 
-/// An object is at most 3 MiB at the API server, and a question may hold it twice.
+/// The API server limits an object to 3 MiB, and a request may contain it twice.
 const MAX_BODY_BYTES: usize = 8 << 20;
-/// From a question's first byte to its last. The API server itself waits for ten seconds at most.
+/// The time limit for reading a body. The API server itself waits at most ten seconds.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Nearly every question is smaller: one about a pod has some 20 KiB.
+/// Nearly all requests are smaller: one for a pod has about 20 KiB.
 const SMALL_BODY_BYTES: u64 = 64 << 10;
-/// Larger ones that are read at once. Who sends one slowly keeps only others like it waiting.
+/// The number of larger bodies read concurrently. A slow sender delays only other large requests.
 const MAX_CONCURRENT_LARGE: usize = 8;
-/// JSON values in all questions that are answered at once. Each takes up to 700 bytes, and a pod has a thousand.
+/// The limit over all concurrent requests. A value takes up to 700 bytes, and a pod has about
+/// 1,000.
 const MAX_JSON_VALUES: u32 = 200_000;
 
-/// A question that has no answer, and the status that says so.
+/// An HTTP error status with its message.
 pub(super) type HttpError = (StatusCode, String);
 
-/// What is left.
+/// The remaining capacity for admission requests.
 #[derive(Debug)]
 pub(super) struct RequestLimiter {
     large: Semaphore,
@@ -40,7 +42,7 @@ impl RequestLimiter {
         }
     }
 
-    /// Reads a question once there is room. It has that until the second value is dropped.
+    /// Reads a request once there is capacity, which the returned permit holds until dropped.
     pub(super) async fn read<B>(
         &self,
         body: B,
@@ -52,7 +54,12 @@ impl RequestLimiter {
         let size = body.size_hint().upper();
         let _large_permit = match size.is_some_and(|size| size <= SMALL_BODY_BYTES) {
             true => None,
-            false => Some(self.large.acquire().await.expect("it is never closed")),
+            false => Some(
+                self.large
+                    .acquire()
+                    .await
+                    .expect("the semaphore is never closed"),
+            ),
         };
         let body = Limited::new(body, MAX_BODY_BYTES).collect();
         let body = tokio::time::timeout(BODY_TIMEOUT, body).await;
@@ -71,13 +78,13 @@ impl RequestLimiter {
             return Err((StatusCode::PAYLOAD_TOO_LARGE, text));
         }
         let permit = self.values.acquire_many(count).await;
-        let permit = permit.expect("it is never closed");
+        let permit = permit.expect("the semaphore is never closed");
         let request = review::parse(&body).map_err(|text| (StatusCode::BAD_REQUEST, text))?;
         Ok((request, permit))
     }
 }
 
-/// How many values a JSON text has at most: the first of each list or map stands behind its beginning, the others behind commas.
+/// Returns an upper bound on the values in a JSON text: each follows a `[`, a `{` or a comma.
 fn count_values(text: &[u8]) -> usize {
     let separators = text
         .iter()
@@ -93,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    /// About an object with so many fields that are lists.
+    /// Builds a review with about this many JSON values.
     fn review_body(values: usize) -> Full<Bytes> {
         let lists = vec!["[]"; values / 2].join(",");
         let request = format!(r#"{{"uid": "u", "object": {{"all": [{lists}]}}}}"#);

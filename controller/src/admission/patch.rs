@@ -1,4 +1,4 @@
-//! A value that is changed step by step, and the JSON patch (RFC 6902) that says the same.
+//! A JSON Patch (RFC 6902) builder that applies each operation as it records it.
 
 use json_patch::jsonptr::PointerBuf;
 use json_patch::{
@@ -6,7 +6,7 @@ use json_patch::{
 };
 use serde_json::Value;
 
-/// A value under change.
+/// A JSON value with the operations applied to it so far.
 #[derive(Debug)]
 pub(super) struct PatchBuilder {
     value: Value,
@@ -21,18 +21,18 @@ impl PatchBuilder {
         }
     }
 
-    /// What it is by now.
+    /// Returns the current value.
     pub(super) fn value(&self) -> &Value {
         &self.value
     }
 
-    /// What stands at a place, found as `apply` finds it.
+    /// Returns the value at a path, resolved as in `apply`.
     pub(super) fn get(&self, path: &[&str]) -> Option<&Value> {
         let path = PointerBuf::from_tokens(path.iter().copied());
         self.value.pointer(path.as_str())
     }
 
-    /// Sets what stands at a place. What holds it must be there.
+    /// Sets the value at a path. Its parent must exist.
     pub(super) fn set(&mut self, path: &[&str], value: Value) {
         let exists = self.get(path).is_some();
         let path = PointerBuf::from_tokens(path.iter().copied());
@@ -42,7 +42,7 @@ impl PatchBuilder {
         });
     }
 
-    /// Puts an item into a list that is there.
+    /// Inserts an item into an existing list.
     pub(super) fn insert(&mut self, list: &[&str], index: usize, value: Value) {
         let mut path = PointerBuf::from_tokens(list.iter().copied());
         path.push_back(index);
@@ -58,7 +58,7 @@ impl PatchBuilder {
         }
     }
 
-    /// Takes away what stands at a place.
+    /// Removes the value at a path.
     pub(super) fn remove(&mut self, path: &[&str]) {
         let path = PointerBuf::from_tokens(path.iter().copied());
         self.apply(PatchOperation::Remove(RemoveOperation { path }));
@@ -66,7 +66,7 @@ impl PatchBuilder {
 
     fn apply(&mut self, operation: PatchOperation) {
         json_patch::patch(&mut self.value, std::slice::from_ref(&operation))
-            .expect("only places are named that were looked at before");
+            .expect("callers check a path before they patch it");
         self.operations.push(operation);
     }
 

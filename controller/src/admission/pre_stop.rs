@@ -1,4 +1,5 @@
-//! A pause before an application is told to stop. Its callers hear meanwhile that the pod goes, so one that ends at once has nothing under way.
+//! A `preStop` sleep that delays the application's SIGTERM. Clients learn of the pod's removal
+//! meanwhile, so an application that exits at once has no requests in flight.
 
 use serde_json::{Value, json};
 
@@ -8,20 +9,21 @@ use super::undo::UndoRecord;
 
 /// The path of the pod's grace period, which includes `preStop` hooks.
 pub(super) const GRACE_PERIOD_PATH: [&str; 2] = ["spec", "terminationGracePeriodSeconds"];
-/// Where it does not say (Kubernetes).
+/// The Kubernetes default.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
 
-/// Seconds that a pod has to end in. Without any it is killed at once, and nothing may happen before.
+/// Returns the pod's grace period in seconds. At zero, it is killed at once and no hook may run.
 pub(super) fn grace_period(pod: &Value) -> i64 {
     match &pod[GRACE_PERIOD_PATH[0]][GRACE_PERIOD_PATH[1]] {
         Value::Null => DEFAULT_GRACE_SECONDS,
-        // What is no number the API server refuses.
+        // The API server rejects a value that is not a number.
         value => value.as_i64().unwrap_or_default(),
     }
 }
 
-/// Has each container wait that does nothing of its own before it stops. The pod gets as much longer to end, so that the application has the time that it had;
-/// so it does where its sidecar waits, for Kubernetes takes no longer pause than a pod has time.
+/// Adds a sleep to each container without a `preStop` hook, and extends the grace period so that
+/// the application keeps its time. It is also extended for a sidecar's wait, because Kubernetes
+/// rejects a sleep longer than the grace period.
 pub(super) fn add(
     pod: &mut PatchBuilder,
     original: &mut UndoRecord,
@@ -36,7 +38,7 @@ pub(super) fn add(
         add_sleep(pod, original, seconds);
     }
     let has_sleep = !original.pauses.is_empty();
-    // Told at once, a classic sidecar would be gone while its application still works as ever.
+    // Without its own delay, a classic sidecar would exit while its application is still serving.
     if has_sleep && !settings.native_sidecar && settings.wait_before_exit == 0 {
         settings.wait_before_exit = seconds;
     }
@@ -72,7 +74,7 @@ fn add_sleep(pod: &mut PatchBuilder, original: &mut UndoRecord, seconds: u32) {
     }
 }
 
-/// Takes the pauses out again.
+/// Removes the sleeps and restores the grace period.
 pub(super) fn remove(pod: &mut PatchBuilder, original: &UndoRecord) {
     for (index, container) in containers(&pod.value()["spec"]).iter().enumerate() {
         let name = container["name"].as_str().unwrap_or_default();
@@ -80,7 +82,7 @@ pub(super) fn remove(pod: &mut PatchBuilder, original: &UndoRecord) {
             continue;
         };
         if container.pointer("/lifecycle/preStop/sleep").is_none() {
-            // Somebody has put something else there.
+            // The hook was replaced after injection.
             continue;
         }
         let path = ["spec", "containers", &index.to_string(), "lifecycle"];
@@ -90,7 +92,7 @@ pub(super) fn remove(pod: &mut PatchBuilder, original: &UndoRecord) {
         }
     }
     match original.grace.as_slice() {
-        // Somebody has changed it since.
+        // The grace period was changed after injection.
         [extended, ..] if pod.get(&GRACE_PERIOD_PATH) != Some(extended) => {}
         [_, before, ..] => pod.set(&GRACE_PERIOD_PATH, before.clone()),
         [_] => pod.remove(&GRACE_PERIOD_PATH),

@@ -1,7 +1,8 @@
-//! Probes go through the sidecar: the kubelet is no member of the mesh, and strict mode would refuse it.
+//! Rewrites probes to go through the sidecar. The kubelet is not in the mesh, so strict mTLS would
+//! reject it.
 //!
-//! So do the requests that a container wants when it has started and before it ends. What runs in the container (`exec`) stays as it is, and so does
-//! what is asked of another host than the pod.
+//! `postStart` and `preStop` HTTP hooks are rewritten too. `exec` handlers, and handlers that
+//! target another host, are unchanged.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +15,23 @@ use super::annotations::{INJECTED_CONTAINERS, METRICS_PORT};
 use super::patch::PatchBuilder;
 use super::undo::UndoRecord;
 
-/// The fields of a container, what the proxy calls them, and in which forms they ask over the network.
+/// Each container field, its name in the proxy, and its network handlers.
 const PROBE_KINDS: [(&str, &str, &[&str]); 5] = [
     ("startupProbe", "startup", &NETWORK_HANDLERS),
     ("readinessProbe", "readiness", &NETWORK_HANDLERS),
     ("livenessProbe", "liveness", &NETWORK_HANDLERS),
-    // Kubernetes takes a `tcpSocket` here and does nothing with it.
+    // Kubernetes accepts a `tcpSocket` in a hook, but ignores it.
     ("lifecycle/postStart", "post-start", &["httpGet"]),
     ("lifecycle/preStop", "pre-stop", &["httpGet"]),
 ];
 /// The handlers that connect over the network.
 pub(super) const NETWORK_HANDLERS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
-/// The proxy waits no longer, seconds.
+/// The proxy's limit on a probe's timeout.
 const MAX_TIMEOUT_SECONDS: u64 = 3_600;
-/// The proxy takes no more of them.
+/// The proxy's limit on a probe's headers.
 const MAX_HEADERS: usize = 64;
 
-/// A probe as the proxy makes it.
+/// A probe in the proxy's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct ProxiedProbe {
     container: String,
@@ -41,7 +42,7 @@ pub(super) struct ProxiedProbe {
 }
 
 impl ProxiedProbe {
-    /// One that is not a container's own: the proxy asks it within a second.
+    /// Creates a probe that is not taken from a container's spec, with a timeout of one second.
     pub(super) fn new(
         container: &str,
         kind: &'static str,
@@ -57,7 +58,7 @@ impl ProxiedProbe {
     }
 }
 
-/// A probe and where it stands.
+/// A probe with its location in the pod spec.
 struct ProbeLocation {
     list: &'static str,
     index: usize,
@@ -66,7 +67,7 @@ struct ProbeLocation {
     probe: ProxiedProbe,
 }
 
-/// Lets the kubelet ask the proxy, and answers what the proxy is to ask.
+/// Points the pod's probes at the proxy, and returns the probes that the proxy must perform.
 pub(super) fn rewrite(pod: &mut PatchBuilder, original: &mut UndoRecord) -> Vec<ProxiedProbe> {
     let mut probes = Vec::new();
     for found in find(&pod.value()["spec"]) {
@@ -101,7 +102,7 @@ pub(super) fn fields() -> [&'static str; 5] {
     PROBE_KINDS.map(|(field, ..)| field)
 }
 
-/// Whether there is a probe that does not go through the proxy yet.
+/// Returns whether any probe does not go through the proxy yet.
 pub(super) fn has_unproxied(spec: &Value) -> bool {
     !find(spec).is_empty()
 }
@@ -121,7 +122,7 @@ fn find(spec: &Value) -> Vec<ProbeLocation> {
                 |(field, kind, handler_types): (&'static str, &'static str, &[&'static str])| {
                     let probe = container.pointer(&format!("/{field}"))?;
                     let (handler_type, question) = parse_action(container, probe, handler_types)?;
-                    // For what is no probe Kubernetes waits as long as the pod may take to end.
+                    // Kubernetes waits for a hook as long as the pod's grace period allows.
                     let default = if field.contains('/') {
                         MAX_TIMEOUT_SECONDS
                     } else {
@@ -148,7 +149,7 @@ fn find(spec: &Value) -> Vec<ProbeLocation> {
     locations
 }
 
-/// What is asked over the network; none where the proxy cannot ask it.
+/// Parses a probe's network handler. Returns `None` if the proxy cannot perform it.
 fn parse_action(
     container: &Value,
     probe: &Value,
@@ -168,7 +169,7 @@ fn parse_action(
         .as_str()
         .is_some_and(|host| !host.is_empty());
     let port = resolve_port(container, &handler["port"])?;
-    // What is asked of the proxy itself is ours already.
+    // A probe on the proxy's port has already been rewritten.
     if is_remote || port == METRICS_PORT {
         return None;
     }
@@ -211,7 +212,7 @@ fn http_action(handler: &Value, port: u16) -> Option<Value> {
     Some(action)
 }
 
-/// A number, or the name of one of the container's ports.
+/// Resolves a port number or the name of a container port.
 fn resolve_port(container: &Value, port: &Value) -> Option<u16> {
     let number = match port {
         Value::String(name) => {

@@ -1,7 +1,8 @@
-//! The sidecar's whole configuration as a text in its arguments: what `maille-proxy run --config FILE` would read.
+//! Renders the sidecar's configuration as an inline argument, in the format of `maille-proxy run
+//! --config FILE`.
 //!
-//! Kubernetes replaces `$(NAME)` in arguments, and that is how a pod's name and addresses come into it. Everything else is JSON, which is YAML too; a
-//! dollar sign of its own is doubled, as Kubernetes wants it.
+//! Kubernetes expands `$(NAME)` in arguments, which supplies the pod's name and addresses. All
+//! other values are JSON, a subset of YAML, with literal dollar signs doubled.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -11,28 +12,29 @@ use serde_json::{Value, json};
 use super::probes::ProxiedProbe;
 use super::settings::{SidecarKind, SidecarSettings};
 
-/// Where the kubelet puts the pod's token and the mesh's roots.
+/// Where the kubelet mounts the pod's token and the mesh's roots.
 pub(super) const IDENTITY_PATH: &str = "/var/run/maille/identity";
-/// A directory in memory.
+/// An in-memory directory.
 pub(super) const DATA_PATH: &str = "/var/run/maille/data";
-/// A classic sidecar is told to end when the application is, and cannot see one that has no port: for so long it lets it go on calling.
+/// How long a classic sidecar keeps serving outbound traffic. It gets SIGTERM together with the
+/// application, and cannot observe one that has no port.
 const CLASSIC_DRAIN_DELAY: &str = "5s";
 
-/// What stands in the configuration and is the same for every pod.
+/// The configuration that is the same for every pod.
 #[derive(Debug, Clone)]
 pub(super) struct MeshConnection {
     pub(super) trust_domain: String,
     pub(super) controllers: Vec<String>,
-    /// Name servers that know them.
+    /// Name servers that can resolve the controllers.
     pub(super) resolvers: Vec<IpAddr>,
 }
 
-/// Whether a pod asks other name servers than the cluster's, which alone know the controllers.
+/// Returns whether a pod bypasses the cluster's DNS, which alone resolves the controllers.
 pub(super) fn bypasses_cluster_dns(spec: &Value) -> bool {
     matches!(spec["dnsPolicy"].as_str(), Some("Default" | "None"))
 }
 
-/// `account`: the pod's service account.
+/// Renders the configuration. `account` is the pod's service account.
 pub(super) fn render(
     mesh: &MeshConnection,
     settings: &SidecarSettings,
@@ -42,7 +44,7 @@ pub(super) fn render(
 ) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
-        writeln!(text, "{name}: {value}").expect("a text takes every line");
+        writeln!(text, "{name}: {value}").expect("writing to a String cannot fail");
     };
     line("controllers", escaped_json(&json!(mesh.controllers)));
     if bypasses_cluster_dns(spec) && !mesh.resolvers.is_empty() {
@@ -57,8 +59,8 @@ pub(super) fn render(
         "dataDir",
         escaped_json(&json!(format!("{DATA_PATH}/proxy"))),
     );
-    // Several addresses are one text: `10.0.0.7,fd00::7`. Without ports: callers are taken to the address that they have called, not to the loopback,
-    // from where many programs trust everybody.
+    // Several addresses form one string: `10.0.0.7,fd00::7`. Ports are omitted, so that traffic
+    // goes to its original address and not to loopback, which many applications trust.
     let workload = format!(
         r#"{{namespace: "$(POD_NAMESPACE)", name: "$(POD_NAME)", serviceAccount: {}, addresses: "$(POD_IPS)"}}"#,
         escaped_json(&json!(account)),
@@ -79,22 +81,23 @@ pub(super) fn render(
     if !probes.is_empty() {
         text.push_str("probes:\n");
         for probe in probes {
-            let probe = serde_json::to_value(probe).expect("a probe is texts and numbers");
-            writeln!(text, "- {}", escaped_json(&probe)).expect("a text takes every line");
+            let probe = serde_json::to_value(probe).expect("a probe is serializable");
+            writeln!(text, "- {}", escaped_json(&probe)).expect("writing to a String cannot fail");
         }
     }
     text
 }
 
-/// JSON that every YAML reader takes, and that Kubernetes leaves as it is.
+/// Formats JSON that any YAML parser accepts and that Kubernetes does not expand.
 fn escaped_json(value: &Value) -> String {
     let mut text = String::new();
     for c in value.to_string().chars() {
         match c {
             '$' => text.push_str("$$"),
             ' '..='~' => text.push(c),
-            // Only texts hold such characters, and YAML does not take all of them as they are.
-            c => write!(text, "\\U{:08x}", u32::from(c)).expect("a text takes every character"),
+            // These characters occur only in strings, and YAML does not allow all of them
+            // unescaped.
+            c => write!(text, "\\U{:08x}", u32::from(c)).expect("writing to a String cannot fail"),
         }
     }
     text
@@ -109,9 +112,9 @@ mod tests {
         let value = json!({"a": "$(POD_NAME) $$ é\u{7f}\u{1f600} \"'\\\n"});
         let text = escaped_json(&value);
         assert!(text.is_ascii() && !text.contains('\u{7f}'), "{text}");
-        // What the kubelet makes of it.
+        // Simulates the kubelet's expansion.
         let expanded = text.replace("$$", "$");
-        let parsed: Value = serde_saphyr::from_str(&expanded).expect("it is YAML");
+        let parsed: Value = serde_saphyr::from_str(&expanded).expect("the text is valid YAML");
         assert_eq!(value, parsed);
     }
 }

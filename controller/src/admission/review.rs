@@ -1,6 +1,6 @@
-//! What the API server asks and hears: `AdmissionReview` of `admission.k8s.io/v1`, with the object as it came.
+//! The `AdmissionReview` of `admission.k8s.io/v1`, with the object as raw JSON.
 //!
-//! kube's own type writes a patch as a list of numbers; everybody else writes base64.
+//! kube's own type is not used because it encodes a patch as a list of numbers, not as base64.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use json_patch::Patch;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The API server's own limit for one warning.
+/// The API server's limit for one warning.
 const MAX_WARNING_BYTES: usize = 256;
 const API_VERSION: &str = "admission.k8s.io/v1";
 
-/// A question.
+/// An incoming `AdmissionReview`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ReviewRequest {
@@ -22,7 +22,7 @@ pub(super) struct ReviewRequest {
     request: AdmissionRequest,
 }
 
-/// What is about to happen.
+/// The operation to admit.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct AdmissionRequest {
@@ -31,15 +31,15 @@ pub(super) struct AdmissionRequest {
     pub(super) namespace: String,
     #[serde(default)]
     pub(super) object: Value,
-    /// As it was, where it is there already.
+    /// The stored object, for an update.
     #[serde(default)]
     pub(super) old_object: Value,
-    /// Nothing that is done for it may be seen elsewhere.
+    /// If true, the request must have no side effects.
     #[serde(default)]
     pub(super) dry_run: Option<bool>,
 }
 
-/// The answer.
+/// An outgoing `AdmissionReview`.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ReviewResponse {
@@ -48,7 +48,7 @@ pub(super) struct ReviewResponse {
     response: AdmissionResponse,
 }
 
-/// What is to happen.
+/// The admission decision.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct AdmissionResponse {
@@ -62,7 +62,7 @@ pub(super) struct AdmissionResponse {
     status: Option<DenialStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
-    /// For the API server's own record.
+    /// Annotations for the API server's audit log.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     audit_annotations: BTreeMap<&'static str, String>,
 }
@@ -74,7 +74,7 @@ struct DenialStatus {
     message: String,
 }
 
-/// Reads a question.
+/// Parses an `AdmissionReview`.
 pub(super) fn parse(body: &[u8]) -> Result<AdmissionRequest, String> {
     let review: ReviewRequest = serde_json::from_slice(body)
         .map_err(|error| format!("invalid AdmissionReview: {error}"))?;
@@ -88,7 +88,7 @@ pub(super) fn parse(body: &[u8]) -> Result<AdmissionRequest, String> {
 }
 
 impl AdmissionRequest {
-    /// Let it happen.
+    /// Allows the request.
     pub(super) fn allow(&self) -> AdmissionResponse {
         AdmissionResponse {
             uid: self.uid.clone(),
@@ -97,7 +97,7 @@ impl AdmissionRequest {
         }
     }
 
-    /// It must not happen, for a reason that whoever asked can read.
+    /// Denies the request with a message for the user.
     pub(super) fn deny(&self, message: String) -> AdmissionResponse {
         let status = DenialStatus {
             code: 422,
@@ -113,15 +113,15 @@ impl AdmissionRequest {
 }
 
 impl AdmissionResponse {
-    /// Let it happen so.
+    /// Adds a JSON patch.
     pub(super) fn with_patch(mut self, patch: &Patch) -> Self {
-        let patch = serde_json::to_vec(patch).expect("a patch is JSON");
+        let patch = serde_json::to_vec(patch).expect("a patch is serializable");
         self.patch_type = Some("JSONPatch");
         self.patch = Some(BASE64_STANDARD.encode(patch));
         self
     }
 
-    /// Says in the API server's audit log what became of it.
+    /// Records the outcome in the API server's audit log.
     pub(super) fn with_audit(mut self, outcome: &str, reason: &str) -> Self {
         let text = match reason {
             "" => outcome.to_owned(),
@@ -131,7 +131,7 @@ impl AdmissionResponse {
         self
     }
 
-    /// Tells whoever made the object.
+    /// Adds warnings for the client that sent the object.
     pub(super) fn warn(mut self, warnings: impl IntoIterator<Item = String>) -> Self {
         self.warnings.extend(
             warnings
@@ -147,7 +147,7 @@ impl AdmissionResponse {
             kind: "AdmissionReview",
             response: self,
         };
-        serde_json::to_vec(&review).expect("an answer is texts")
+        serde_json::to_vec(&review).expect("a response is serializable")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The webhook's port: HTTP/1.1 over TLS, as the API server calls. Each question is answered from what this controller knows.
+//! The admission webhook server: HTTP/1.1 over TLS. Responds from this controller's local state.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -42,27 +42,28 @@ use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 use crate::tls::{self, AcceptLimits};
 
-/// API servers keep their connections; a cluster has few of them.
+/// A cluster has few API servers, and they reuse their connections.
 const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
     handshakes: 16,
     per_second: 100,
     burst: 200,
 };
-/// Connections at once. An API server has one for each question that it waits for, and keeps some.
+/// An API server uses one connection per request in flight, and keeps some idle.
 const MAX_CONNECTIONS: usize = 1_024;
-/// An idle connection is kept so long: pods are made in bursts.
+/// Long, because pods are created in bursts.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// For how long one is kept once this controller stops. The API server refuses the pod whose question crosses the connection's end.
+/// How long a connection stays open after shutdown starts. The API server rejects a pod whose
+/// request races with the close.
 const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
-/// What became of a question.
+/// The outcome of an injection request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct InjectionLabels {
     outcome: &'static str,
     reason: &'static str,
 }
 
-/// What is counted.
+/// The metrics of the admission webhook.
 #[derive(Debug, Clone)]
 pub struct AdmissionMetrics {
     injections: Family<InjectionLabels, Counter>,
@@ -71,7 +72,7 @@ pub struct AdmissionMetrics {
 }
 
 impl AdmissionMetrics {
-    /// Registers them.
+    /// Registers the metrics.
     pub fn new(metrics: &Metrics) -> Self {
         let buckets = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0];
         let this = Self {
@@ -92,7 +93,7 @@ impl AdmissionMetrics {
     }
 }
 
-/// Answers the API server.
+/// The admission webhook.
 #[derive(Debug)]
 pub struct AdmissionServer {
     injector: Injector,
@@ -105,7 +106,8 @@ pub struct AdmissionServer {
 }
 
 impl AdmissionServer {
-    /// Serves nobody yet. Events go out by `client`; what is written is looked at beside `state`.
+    /// Creates the webhook without serving yet. `client` publishes events, and objects are
+    /// validated against `state`.
     pub fn new(
         stage: &Stage,
         client: Client,
@@ -193,7 +195,7 @@ impl AdmissionServer {
         }
     }
 
-    /// What is deleted, or about to be, is nobody's concern any more.
+    /// Validates an object. One that is deleted or terminating is always allowed.
     fn validate(&self, review: &review::AdmissionRequest) -> AdmissionResponse {
         let object = &review.object;
         if object.is_null() || !object["metadata"]["deletionTimestamp"].is_null() {
@@ -281,8 +283,8 @@ impl AdmissionServer {
     }
 }
 
-/// Answers what is asked on a connection until it ends, or is to end: this controller stops, or somebody else needs the place. Then the next answer tells the
-/// API server to leave, and an idle connection ends soon.
+/// Serves a connection until it closes or `stopping` fires, on shutdown or eviction. After that,
+/// the next response carries `Connection: close`, and an idle connection is closed shortly.
 async fn serve_connection<F: Future<Output = Response<Full<Bytes>>>>(
     connection: impl AsyncRead + AsyncWrite + Unpin,
     respond: impl Fn(Request<Incoming>) -> F,
@@ -318,7 +320,8 @@ async fn serve_connection<F: Future<Output = Response<Full<Bytes>>>>(
     }
 }
 
-/// What a namespace says anew of its pods is refused where they would be. What was wrong before is only told: somebody may be changing something else.
+/// Denies new errors in a namespace's injection settings. Existing errors only cause warnings,
+/// because the update may be unrelated.
 pub(super) fn validate_namespace(
     injector: &Injector,
     before: &Value,
@@ -336,8 +339,9 @@ pub(super) fn validate_namespace(
     }
 }
 
-/// What becomes of a pod in a namespace, by what is `known` of that. The API server asks only about pods that are to have a sidecar: where nobody seems to
-/// want one, it has seen more than the watch has told, and is asked how things are `now`.
+/// Injects a pod using the cached namespace metadata, `cached`. The API server calls the webhook
+/// only for pods that opt in, so if this one seems not to, the cache is stale and `fresh` is
+/// fetched.
 pub(super) async fn inject_with_fallback(
     injector: &Injector,
     pod: &Value,
@@ -363,7 +367,7 @@ pub(super) async fn inject_with_fallback(
     }
 }
 
-/// One that is made of a template has only the beginning of a name yet.
+/// Returns a pod's name. A pod from a template has only a `generateName` prefix yet.
 fn pod_name(pod: &Value) -> &str {
     let metadata = &pod["metadata"];
     let name = metadata["name"]
@@ -396,7 +400,10 @@ mod tests {
         };
         let both = async { tokio::join!(server_side, client_side) };
         let finished = tokio::time::timeout(BODY_TIMEOUT / 2, both).await;
-        assert!(finished.is_ok(), "it waits for another question");
+        assert!(
+            finished.is_ok(),
+            "the connection is still waiting for a request"
+        );
     }
 
     #[tokio::test]
@@ -407,7 +414,7 @@ mod tests {
         let respond = async |_: Request<Incoming>| Response::new(Full::new(Bytes::from("done")));
         let server_side = serve_connection(connection, respond, stopping);
         let client_side = async {
-            // The connection has seen that it is to end.
+            // Let the connection observe the cancellation.
             tokio::task::yield_now().await;
             let request = b"POST / HTTP/1.1\r\nhost: webhook\r\ncontent-length: 0\r\n\r\n";
             api_server.write_all(request).await.unwrap();

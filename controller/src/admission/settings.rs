@@ -1,4 +1,5 @@
-//! What can be said of a pod's sidecar by annotations: on the pod, on its namespace, or in the controllers' configuration for all.
+//! Sidecar settings, from the annotations of a pod or its namespace, or from the controller's
+//! defaults.
 
 mod native;
 mod table;
@@ -17,22 +18,23 @@ use native::NativeSettings;
 pub(super) use native::PRESERVE_SOURCE;
 pub(super) use values::amount;
 
-/// The user that the sidecar runs as: `maille-init` knows its traffic by it.
+/// The sidecar's user ID, by which `maille-init` recognizes its traffic.
 const DEFAULT_UID: u32 = 2740;
-/// The controllers tell callers within milliseconds that a pod goes. One whose controller has fallen silent notices after five seconds, and asks another.
+/// In seconds. Clients learn of a pod's removal within milliseconds, but one whose controller is
+/// unreachable takes five seconds to fail over.
 const DEFAULT_STOP_DELAY: u32 = 6;
 
-/// What takes a pod's traffic.
+/// The proxy that handles a pod's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SidecarKind {
-    /// Maille's own.
+    /// Maille's own proxy.
     Native,
     /// An Envoy with an agent.
     Envoy,
 }
 
 impl SidecarKind {
-    /// As annotations have it.
+    /// Returns the name used in annotations.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Native => "native",
@@ -41,7 +43,7 @@ impl SidecarKind {
     }
 }
 
-/// Everything that can be set, with what holds where nothing is.
+/// The effective sidecar settings of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SidecarSettings {
     pub(super) sidecar: SidecarKind,
@@ -52,35 +54,35 @@ pub(super) struct SidecarSettings {
     pub(super) native_sidecar: bool,
     /// Whether the next container waits for the sidecar.
     pub(super) await_proxy: bool,
-    /// Whether the pod's node redirects, and no init container does.
+    /// Whether the CNI plugin redirects traffic, instead of an init container.
     pub(super) use_cni: bool,
     pub(super) uid: u32,
     pub(super) gid: Option<u32>,
-    /// `cpu` and its like, and how much.
+    /// Quantities by resource name, such as `cpu`.
     pub(super) requests: BTreeMap<&'static str, String>,
     pub(super) limits: BTreeMap<&'static str, String>,
-    /// Arguments of `maille-init` by their flags.
+    /// Arguments of `maille-init`, by flag.
     pub(super) redirection: BTreeMap<&'static str, String>,
     /// Fields of the proxy's configuration.
     pub(super) proxy: BTreeMap<&'static str, Value>,
     /// Fields of the proxy's configuration that have no equivalent for Envoy.
     pub(super) native_only: NativeSettings,
-    /// A classic sidecar stays so long after it was told to end.
+    /// Seconds that a classic sidecar keeps running after termination starts.
     pub(super) wait_before_exit: u32,
-    /// Seconds between the end of a pod and that of its application.
+    /// Seconds between the start of termination and the application's SIGTERM.
     pub(super) stop_delay: u32,
-    /// What is written of whatever comes in, where that is said.
+    /// The inbound access log format, if specified.
     pub(super) access_log: Option<String>,
 }
 
-/// Something that is wrong with what a person wrote.
+/// An invalid or conflicting injection setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettingError {
-    /// What, as it is written: `config.maille.dev/proxy-uid`.
+    /// The setting as written, such as `config.maille.dev/proxy-uid`.
     pub name: String,
-    /// Where: `the pod`, `namespace shop` …
+    /// Where it is set, such as `the pod` or `namespace shop`.
     pub location: String,
-    /// What is wrong with it and what to do.
+    /// The error and how to fix it.
     pub text: String,
 }
 
@@ -91,7 +93,7 @@ impl fmt::Display for SettingError {
 }
 
 impl SidecarSettings {
-    /// What holds in all namespaces, or everything that is wrong with it.
+    /// Builds the defaults for all namespaces, or returns all of their validation errors.
     pub(super) fn from_config(injection: &InjectionConfig) -> Result<Self, Vec<SettingError>> {
         let mut settings = Self {
             sidecar: SidecarKind::Native,
@@ -129,7 +131,7 @@ impl SidecarSettings {
         }
     }
 
-    /// Takes what these annotations say. `linkerd`: Linkerd's are understood too, and ours win.
+    /// Applies annotations. With `linkerd`, Linkerd's also apply, but Maille's take precedence.
     pub(super) fn apply_annotations(
         &mut self,
         annotations: &Value,
@@ -170,14 +172,15 @@ impl SidecarSettings {
         }
     }
 
-    /// Virtual addresses lead nowhere but into the mesh. Where it has a range of its own, those of the default one may be somebody's, and must stay theirs.
+    /// Configures the virtual IP ranges, which route only into the mesh. If the mesh has a custom
+    /// range, the default one may be in use elsewhere and must not be captured.
     pub(super) fn set_virtual_ranges(&mut self, range: Option<&VipRange>) {
         let (v4, v6) = vip::ranges(range.unwrap_or(&VipRange::default()));
         let ranges = [v4.to_string(), v6.to_string()];
         if range.is_some() {
             self.redirection.insert("virtual-range", ranges.join(","));
         }
-        // A sidecar takes a family without a range for one that is not redirected to it.
+        // The sidecar treats an address family without a range as not redirected.
         let is_v4_only = self
             .redirection
             .get("ipv6")
@@ -197,7 +200,7 @@ impl SidecarSettings {
     }
 }
 
-/// What of Linkerd's settings has no counterpart, with the reason; for those who ask for them to be understood.
+/// Returns a warning, with the reason, for each Linkerd annotation that has no equivalent.
 pub(super) fn linkerd_warnings(annotations: &Value) -> Vec<String> {
     let names = annotations.as_object().into_iter().flat_map(Map::keys);
     let unmapped = names.filter(|name| table::linkerd_equivalent(name).is_none());
@@ -208,7 +211,7 @@ pub(super) fn linkerd_warnings(annotations: &Value) -> Vec<String> {
     warnings.collect()
 }
 
-/// All settings for a person at a terminal.
+/// Returns the help text that lists all settings.
 pub fn settings_help() -> String {
     let mut help =
         "Settings (config.maille.dev/NAME annotations on a pod or its namespace):\n".to_owned();

@@ -1,4 +1,4 @@
-//! Why a pod stays as it is.
+//! The reasons for not injecting a pod.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use super::annotations::{IDENTITY_VOLUME, INJECTED, INJECTED_CONTAINERS};
 
-/// What the kubelet writes on the API server's copy of a pod that it has from a file.
+/// The annotation that the kubelet sets on the mirror pod of a static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-/// What a node with Windows is called.
+/// The node label for the operating system.
 const OS_LABEL: &str = "kubernetes.io/os";
-/// What EKS writes on pods that are to run on Fargate, before we are asked.
+/// The scheduler that EKS sets on Fargate pods before this webhook runs.
 const FARGATE_SCHEDULER: &str = "fargate-scheduler";
-/// Sidecars of other meshes, and what redirects traffic for them.
+/// The sidecars and init containers of other meshes.
 const OTHER_MESHES: [(&str, &str); 8] = [
     ("linkerd-proxy", "Linkerd"),
     ("linkerd-init", "Linkerd"),
@@ -24,31 +24,31 @@ const OTHER_MESHES: [(&str, &str); 8] = [
     ("kuma-init", "Kuma"),
 ];
 
-/// A reason for leaving a pod alone.
+/// The reason why a pod is not injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SkipReason {
-    /// Neither it nor its namespace asks for a sidecar.
+    /// Neither the pod nor its namespace opts in.
     NotRequested,
-    /// It, or its namespace, says that it is not to have one.
+    /// The pod or its namespace opts out.
     Disabled,
-    /// It has one.
+    /// The pod already has a sidecar.
     Injected,
-    /// It is in the node's own network.
+    /// The pod uses the host network.
     HostNetwork,
-    /// It runs on Windows.
+    /// The pod runs on Windows.
     Windows,
-    /// It runs on Fargate.
+    /// The pod runs on Fargate.
     Fargate,
-    /// A kubelet has it from a file.
+    /// The pod mirrors a static pod.
     Mirror,
-    /// It has no service account, so nothing could prove who it is.
+    /// The pod has no service account to authenticate with.
     NoAccount,
-    /// It is in another mesh.
+    /// The pod is in another mesh.
     OtherMesh(&'static str),
 }
 
 impl SkipReason {
-    /// For a metric.
+    /// Returns the metric label.
     pub fn name(self) -> &'static str {
         match self {
             Self::NotRequested => "not_asked",
@@ -63,7 +63,7 @@ impl SkipReason {
         }
     }
 
-    /// Whether somebody who asked for a sidecar does not get it.
+    /// Returns whether a sidecar was requested but cannot be provided.
     pub fn is_unexpected(self) -> bool {
         !matches!(
             self,
@@ -97,7 +97,7 @@ impl fmt::Display for SkipReason {
     }
 }
 
-/// What speaks against a sidecar in this pod, whoever asks for it.
+/// Returns why a pod cannot have a sidecar, even if it opts in.
 pub(super) fn ineligible_reason(pod: &Value) -> Option<SkipReason> {
     let spec = &pod["spec"];
     let annotations = &pod["metadata"]["annotations"];
@@ -119,15 +119,16 @@ pub(super) fn ineligible_reason(pod: &Value) -> Option<SkipReason> {
     other.map(|(_, mesh)| SkipReason::OtherMesh(mesh))
 }
 
-/// Whether a pod has what we put into it.
+/// Returns whether a pod has the injected containers and annotation.
 pub(super) fn is_injected(pod: &Value) -> bool {
     let mut names = containers(&pod["spec"]).filter_map(|item| item["name"].as_str());
     names.any(|name| INJECTED_CONTAINERS.contains(&name))
         && pod["metadata"]["annotations"].get(INJECTED).is_some()
 }
 
-/// Whether it is a copy of a pod with a sidecar, as `kubectl debug --copy-to` makes them: without the annotations, and perhaps without init containers. What
-/// a sidecar proves itself with is always left, and nobody else projects a volume of that name.
+/// Returns whether a pod is a copy of an injected one, as made by `kubectl debug --copy-to`. A copy
+/// lacks the annotations and perhaps the init containers, but keeps the identity volume, whose name
+/// no other projected volume uses.
 pub(super) fn is_copied(pod: &Value) -> bool {
     let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     volumes.any(|item| item["name"] == IDENTITY_VOLUME && item["projected"].is_object())

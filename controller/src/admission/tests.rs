@@ -1,4 +1,4 @@
-//! Pods as data: what they become, why they stay as they are, and that nothing is lost on the way.
+//! Injection tests: the resulting pods, the reasons to skip or reject, and lossless uninjection.
 #![allow(clippy::unwrap_used)]
 
 mod native_settings;
@@ -38,7 +38,7 @@ fn injector(change: impl FnOnce(&mut InjectionConfig)) -> Injector {
     Injector::new(&injection, "test.mesh").unwrap()
 }
 
-/// In a namespace that asks for sidecars.
+/// Injects a pod in a namespace that opts in.
 fn inject(injector: &Injector, pod: &Value) -> InjectOutcome {
     let namespace = json!({"labels": {"maille.dev/inject": "enabled"}});
     let context = InjectionContext {
@@ -59,14 +59,17 @@ fn injected(injector: &Injector, pod: &Value) -> (Value, Vec<String>) {
         } => {
             let mut patched = pod.clone();
             json_patch::patch(&mut patched, &patch).unwrap();
-            assert_eq!(patched, output, "the patch says something else");
+            assert_eq!(
+                patched, output,
+                "the patch does not produce the injected pod"
+            );
             (output, warnings)
         }
         other => panic!("{other:?}"),
     }
 }
 
-/// As the API server has it after its own plugins and defaults.
+/// Returns a pod as it looks after the API server's admission plugins and defaulting.
 fn web() -> Value {
     json!({
         "metadata": {"generateName": "web-", "labels": {"app": "web"}},
@@ -132,7 +135,7 @@ fn classic_sidecar_is_first_and_its_init_container_is_last() {
     };
     assert_eq!(names("initContainers"), ["migrate", "maille-init"]);
     assert_eq!(names("containers"), ["maille-proxy", "app"]);
-    // The sidecar starts after it.
+    // No `--await-proxy`: the sidecar starts after the init container.
     let redirection = json!(["--mode=pod", "--proxy-uid=2740"]);
     assert_eq!(output["spec"]["initContainers"][1]["args"], redirection);
     let hook = &output["spec"]["containers"][0]["lifecycle"]["postStart"];
@@ -183,7 +186,7 @@ fn application_gets_a_pre_stop_sleep_unless_it_has_its_own_hook() {
     ]);
     let both = json!({"postStart": started["postStart"], "preStop": sleep});
     let with_sleep = json!([{"preStop": sleep}, own_hook, both, {"preStop": sleep}]);
-    // The time that it had before is still its own, however short it is.
+    // The application keeps its original grace period, however short.
     for (input, extended) in [(json!(2), 8), (json!(60), 66), (Value::Null, 36)] {
         let spec = json!({"containers": containers, "terminationGracePeriodSeconds": input});
         check(spec, with_sleep.clone(), json!(extended));
@@ -215,7 +218,7 @@ fn classic_sidecar_stops_together_with_its_application() {
         assert_eq!(uninject(&output).unwrap().0, pod);
     };
     check(json!({}), json!({"sleep": {"seconds": 6}}));
-    // Nobody knows how long a pause of its own is.
+    // The duration of the application's own hook is unknown.
     let own_hook = json!({"preStop": {"exec": {"command": ["sleep", "9"]}}});
     check(own_hook, Value::Null);
 }
@@ -241,7 +244,7 @@ fn grace_period_is_extended_by_the_sidecars_wait() {
     let own_hook = json!({"preStop": {"exec": {"command": ["sleep", "9"]}}});
     check("40", Value::Null, own_hook.clone(), sleep(40), json!(70));
     check("40", json!(10), json!({}), sleep(40), json!(50));
-    // The application's own pause is the longer one.
+    // The application's sleep is the longer one.
     check("3", json!(10), json!({}), sleep(3), json!(16));
     check("40", json!(0), own_hook, Value::Null, json!(0));
 }
@@ -402,7 +405,7 @@ fn envoy_is_injected_with_its_agent() {
     assert_snapshot!(serde_saphyr::to_string(&output["spec"]["initContainers"]).unwrap());
 }
 
-/// `metadata` of the namespace, what changes in the pod, and what is said.
+/// Injects a modified pod in a namespace with this `metadata`, and checks the outcome's text.
 fn check(namespace: Value, change: impl FnOnce(&mut Value), expected: &str) {
     let mut pod = web();
     change(&mut pod);
@@ -462,7 +465,7 @@ async fn stale_namespace_cache_falls_back_to_a_fresh_lookup() {
             "{outcome:?}"
         );
     }
-    // Nobody is asked where that changes nothing.
+    // No lookup is needed if the cached namespace opts in.
     let unreachable = std::future::ready(Err("away".to_owned()));
     let outcome =
         server::inject_with_fallback(&injector, &pod, None, &policy, Ok(labelled), unreachable)
@@ -536,13 +539,13 @@ fn malformed_pod_is_rejected_with_the_field_path() {
         |pod| pod["metadata"]["annotations"] = json!([]),
         "refused: metadata.annotations of the pod: must be a map",
     );
-    // As the API server has one without containers, before it refuses it.
+    // The API server passes a pod without containers this way, before it rejects it.
     check(
         enabled(),
         |pod| pod["spec"]["containers"] = Value::Null,
         "refused: spec.containers of the pod: must be a list",
     );
-    // Who writes down what a pod was before may write anything.
+    // The undo annotation is user-controlled.
     let (mut tampered, _) = injected(&injector(|_| ()), &web());
     tampered["metadata"]["annotations"]["maille.dev/original"] =
         json!(r#"{"empty": {"spec.volumes": "none"}}"#);
@@ -565,7 +568,7 @@ fn pod_security_level_that_denies_net_admin_causes_a_warning() {
     );
 }
 
-/// The pod security level `restricted` takes such a pod: see the Kubernetes tests.
+/// The Kubernetes suite checks that the Pod Security level `restricted` admits such a pod.
 #[test]
 fn with_cni_pod_gets_a_redirection_annotation_and_a_verifier() {
     let mut pod = web();
@@ -585,7 +588,7 @@ fn with_cni_pod_gets_a_redirection_annotation_and_a_verifier() {
         ..
     } = injector.inject(&pod, context)
     else {
-        panic!("it is not injected");
+        panic!("the pod is not injected");
     };
     assert!(warnings.is_empty(), "{warnings:?}");
     assert_eq!(
@@ -604,7 +607,7 @@ fn with_cni_pod_gets_a_redirection_annotation_and_a_verifier() {
     assert_eq!(uninject(&output).unwrap().0, pod);
 }
 
-/// The rules of a node are not those of a kernel that the pod brings itself.
+/// A node's rules do not apply to a pod that has its own kernel.
 #[test]
 fn pod_can_opt_out_of_cni_redirection() {
     let mut pod = web();
@@ -618,7 +621,7 @@ fn pod_can_opt_out_of_cni_redirection() {
         without_cni.0["spec"]["initContainers"][1]["name"],
         "maille-init"
     );
-    // Where no node does, none is asked to.
+    // Without the CNI plugin, enabling it has no effect.
     pod["metadata"]["annotations"] = json!({"config.maille.dev/node-redirection": "enabled"});
     let (output, _) = injected(&injector(|_| ()), &pod);
     assert_eq!(
@@ -627,7 +630,7 @@ fn pod_can_opt_out_of_cni_redirection() {
     );
 }
 
-/// On a node whose kernel cannot redirect IPv6 it would not start otherwise. What looks for redirection and the sidecar have to agree on that.
+/// Needed on nodes whose kernel cannot redirect IPv6. The verifier and the sidecar must agree.
 #[test]
 fn ipv6_redirection_can_be_disabled() {
     let mut pod = web();
@@ -648,7 +651,7 @@ fn ipv6_redirection_can_be_disabled() {
     }
 }
 
-/// The kubelet lets nothing pass an init container that fails, and anything pass a sidecar that has run once.
+/// A failing init container blocks the pod, but a sidecar that has run once does not.
 #[test]
 fn cni_verifier_runs_before_all_other_containers() {
     let injector = injector(|config| config.cni = true);
@@ -717,7 +720,7 @@ fn linkerd_annotations_apply_only_in_compatibility_mode() {
         output["spec"]["initContainers"][0]["image"],
         "maille-proxy:1"
     );
-    // One for each that has no counterpart, and none for what is not Linkerd's.
+    // One warning per Linkerd annotation without an equivalent, and none for unrelated ones.
     let reasons = [
         "keep-alive",
         "`TrafficPolicy`",
@@ -752,7 +755,8 @@ fn probes_added_after_injection_are_rewritten() {
     assert_eq!(again, injected(&injector, &both).0);
 }
 
-/// `kubectl debug --copy-to` leaves out labels, annotations and the containers' probes, and init containers where it is told to. Volumes stay.
+/// `kubectl debug --copy-to` drops labels, annotations, probes and optionally init containers, but
+/// keeps volumes.
 #[test]
 fn debug_copy_is_injected_again() {
     let injector = injector(|_| ());
@@ -773,7 +777,8 @@ fn debug_copy_is_injected_again() {
 
 #[test]
 fn forged_undo_annotation_does_not_cause_a_panic() {
-    // Whoever reaches the webhook can write it. `a~1b` is how a path has `a/b`, and no field's name here.
+    // Any caller of the webhook can forge it. In a JSON pointer `a~1b` means `a/b`, but here it is
+    // a literal field name.
     let undo_record = json!({"probes": {"app": {"a~1b": {}}}});
     let handler = json!({"httpGet": {"port": 4791}});
     let mut pod = web();

@@ -1,4 +1,4 @@
-//! What an injected pod still knows of the one it was: only what could not be told from what was added.
+//! The pre-injection state of a pod that `uninject` cannot infer.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use serde_json::Value;
 use super::annotations::ORIGINAL;
 use super::patch::PatchBuilder;
 
-/// Kept in an annotation.
+/// Stored as JSON in an annotation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct UndoRecord {
-    /// Empty lists and maps, and nothings, by their places: where there was nothing at all, nothing is kept.
+    /// The original empty lists, empty maps and nulls, by path. Absent fields have no entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     empty: BTreeMap<String, Value>,
-    /// What probes asked, by container and field.
+    /// The original probe handlers, by container and field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     probes: BTreeMap<String, BTreeMap<String, Value>>,
-    /// Containers that have a pause before they stop, and whether they had a `lifecycle` before.
+    /// The containers that got a `preStop` sleep, and whether they already had a `lifecycle`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) pauses: BTreeMap<String, bool>,
-    /// How long the pod has to end, where it has longer for these pauses, and behind it what it said before, if anything.
+    /// If the grace period was extended: the new value, followed by the original one if it was set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) grace: Vec<Value>,
-    /// Whether kubectl was told which container is the application's.
+    /// Whether injection added kubectl's default container annotation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_default_container: bool,
 }
 
-/// What holds what was added, the innermost first.
+/// The lists and maps that injection adds to, innermost first.
 const PARENT_PATHS: [&[&str]; 4] = [
     &["metadata", "annotations"],
     &["metadata"],
@@ -44,7 +44,7 @@ impl UndoRecord {
         parsed.unwrap_or_default()
     }
 
-    /// Makes sure that there is a list or a map at a place, and keeps what was there instead.
+    /// Ensures that a list or map exists at a path, and records an empty original value.
     pub(super) fn ensure_exists(&mut self, pod: &mut PatchBuilder, path: &[&str], empty: Value) {
         let before = pod.get(path).cloned();
         if let Some(before) = &before
@@ -62,12 +62,12 @@ impl UndoRecord {
         probes.insert(field.to_owned(), handler);
     }
 
-    /// What a container's probes asked before, by their fields.
+    /// Returns a container's original probe handlers, by field.
     pub(super) fn probes(&self, container: &str) -> Option<&BTreeMap<String, Value>> {
         self.probes.get(container)
     }
 
-    /// What is empty by now goes, or is as empty as it was.
+    /// Removes the lists and maps that have become empty, or restores their original empty value.
     pub(super) fn restore_empty(&self, pod: &mut PatchBuilder) {
         for path in PARENT_PATHS {
             if pod.get(path).is_none_or(|current| !is_empty(current)) {
@@ -81,10 +81,10 @@ impl UndoRecord {
         }
     }
 
-    /// For the annotation; none where there is nothing to keep.
+    /// Serializes the record, or returns `None` if it is empty.
     pub(super) fn to_annotation(&self) -> Option<String> {
         (*self != Self::default())
-            .then(|| serde_json::to_string(self).expect("texts and JSON always have a JSON form"))
+            .then(|| serde_json::to_string(self).expect("strings and JSON values are serializable"))
     }
 }
 

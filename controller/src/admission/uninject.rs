@@ -1,4 +1,4 @@
-//! The pod as it was before it had a sidecar.
+//! Sidecar removal: restores a pod to its pre-injection state.
 
 use json_patch::Patch;
 use serde_json::Value;
@@ -12,14 +12,14 @@ use super::pre_stop;
 use super::skip::is_injected;
 use super::undo::UndoRecord;
 
-/// What `inject` may add to lists, by name.
+/// The names of the items that `inject` may add to each list.
 const ADDED: [(&str, &[&str]); 3] = [
     ("initContainers", &INJECTED_CONTAINERS),
     ("containers", &INJECTED_CONTAINERS),
     ("volumes", &[IDENTITY_VOLUME, DATA_VOLUME]),
 ];
 
-/// The pod without a sidecar, and what was changed; none where it has none.
+/// Returns the pod without its sidecar and the equivalent patch, or `None` if it is not injected.
 pub fn uninject(pod: &Value) -> Option<(Value, Patch)> {
     is_injected(pod).then(|| {
         let mut edit = PatchBuilder::new(pod.clone());
@@ -64,7 +64,7 @@ fn remove_named(pod: &mut PatchBuilder, list: &str, names: &[&str]) {
     }
 }
 
-/// Only where the probe is still the one that was put there.
+/// Restores the original probes, unless they were changed after injection.
 fn restore_probes(pod: &mut PatchBuilder, list: &str, original: &UndoRecord) {
     let containers = pod.value()["spec"][list].as_array().cloned();
     for (index, container) in containers.unwrap_or_default().iter().enumerate() {
@@ -80,7 +80,7 @@ fn restore_probes(pod: &mut PatchBuilder, list: &str, original: &UndoRecord) {
                 .into_iter()
                 .chain(field.split('/'))
                 .collect();
-            // The names are the pod's word: what is looked at has to be what is changed.
+            // The field names are user-controlled, so check the same path that is then patched.
             let current_port = pod.get(&[&path[..], &["httpGet", "port"]].concat());
             if current_port.is_none_or(|port| *port != METRICS_PORT) {
                 continue;

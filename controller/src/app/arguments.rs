@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-/// Maille's control plane: a Raft cluster that stores the mesh configuration, issues certificates from an encrypted CA key, and serves xDS
+/// Maille's control plane: a Raft cluster that stores the mesh configuration, issues certificates
+/// from an encrypted CA key, and serves xDS
 #[derive(Debug, Parser)]
 #[command(name = "maille-controller", version, after_help = super::EXIT_CODES)]
 pub(super) struct Arguments {
@@ -16,8 +17,8 @@ pub(super) struct Arguments {
 pub(super) enum Command {
     /// Run a controller
     ///
-    /// The controller runs until SIGTERM or SIGINT, and transfers leadership before it exits. A second
-    /// signal makes it exit immediately.
+    /// The controller runs until SIGTERM or SIGINT, and transfers leadership before it exits. A
+    /// second signal makes it exit immediately.
     Run(ConfigArgs),
     /// Create the secrets of a new cluster and its first administrator certificate
     ///
@@ -30,12 +31,13 @@ pub(super) enum Command {
     /// Turn one surviving data directory into a single-member cluster
     ///
     /// Use this when a majority of the controllers have permanently lost their disks. Stop the
-    /// controller first. All data in its directory is kept, and the other controllers then join as new
-    /// members. Without `--yes`, the command only prints the plan.
+    /// controller first. All data in its directory is kept, and the other controllers then join as
+    /// new members. Without `--yes`, the command only prints the plan.
     Recover(Recover),
     /// Wait for SIGTERM or SIGINT without running a controller
     ///
-    /// Use this instead of `run` to keep a pod alive while another command works on its data directory.
+    /// Use this instead of `run` to keep a pod alive while another command works on its data
+    /// directory.
     Idle,
     /// Work with snapshot files
     Snapshot {
@@ -81,13 +83,13 @@ pub(super) struct Init {
     pub(super) trust_domain: String,
     /// Store the secrets and the administrator certificate in Kubernetes (run this in a pod)
     ///
-    /// They are stored as the Secrets `maille-secrets` and `maille-admin` in the pod's namespace. The
-    /// first controller to start creates them. Each controller then writes the secrets to its own
-    /// directory, replacing its earlier copy.
+    /// They are stored as the Secrets `maille-secrets` and `maille-admin` in the pod's namespace.
+    /// The first controller to start creates them. Each controller then writes the secrets to its
+    /// own directory, replacing its earlier copy.
     #[arg(long)]
     pub(super) kubernetes: bool,
-    /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints; use
-    /// it with `maille --admin DIR`
+    /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints;
+    /// use it with `maille --admin DIR`
     #[arg(
         long,
         value_name = "DIR",
@@ -99,8 +101,8 @@ pub(super) struct Init {
     pub(super) admin: Admin,
     /// Reuse the key-encryption key from this secrets directory, to restore that cluster's snapshot
     ///
-    /// The root key in the snapshot cannot be decrypted without it. On Kubernetes, too, create the new
-    /// secrets in a local directory, then copy them to the cluster. See
+    /// The root key in the snapshot cannot be decrypted without it. On Kubernetes, too, create the
+    /// new secrets in a local directory, then copy them to the cluster. See
     /// docs/guides/backup-and-restore.md.
     #[arg(long, value_name = "DIR", conflicts_with = "kubernetes")]
     pub(super) keep_kek_of: Option<PathBuf>,
@@ -111,8 +113,8 @@ pub(super) struct AdminCertificate {
     /// Secrets directory of the cluster
     #[arg(long, value_name = "DIR")]
     pub(super) secrets: PathBuf,
-    /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints; use
-    /// it with `maille --admin DIR`
+    /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints;
+    /// use it with `maille --admin DIR`
     #[arg(long, value_name = "DIR")]
     pub(super) admin_dir: PathBuf,
     #[command(flatten)]

@@ -20,11 +20,11 @@ use crate::model::{Command, State};
 use crate::raft::Raft;
 use crate::xds::{LoadReportService, ResourceHashes, XdsServer};
 
-/// How long the xDS side may take to follow the state that is asked about: it publishes every 10 ms.
+/// How long the xDS server may take to catch up with a state. It publishes every 10 ms.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two looks.
+/// The poll interval while it catches up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
-/// Between two looks at all clients of all controllers.
+/// The poll interval over the clients of all controllers.
 const CONVERGENCE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -54,11 +54,11 @@ impl ClusterClients {
     }
 }
 
-/// Every stream that is known of.
+/// The xDS streams of all controllers.
 struct ClusterStreams {
-    /// By node.
+    /// Sorted by node.
     proxies: Vec<Proxy>,
-    /// Controllers that did not answer.
+    /// Controllers that did not respond.
     unreachable: Vec<String>,
 }
 
@@ -81,7 +81,7 @@ impl ClusterClients {
     }
 }
 
-/// When the last certificate of each of these workloads ends, in Unix seconds, as far as it is on the record.
+/// Returns the latest recorded certificate expiry of each workload, in Unix seconds.
 fn certificate_expiries(state: &State, proxies: &[Proxy]) -> BTreeMap<String, i64> {
     let nodes: BTreeSet<&str> = proxies.iter().map(|proxy| proxy.node.as_str()).collect();
     let mut expiries = BTreeMap::new();
@@ -219,7 +219,7 @@ impl ClientsBackend for ClusterClients {
         u32::try_from(self.xds.streams()).unwrap_or(u32::MAX)
     }
 
-    /// Empty where the xDS side has moved past the state meanwhile: hashes of another index would only mislead.
+    /// Returns nothing if the xDS server has moved past the state: other hashes would mislead.
     async fn resource_hashes(&self, state: &Arc<State>) -> BTreeMap<String, String> {
         let (index, deadline) = (
             state.mesh().index(),
@@ -227,7 +227,8 @@ impl ClientsBackend for ClusterClients {
         );
         loop {
             let xds = self.xds.clone();
-            // Translates what nobody has asked for yet: too long for a thread that serves others.
+            // This translates resources that no client has requested yet, which would block the
+            // runtime.
             let found = tokio::task::spawn_blocking(move || xds.resource_hashes(index)).await;
             match found {
                 Ok(ResourceHashes::Ready(hashes)) => return hashes,

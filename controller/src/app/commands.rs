@@ -1,4 +1,4 @@
-//! What each command does.
+//! The implementations of the subcommands.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ fn init(arguments: arguments::Init) -> Result<(), AppError> {
     Ok(())
 }
 
-/// The same for all controllers of a Kubernetes together: whichever comes first makes the secrets.
+/// Runs `init` in Kubernetes. The first controller creates the secrets that all of them share.
 fn init_in_pod(arguments: &arguments::Init) -> Result<(), AppError> {
     telemetry::init_logging("info", LogFormat::Text)?;
     let runtime = tokio::runtime::Builder::new_current_thread()

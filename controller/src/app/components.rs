@@ -1,4 +1,4 @@
-//! The parts of a controller that stand on a running cluster: how each is made and started.
+//! Constructs and starts the components that depend on a running Raft node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,19 +28,19 @@ use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 use crate::xds::{LoadReportService, XdsServer};
 
-/// What all of them stand on.
+/// The dependencies shared by all components.
 pub(super) struct AppContext {
     pub(super) config: Config,
     pub(super) metrics: Metrics,
     pub(super) ready: Readiness,
     pub(super) node: StartedRaft,
-    /// The same cluster, as parts see it that know nothing of Raft.
+    /// The same cluster, for components that do not depend on Raft.
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) kubernetes: Option<kube::Client>,
 }
 
 impl AppContext {
-    /// `tls` gets the mesh's roots and this controller's certificate from it.
+    /// Starts the CA, which supplies `tls` with the mesh's roots and this controller's certificate.
     pub(super) fn authority(&self, stage: &Stage, kek: Kek, tls: &ServerTls) -> Authority {
         let authority = Authority::start(
             stage,
@@ -53,7 +53,7 @@ impl AppContext {
         authority
     }
 
-    /// Keeps what readiness says true. Answers whether this controller is cut off, as it changes.
+    /// Starts the readiness checks. Returns a watch of whether this controller is partitioned.
     pub(super) fn watch_readiness(
         &self,
         stage: &Stage,
@@ -87,7 +87,7 @@ impl AppContext {
         (leases, service)
     }
 
-    /// Other controllers may ask about its clients from then on, and about `leases`.
+    /// Starts the xDS server, and lets peers query its clients and renew `leases`.
     pub(super) fn xds(
         &self,
         stage: &Stage,
@@ -125,7 +125,7 @@ impl AppContext {
         ))
     }
 
-    /// What makes Kubernetes a source of the mesh.
+    /// Creates the sync from Kubernetes into the mesh.
     pub(super) fn observer(
         &self,
         client: &kube::Client,

@@ -1,4 +1,4 @@
-//! The data directory, the peers' TLS and Raft over both.
+//! Starts Raft on the data directory and the peer TLS.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,17 +25,17 @@ use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
 use crate::xds::{LoadReportService, XdsServer};
 
-/// As `app::EXIT_CODES` says.
+/// As documented in `app::EXIT_CODES`.
 const EXIT_REFUSED: i32 = 3;
 const EXIT_VITAL_PART: i32 = 4;
 
-/// Raft, running, and who this controller is to its peers.
+/// A running Raft node with its peer TLS identity.
 pub(super) struct StartedRaft {
     pub(super) raft: Raft,
     pub(super) peer_tls: PeerTls,
 }
 
-/// Another cluster's data directory.
+/// The data directory belongs to another cluster.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the data directory {path} belongs to cluster {found}, but the secrets belong to cluster \
@@ -48,7 +48,7 @@ struct ForeignDirectory {
 }
 
 impl StartedRaft {
-    /// Peers may ask for what is not in the log.
+    /// Lets peers query the data that is not in the log.
     pub(super) fn serve_peer_queries(
         &self,
         leases: Leases,
@@ -131,7 +131,8 @@ pub(super) fn settings(
     })
 }
 
-/// What this directory joins with. A member needs nothing: its token was good once, and the file may be gone.
+/// Reads the join token, unless this is already a member: its token is spent and the file may be
+/// gone.
 fn join_token(file: Option<&Path>, directory: &DataDirectory) -> Result<Option<String>, AppError> {
     match file {
         Some(file) if directory.identity().membership.is_none() => read_token(file).map(Some),
@@ -153,8 +154,8 @@ pub(super) fn read_token(path: &Path) -> Result<String, AppError> {
     Ok(text.trim().to_owned())
 }
 
-/// What the kernel could not write it may have dropped: nothing that follows could be believed. A cluster that refuses this
-/// controller ends it here too.
+/// Exits at once. The kernel may have dropped data that it could not write, so the disk cannot be
+/// trusted. Also called when the cluster rejects this controller.
 fn exit_process(failure: &StoreError) {
     let text = failure.full_text();
     error!(failure = text, "fatal error; exiting immediately");
@@ -188,7 +189,7 @@ pub(super) fn start_error(failure: RaftError) -> AppError {
     }
 }
 
-/// This controller's xDS clients, for the others.
+/// This controller's xDS clients, as exposed to its peers.
 #[derive(Debug)]
 struct LocalXdsClients {
     xds: XdsServer,

@@ -1,4 +1,5 @@
-//! A controller's life: ports, disk, cluster, authority, services; and back in reverse.
+//! A controller's lifecycle: starts ports, storage, Raft, the CA and services, and stops them in
+//! reverse.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::peer_ca::ClusterSecrets;
 use crate::supervise::Supervisor;
 use crate::telemetry::{self, Metrics};
 
-/// Runs a controller until it is told to stop.
+/// Runs a controller until it receives a stop signal.
 pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> {
     telemetry::init_logging(&config.log.level, config.log.format)?;
     hardening::apply();
@@ -37,7 +38,8 @@ pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> 
     runtime.block_on(serve(config, options, secrets))
 }
 
-/// Each sidecar's stream takes a descriptor, and container runtimes leave a process at 1,024 until it asks for more.
+/// Raises the open file limit. Each xDS stream needs a descriptor, and container runtimes default
+/// to 1,024.
 fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -90,7 +92,8 @@ async fn serve(
     started.map(drop).and(result)
 }
 
-/// First the others, so that no write waits for an election; then every stage, the latest first; then the log.
+/// Hands off to the peers first, so that no write waits for an election. Then stops the stages in
+/// reverse order, and Raft last.
 async fn stop(supervisor: Supervisor, shutdown: Option<&GracefulShutdown>) {
     if let Some(shutdown) = shutdown {
         shutdown.prepare().await;
@@ -101,7 +104,7 @@ async fn stop(supervisor: Supervisor, shutdown: Option<&GracefulShutdown>) {
     }
 }
 
-/// Each part in its stage, after all that it needs.
+/// Starts each component in its stage, after its dependencies.
 async fn start(
     supervisor: &mut Supervisor,
     config: Config,

@@ -1,4 +1,5 @@
-//! Whether a state of the mesh is live: whether everybody who is there has acknowledged it. Who has no stream anywhere counts as behind.
+//! Config convergence: whether every client has ACKed a mesh index. A registered workload without a
+//! stream counts as lagging.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,10 +10,11 @@ use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 use crate::identity::controller_identity;
 use crate::model::{Health, Instance, InstanceEntry, Mesh, MeshMode, Name, State};
 
-/// How many of those that are behind are named.
+/// The limit on lagging clients listed in a response.
 const MAX_LISTED: usize = 100;
 
-/// Looks at every stream of every controller, and at the registered workloads, which have one or are behind. Only whom the caller sees is named.
+/// Evaluates the streams of all controllers and the registered workloads. Lists only the clients
+/// that the caller may view.
 pub(super) fn evaluate(
     mesh: &Mesh,
     streams: Vec<Proxy>,
@@ -23,7 +25,8 @@ pub(super) fn evaluate(
     summarize(streams, missing, index, visible)
 }
 
-/// The same for the mesh's roots as they are at this time (Unix seconds): whoever can come back with a good certificate has to know them, too.
+/// Evaluates convergence on the current roots at `now` (Unix seconds). Offline holders of a valid
+/// certificate count too, because they can reconnect.
 pub(super) fn evaluate_trust(
     state: &State,
     streams: Vec<Proxy>,
@@ -82,12 +85,13 @@ fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<St
     foreign.map(|client| client.node.clone()).collect()
 }
 
-/// Whether waiting longer is of no use: somebody has refused it.
+/// Returns whether a client has NACKed the index, so that waiting is pointless.
 pub(super) fn is_rejected(response: &AwaitLiveResponse, index: u64) -> bool {
     response.unseen_refusals > 0 || response.laggards.iter().any(|client| client.refuses(index))
 }
 
-/// The registered workloads whose program has no stream at any controller that answers. An agent beside it has one of its own, which says nothing of it.
+/// Returns the registered workloads whose proxy has no stream at a reachable controller. The stream
+/// of its agent does not count.
 pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
     let connected: BTreeSet<(&str, &str)> = streams
         .iter()
@@ -102,21 +106,22 @@ pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
     let registered = mesh.instances().iter();
     registered
         .filter(|(_, entry)| expects_stream(&entry.instance))
-        // It may have no stream.
+        // A revoked identity is not allowed a stream.
         .filter(|(_, entry)| !mesh.revocations().contains_key(&entry.instance.identity))
         .map(proxy)
         .filter(|client| !connected.contains(&(client.node.as_str(), &client.kind)))
         .collect()
 }
 
-/// Who holds a good certificate and is not `known`: a host that sleeps, or is cut off, and was not told of the newest root.
+/// Returns the holders of a valid certificate that are not `known`, such as sleeping or partitioned
+/// hosts that have not received the newest root.
 fn certificate_holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
     let mesh = state.mesh();
     let changed = mesh.roots().iter().map(|root| root.since).max();
     let controller = controller_identity(mesh.trust_domain());
     let mut holders = BTreeMap::new();
     for record in state.valid_certificates(now) {
-        // A certificate comes with the roots of its day, and is good from five minutes before it was made.
+        // A certificate comes with the roots at issuance, and is backdated by five minutes.
         if record.spiffe_id == controller || Some(record.not_before) > changed {
             continue;
         }
@@ -137,7 +142,7 @@ fn certificate_holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<P
     holders.into_values().collect()
 }
 
-/// Whether it was a pod: its key went with it.
+/// Returns whether a node was a pod that is gone, along with its key.
 fn is_deleted_pod(mesh: &Mesh, node: &str) -> bool {
     let Some((namespace, name)) = node.split_once('/') else {
         return false;
@@ -146,8 +151,9 @@ fn is_deleted_pod(mesh: &Mesh, node: &str) -> bool {
     !mesh.accepts_host(&name) && !mesh.instances().contains_key(&name)
 }
 
-/// Whether there is a stream if all is well. A gRPC program that serves nothing asks only while it calls somebody; a pod that is on its way in or out, or
-/// whose node is gone, has a sidecar only perhaps.
+/// Returns whether a healthy instance should have a stream. A client-only proxyless gRPC app
+/// connects only while it makes calls. A pod that is starting, terminating or on a lost node may
+/// have no sidecar.
 fn expects_stream(instance: &Instance) -> bool {
     let is_up = match (&instance.source, instance.other_ports()) {
         (Some(_), health) => health == Health::Healthy,
@@ -160,7 +166,7 @@ fn expects_stream(instance: &Instance) -> bool {
     }
 }
 
-/// What the program calls itself that has the stream.
+/// Returns the user agent that the instance's stream should have.
 fn expected_agent(instance: &Instance) -> &'static str {
     match instance.mesh() {
         MeshMode::Envoy => ENVOY_AGENT,
@@ -169,7 +175,7 @@ fn expected_agent(instance: &Instance) -> &'static str {
     }
 }
 
-/// The same of what a stream's client says: gRPC's libraries have their language in it.
+/// Normalizes a user agent. gRPC libraries include their language in it.
 fn agent_family(agent: &str) -> &str {
     match agent.starts_with(GRPC_AGENTS) {
         true => GRPC_AGENTS,
@@ -200,7 +206,7 @@ mod tests {
         }
     }
 
-    /// The names of those behind index 9, the refusing ones first.
+    /// Returns the client count and the nodes that lag behind index 9, those with a NACK first.
     fn lagging_nodes(streams: Vec<Proxy>) -> (u32, Vec<String>) {
         let mut log = TestLog::new();
         log.run(Command::Register(instance("web-1", 1)))
@@ -277,7 +283,7 @@ mod tests {
         };
         let shop = vec!["shop/web-1".to_owned()];
         assert_eq!(check(&streams), (shop.clone(), (101, 100, 0), false));
-        // Nobody waits for one that has refused it, and its words are not told.
+        // A hidden client's NACK ends the wait, but its message is not disclosed.
         streams.push(stream("bank/db-x", 3, "no such thing"));
         assert_eq!(check(&streams), (shop, (102, 101, 1), true));
     }
@@ -310,7 +316,7 @@ mod tests {
         let certificates = [
             ("default/asleep", &web, since - 300),
             ("default/connected", &web, since - 300),
-            // It was told of the root with its certificate.
+            // This one received the root with its certificate.
             ("default/late", &web, since + 1),
             ("pods/gone", &web, since - 300),
             ("pods/host", &web, since - 300),

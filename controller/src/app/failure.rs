@@ -1,4 +1,4 @@
-//! Everything that ends the process, with its exit code in one place.
+//! Fatal errors and their exit codes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::peer_ca::{InitError, SecretsError};
 use crate::supervise::CriticalTaskExit;
 use xds_api::join_token::JoinTokenError;
 
-/// What `--help` says about exit codes.
+/// The exit code section of `--help`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  success, or stopped by a signal
   1  runtime failure
@@ -20,16 +20,16 @@ pub const EXIT_CODES: &str = "Exit codes:
   3  refused, and nothing was changed: something already exists, belongs to another cluster, is in use or is corrupt
   4  a critical component failed";
 
-/// Why the process ends.
+/// The reason why the process exits with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum AppError {
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The man pages cannot be written.
     #[error("cannot write the man pages")]
     ManPages(#[source] io::Error),
-    /// The log cannot be set up.
+    /// Logging cannot be set up.
     #[error("cannot set up logging")]
     Log(#[from] crate::telemetry::LogError),
     /// The secrets cannot be used.
@@ -38,87 +38,87 @@ pub enum AppError {
     /// The secrets could not be fetched with the join token.
     #[error("cannot fetch the secrets with the join token")]
     FetchSecrets(#[from] TrustBootstrapError),
-    /// The join token is none.
+    /// The join token is invalid.
     #[error("cannot use the join token in {path}")]
     Token {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: JoinTokenError,
     },
-    /// Kubernetes cannot be called.
+    /// The Kubernetes API cannot be reached.
     #[error("cannot watch Kubernetes")]
     Kubernetes(#[from] crate::k8s::K8sClientError),
-    /// Kubernetes keeps no secrets.
+    /// The secrets cannot be set up in Kubernetes.
     #[error("cannot set up the secrets in Kubernetes")]
     KubernetesSecrets(#[from] crate::k8s::EnsureSecretsError),
-    /// `init` refused.
+    /// `init` failed.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// What pods are to get cannot be had.
+    /// The injection settings are invalid.
     #[error("the `injection` section of the configuration is invalid:\n{}", indented_lines(.0))]
     Injection(Vec<SettingError>),
-    /// Workloads cannot be injected, or their text cannot be read.
+    /// Workload manifests cannot be parsed or injected.
     #[error(transparent)]
     File(#[from] InjectFileError),
-    /// Configuration and secrets name different meshes.
+    /// The configuration and the secrets have different trust domains.
     #[error(
         "the configuration's trustDomain is {configured}, but the secrets in {secrets} were \
          created for {actual}; correct trustDomain, or use the matching secrets"
     )]
     TrustDomain {
-        /// In the configuration.
+        /// The configured trust domain.
         configured: String,
-        /// In the secrets.
+        /// The trust domain of the secrets.
         actual: String,
-        /// Where those are.
+        /// The secrets directory.
         secrets: PathBuf,
     },
-    /// A port cannot be had.
+    /// A port cannot be bound.
     #[error("cannot listen on {address} ({name}); {remedy}")]
     Port {
-        /// The field that says so.
+        /// The configuration field of the address.
         name: &'static str,
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// What to do.
+        /// How to fix it.
         remedy: &'static str,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// A file cannot be read.
     #[error("cannot read {path}; {remedy}")]
     Read {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What to do.
+        /// How to fix it.
         remedy: &'static str,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// A part could not start.
+    /// A component could not start.
     #[error("cannot start {part}")]
     Start {
-        /// Which part.
+        /// The component.
         part: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// What is on the disk cannot be used, or belongs to somebody else.
+    /// The data on disk is unusable, or has another owner.
     #[error("cannot {action}")]
     Refused {
         /// The attempted action, as a verb phrase.
         action: &'static str,
-        /// Why.
+        /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A vital task ended.
+    /// A vital task exited.
     #[error(transparent)]
     Vital(#[from] CriticalTaskExit),
     /// Signals cannot be received.
     #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
-    /// The runtime cannot be made.
+    /// The runtime cannot be created.
     #[error("cannot start the runtime threads")]
     Runtime(#[source] io::Error),
     /// Standard output is closed.
@@ -135,7 +135,7 @@ fn indented_lines(problems: &[SettingError]) -> String {
 }
 
 impl AppError {
-    /// The exit code, as `EXIT_CODES` says.
+    /// Returns the exit code, as documented in `EXIT_CODES`.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::Log(crate::telemetry::LogError::Thread(_)) => 1,

@@ -1,4 +1,4 @@
-//! Metrics that are values of the moment: Raft's place, the mesh's size, what was issued, and what somebody has to see to. Read as they are scraped.
+//! Gauges read at scrape time: Raft progress, mesh size, issuance, and conditions to alert on.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -137,7 +137,7 @@ impl Collector for StateGauges {
     }
 }
 
-/// What may need somebody: clients that do not get on, and keys and certificates that end.
+/// Gauges to alert on: lagging or rejecting clients, a sealed CA key, and certificate expiry.
 #[derive(Debug)]
 pub(super) struct AlertGauges {
     pub(super) authority: Authority,
@@ -199,7 +199,7 @@ fn root_expiry(mesh: &Mesh) -> Option<i64> {
     Some(info.validity.not_after)
 }
 
-/// Name, help and value of each.
+/// Encodes gauges given as name, help and value.
 fn encode(
     encoder: &mut DescriptorEncoder,
     gauges: &[(&str, &str, u64)],

@@ -1,4 +1,4 @@
-//! Keeping what the process holds to itself: no core files, no reading of its memory, no files that others can read.
+//! Process hardening: no core dumps, no memory access by other processes, and a private umask.
 
 use rustix::fs::Mode;
 use rustix::process::{
@@ -6,9 +6,9 @@ use rustix::process::{
 };
 use tracing::warn;
 
-/// Neither is worth refusing to start for: where the kernel says no, the log says so.
+/// Applies the hardening. A failure is logged and does not prevent startup.
 pub(super) fn apply() {
-    // The log holds hashes of tokens and ciphertexts of keys: for the controller's user only.
+    // The Raft log holds token hashes and encrypted keys, so only this user may read it.
     umask(Mode::RWXG | Mode::RWXO);
     let zero = Rlimit {
         current: Some(0),

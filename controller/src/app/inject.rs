@@ -1,4 +1,5 @@
-//! `inject` and `uninject`: workloads come in as text and go out as text; what was done is told beside it.
+//! The `inject` and `uninject` subcommands: filter manifests from stdin to stdout, and report on
+//! stderr.
 
 use std::io::Write;
 

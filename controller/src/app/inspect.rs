@@ -1,4 +1,4 @@
-//! `snapshot inspect`: verifies a snapshot file whole and says what is in it.
+//! `snapshot inspect`: verifies a whole snapshot file and summarizes its contents.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,7 +12,6 @@ use super::arguments::Output;
 use crate::model::{Kind, State};
 use crate::store::snapshot::SnapshotFile;
 
-/// What a snapshot holds.
 #[derive(Debug, Serialize)]
 struct SnapshotSummary {
     file: String,
@@ -52,8 +51,7 @@ pub(super) fn inspect(file: &Path, output: Output) -> Result<String, AppError> {
     let summary = summarize(file, &snapshot, &state);
     Ok(match output {
         Output::Json => {
-            let text = serde_json::to_string_pretty(&summary)
-                .expect("texts and numbers always have a JSON form");
+            let text = serde_json::to_string_pretty(&summary).expect("the summary is serializable");
             format!("{text}\n")
         }
         Output::Table => table(&summary),

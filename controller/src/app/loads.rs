@@ -1,4 +1,4 @@
-//! What the controllers know of clients' calls becomes one answer. Pure.
+//! Merges the load reports of all controllers into one response. No I/O.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -7,13 +7,12 @@ use tonic::Status;
 use tracing::warn;
 use xds_api::maille::v1::{Load, LoadsRequest, LoadsResponse, Proxy, Reporter};
 
-/// Lines in one answer: the CLI takes no more than a few megabytes.
+/// The row limit of a response. The CLI accepts only a few megabytes.
 const MAX_ROWS: usize = 20_000;
 
-/// By service, port, pod and client.
+/// Service, port, pod and client.
 type LoadKey = (String, u32, String, String);
 
-/// Several controllers' answers.
 #[derive(Debug)]
 pub(super) struct MergedLoads {
     loads: BTreeMap<LoadKey, Load>,
@@ -35,7 +34,8 @@ impl MergedLoads {
         merged
     }
 
-    /// A client that has moved was measured by one controller after the other.
+    /// Adds a controller's response. Measured times add up, since a client that moved used one
+    /// controller after the other.
     pub(super) fn add(&mut self, other: LoadsResponse) {
         let window = u64::from(self.response.window_seconds) * 1_000;
         for load in other.loads {
@@ -55,7 +55,7 @@ impl MergedLoads {
         self.response.silent_controllers.push(controller);
     }
 
-    /// Clients that are connected and report nothing are named, too.
+    /// Also lists the clients that are connected but have not reported.
     pub(super) fn add_connected(&mut self, request: &LoadsRequest, streams: Vec<Proxy>) {
         for stream in streams {
             let (namespace, name) = stream.node.split_once('/').unwrap_or_default();
@@ -72,10 +72,8 @@ impl MergedLoads {
         }
     }
 
-    /// What somebody may know who sees these namespaces: of calls to a service there by clients elsewhere, only all of them together.
-    ///
-    /// # Errors
-    /// It is too much.
+    /// Builds the response for the visible namespaces. Traffic from hidden clients to a visible
+    /// service is aggregated. Fails if there are too many rows.
     pub(super) fn finish(
         mut self,
         visible: impl Fn(&str) -> bool,
@@ -125,7 +123,7 @@ impl MergedLoads {
     }
 }
 
-/// Adds a line to the one of the same key, if any. `measured` says how long both together were measured.
+/// Adds a row to the one with the same key, if any. `measured` combines their measured times.
 fn accumulate(loads: &mut BTreeMap<LoadKey, Load>, load: Load, measured: impl Fn(u64, u64) -> u64) {
     let (service, pod, client) = (&load.service, &load.pod, &load.client);
     let key = (service.clone(), load.port, pod.clone(), client.clone());
@@ -188,7 +186,7 @@ mod tests {
         }
     }
 
-    /// Client, requests and milliseconds of each line.
+    /// Returns the client, request count and milliseconds of each row.
     fn rows(response: &LoadsResponse) -> Vec<(&str, u64, u64)> {
         let row = |load: &'_ Load| (load.issued, load.measured_millis);
         let iter = response.loads.iter();

@@ -1,4 +1,4 @@
-//! The port for the mesh: xDS, identity and registration over the mesh's own TLS.
+//! The mesh port: xDS, identity and registration over mesh TLS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::telemetry::Metrics;
 use crate::tls::{self, AcceptLimits, Http2Limits};
 use crate::xds::DiscoveryService;
 
-/// A whole mesh reconnects after a controller's death: of its handshakes so many are under way at once.
+/// The limit on concurrent handshakes. A whole mesh reconnects after a controller dies.
 const MAX_HANDSHAKES: usize = 64;
-/// Of one workload. A sidecar has one or two; a load generator has ten thousand.
+/// The limit per workload. A sidecar has one or two connections; a load generator has ten thousand.
 const MAX_CONNECTIONS: usize = 16_384;
-/// A sidecar has one stream and a call or two at once; a gRPC program's agent relays two for each of its targets. Whoever has no certificate comes for the
-/// first, which takes a moment.
+/// A sidecar has one stream and one or two concurrent RPCs; the agent of a proxyless gRPC app
+/// relays two per target. A client without a certificate needs only a moment to get its first.
 const HTTP2_LIMITS: Http2Limits = Http2Limits {
     keepalive: Duration::from_secs(15),
     keepalive_timeout: Duration::from_secs(10),
@@ -27,7 +27,7 @@ const HTTP2_LIMITS: Http2Limits = Http2Limits {
     anonymous_lifetime: Duration::from_secs(30),
 };
 
-/// Serves until the stage stops; streams end then by themselves.
+/// Serves until the stage stops, at which point the streams close themselves.
 pub(super) fn serve(
     stage: &Stage,
     listener: TcpListener,

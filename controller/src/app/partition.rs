@@ -1,4 +1,5 @@
-//! Whether this controller is cut off: it hears of no leader, or as one of no majority, and others may know more.
+//! Partition detection: this controller has lost contact with the leader or, as leader, with a
+//! quorum. Other controllers may then have newer state.
 
 use std::time::Duration;
 
@@ -9,14 +10,13 @@ use tokio_util::sync::CancellationToken;
 use crate::raft::Raft;
 use crate::supervise::Stage;
 
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// An election is over in a second, and a restart of the others in some more.
+/// An election takes about a second, and a restart of the peers a few more.
 const SILENCE_THRESHOLD: Duration = Duration::from_secs(30);
-/// So many looks in a row must find silence: a process that stood still hears of its leader at once.
+/// Consecutive polls that must exceed the threshold. A stalled process regains contact at once.
 const REQUIRED_POLLS: u32 = 3;
 
-/// Looks until the stage stops.
+/// Starts detection, which runs until the stage stops.
 pub(super) fn watch(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
     let (sender, partitioned) = watch::channel(false);
     stage.spawn_critical(
@@ -42,7 +42,7 @@ async fn poll(raft: Raft, sender: watch::Sender<bool>, stopping: CancellationTok
     }
 }
 
-/// How many looks in a row have found silence, with this one.
+/// Returns the number of consecutive polls over the threshold, including this one.
 fn next_streak(before: u32, silence: Duration) -> u32 {
     match silence >= SILENCE_THRESHOLD {
         true => before + 1,

@@ -1,4 +1,4 @@
-//! Taking all ports before anything else happens: a port in use is found before the data directory is touched.
+//! Binds all ports first, so that a port in use is detected before the data directory is touched.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,10 +9,10 @@ use tokio::net::TcpListener;
 use super::AppError;
 use crate::config::Config;
 
-/// Connections that the kernel holds while a burst is being accepted.
+/// The listen backlog, which absorbs bursts of connections.
 const BACKLOG: i32 = 1024;
 
-/// The sockets, bound.
+/// The bound listeners.
 pub(super) struct Ports {
     pub(super) xds: TcpListener,
     pub(super) peers: std::net::TcpListener,
@@ -42,7 +42,7 @@ fn listen_async(name: &'static str, address: SocketAddr) -> Result<TcpListener, 
     TcpListener::from_std(socket).map_err(|source| port_error(name, address, source))
 }
 
-/// The peer port's runtime is Raft's own, so it is handed over as it is.
+/// Binds a std listener. The peer port needs one, because Raft has its own runtime.
 fn listen_std(name: &'static str, address: SocketAddr) -> Result<std::net::TcpListener, AppError> {
     bind(address).map_err(|source| port_error(name, address, source))
 }
@@ -74,7 +74,7 @@ fn bind(mut address: SocketAddr) -> io::Result<std::net::TcpListener> {
         Socket::new(domain, Type::STREAM, Some(Protocol::TCP))
     };
     let socket = match open(address) {
-        // A kernel without IPv6: every address that there is.
+        // On a kernel without IPv6, fall back to the IPv4 wildcard.
         Err(error) if is_v6_wildcard(address) && is_unknown_family(&error) => {
             address.set_ip(Ipv4Addr::UNSPECIFIED.into());
             open(address)?
@@ -82,7 +82,7 @@ fn bind(mut address: SocketAddr) -> io::Result<std::net::TcpListener> {
         socket => socket?,
     };
     if is_v6_wildcard(address) {
-        // `[::]` means every address, v4 too.
+        // `[::]` is dual-stack.
         socket.set_only_v6(false)?;
     }
     // A restart must not wait for the old connections' TIME_WAIT.
@@ -93,7 +93,7 @@ fn bind(mut address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Whether it is `[::]`.
+/// Returns whether the address is `[::]`.
 fn is_v6_wildcard(address: SocketAddr) -> bool {
     address.is_ipv6() && address.ip().is_unspecified()
 }

@@ -1,4 +1,4 @@
-//! What the controllers say of a change becomes one answer. Pure.
+//! Merges the previews of all controllers into one response. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use tonic::Status;
 use tracing::warn;
 use xds_api::maille::v1::{Preview, PreviewedResource};
 
-/// Messages in one answer, as in each controller's own: the CLI takes no more than a few megabytes.
+/// The limit on resource bodies, as in each controller's preview. The CLI accepts only a few
+/// megabytes.
 const MAX_BODY_BYTES: usize = 2 << 20;
 
 type ResourceKey = (String, String, String, String, String);
 
-/// Several controllers' answers.
 #[derive(Debug)]
 pub(super) struct MergedPreview {
     preview: Preview,

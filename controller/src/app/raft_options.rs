@@ -1,11 +1,12 @@
-//! What a controller is built on and no configuration says.
+//! Raft options that are not exposed in the configuration.
 
 use crate::raft::{OpenLog, Timing};
 
-/// Raft's clocks and its log. The product has one, the default; the tests of consensus stand others in to show that they can fail.
+/// Raft's timing and log implementation. Production uses the default; consensus tests substitute
+/// faulty ones to show that the tests can fail.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
-    /// Raft's clocks.
+    /// Raft's timeouts.
     pub timing: Timing,
     /// Opens the log.
     pub open_log: OpenLog,

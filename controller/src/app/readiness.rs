@@ -1,4 +1,5 @@
-//! Ready is a controller that is a member and votes, is known by name, knows a leader and hears of it, and can sign.
+//! Readiness: the controller is a voting member with a committed record, is in contact with a
+//! leader, and can sign certificates.
 
 use std::sync::Arc;
 
@@ -85,7 +86,7 @@ pub(super) fn watch(
     );
 }
 
-/// Holds one reason for not being ready as long as `missing` gives one.
+/// Keeps the controller unready for as long as `blocker` returns a reason.
 async fn follow<T: Clone>(
     ready: Readiness,
     mut values: watch::Receiver<T>,
@@ -95,7 +96,7 @@ async fn follow<T: Clone>(
     let mut guard = None;
     loop {
         let value = values.borrow_and_update().clone();
-        // The new one first: in between it would look ready.
+        // Add the new reason before dropping the old one, or it would briefly look ready.
         let reason = blocker(&value).map(|reason| ready.wait_for(reason));
         drop(std::mem::replace(&mut guard, reason));
         tokio::select! {

@@ -1,4 +1,4 @@
-//! Reads of the asked freshness, from Raft.
+//! Raft reads at a requested consistency level.
 
 use futures_util::future::BoxFuture;
 use xds_api::maille::v1 as api;

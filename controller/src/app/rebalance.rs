@@ -1,5 +1,5 @@
-//! Streams move from a controller that has more than its share to the others, a few a second: after a rolling restart the last
-//! controller would have next to none. In the same way they leave one that is cut off.
+//! Rebalances xDS streams, a few per second, from an overloaded or partitioned controller to the
+//! others. Otherwise the last controller of a rolling restart would have almost none.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use crate::raft::Raft;
 use crate::supervise::Stage;
 use crate::xds::XdsServer;
 
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// More than this above the mean is too much, in percent: less is chance.
+/// How far above the mean a controller may be. A smaller difference is random variation.
 const TOLERANCE_PERCENT: u64 = 20;
-/// Of its streams a controller sends away at most one in so many a round, and three: each costs the others a handshake.
+/// A round sheds at most this fraction of the streams, or three if that is more. Each costs another
+/// controller a handshake.
 const SHED_DIVISOR: u64 = 50;
 
-/// Compares and sends away until the stage stops. What is at most `few` streams above the mean stays, too: below that a move costs more than it gains.
+/// Rebalances until the stage stops. Up to `slack` streams above the mean also stay, because moving
+/// them costs more than it gains.
 pub(super) fn start(
     stage: &Stage,
     xds: XdsServer,
@@ -69,7 +70,7 @@ pub(super) fn start(
     });
 }
 
-/// How many of its own streams a controller sends away now, beside others that have so many.
+/// Returns how many streams to shed in this round, given the peers' stream counts.
 fn surplus(local: u64, others: &[u64], slack: u64) -> u64 {
     let controllers = others.len() as u64 + 1;
     let mean = (local + others.iter().sum::<u64>()) / controllers;
@@ -77,7 +78,7 @@ fn surplus(local: u64, others: &[u64], slack: u64) -> u64 {
     local.saturating_sub(allowed).min(shed_limit(local))
 }
 
-/// How many of its streams a controller may send away at once.
+/// Returns the most streams that may be shed in one round.
 fn shed_limit(local: u64) -> u64 {
     (local / SHED_DIVISOR).max(3)
 }
@@ -91,7 +92,7 @@ mod tests {
     #[track_caller]
     fn check(local: u64, others: &[u64], expected: u64) {
         let leaving = surplus(local, others, SLACK);
-        assert_eq!(leaving, expected, "{local} beside {others:?}");
+        assert_eq!(leaving, expected, "{local} with peers {others:?}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `recover`: a cluster that has lost its quorum for good goes on from this disk alone.
+//! `recover`: rebuilds a cluster that has permanently lost its quorum from this disk alone.
 
 use std::fmt::Write as _;
 use std::io;
@@ -16,7 +16,7 @@ use crate::peer_ca::{ClusterSecrets, PeerTls};
 use crate::raft::RecoverySource;
 use crate::store::log;
 
-/// Says what would become of the disk; does it where `yes`. Answers what is to be told.
+/// Describes the recovery, performs it if `yes` is set, and returns the text to print.
 pub(super) fn recover(config: &Config, yes: bool) -> Result<String, AppError> {
     hardening::apply();
     check_owner(&config.data_dir)?;
@@ -51,7 +51,8 @@ pub(super) fn recover(config: &Config, yes: bool) -> Result<String, AppError> {
     Ok(text)
 }
 
-/// What another user writes, the controller could not read.
+/// Requires the data directory's owner: the controller could not read files written by another
+/// user.
 fn check_owner(data_dir: &Path) -> Result<(), AppError> {
     let directory_error = |reason: String| AppError::Refused {
         action: "use the data directory",

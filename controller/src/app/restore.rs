@@ -1,4 +1,4 @@
-//! `restore`: a new cluster's first data directory from a snapshot.
+//! `restore`: creates the first data directory of a new cluster from a snapshot.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +12,6 @@ use crate::identity::{self, Keyring};
 use crate::model::State;
 use crate::peer_ca::ClusterSecrets;
 
-/// What stands for standard input.
 const STDIN_PATH: &str = "-";
 
 pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), AppError> {
@@ -21,7 +20,7 @@ pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), AppError> 
     if snapshot != Path::new(STDIN_PATH) {
         return restore_from(config, snapshot);
     }
-    // Beside the data directory, for that must be empty; a pipe cannot be read twice.
+    // A pipe cannot be read twice. Copy it next to the data directory, which must stay empty.
     let file = config.data_dir.with_extension("snapshot");
     let mut copy = create_temp_file(&file)?;
     let restored = match io::copy(&mut io::stdin().lock(), &mut copy) {
@@ -32,14 +31,14 @@ pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), AppError> 
             source,
         }),
     };
-    // The outcome is what matters; a copy that stays is as well protected as the data.
+    // Ignore a failure: a leftover copy is as well protected as the data.
     fs::remove_file(&file).ok();
     restored
 }
 
-/// What root writes, the controller could not read. Whose that is the secrets tell, which are for its user alone.
+/// Rejects root if another user owns the secrets: the controller could not read root's files.
 fn check_user(secrets: &Path, euid: u32) -> Result<(), AppError> {
-    // Where there are none, reading them says so.
+    // Missing secrets are reported when they are loaded.
     let owner = fs::metadata(secrets).map_or(euid, |metadata| metadata.uid());
     if euid != 0 || owner == 0 {
         return Ok(());
@@ -56,7 +55,7 @@ fn check_user(secrets: &Path, euid: u32) -> Result<(), AppError> {
     })
 }
 
-/// What is there already is never written over: it may be the very snapshot that comes in.
+/// Creates a file without overwriting one, which might be the snapshot being piped in.
 fn create_temp_file(path: &Path) -> Result<File, AppError> {
     File::create_new(path).map_err(|error| {
         let path = path.display();
@@ -112,7 +111,7 @@ mod tests {
     fn root_cannot_restore_for_another_user() {
         const CONTROLLER: u32 = 61_004;
         let secrets = tempfile::tempdir().unwrap();
-        // Who is not root cannot give it away, and is another user already.
+        // This fails unless the test runs as root, but then the owner is not root anyway.
         chown(secrets.path(), Some(CONTROLLER), None).ok();
         let error = check_user(secrets.path(), 0).unwrap_err();
         let reason = error.source().unwrap().to_string();

@@ -1,4 +1,5 @@
-//! The secrets of a controller that starts: its own, or, where it joins by a token and has none yet, the cluster's.
+//! Loads a controller's secrets at startup, or fetches the cluster's with a join token if it has
+//! none.
 
 use tracing::info;
 use xds_api::join_token::JoinToken;

@@ -1,4 +1,5 @@
-//! What a controller owes the others before it stops: one that goes for good leaves the cluster, one that comes back lets another lead.
+//! Graceful shutdown: a controller that is scaled away leaves the cluster, and one that restarts
+//! transfers leadership.
 
 use std::time::Duration;
 
@@ -8,14 +9,14 @@ use crate::config::Config;
 use crate::k8s::{ControllerStatefulSet, DesiredReplicas};
 use crate::raft::Raft;
 
-/// How long one that comes back waits for those that go for good: without its vote they may have no majority to leave by.
+/// How long a restarting controller waits for departing ones, which may need its vote to leave.
 const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What it takes to stop well.
+/// The state needed for a graceful shutdown.
 pub(super) struct GracefulShutdown {
     pub(super) raft: Raft,
     name: String,
-    /// Who else there is, where Kubernetes counts the controllers.
+    /// The desired replicas, if Kubernetes manages the controllers.
     replicas: Option<ControllerStatefulSet>,
 }
 
@@ -30,7 +31,7 @@ impl GracefulShutdown {
         }
     }
 
-    /// Returns once the others can do without this controller, or cannot be waited for any longer.
+    /// Returns once the cluster can do without this controller, or the wait times out.
     pub(super) async fn prepare(&self) {
         let remaining = match &self.replicas {
             Some(replicas) => replicas.desired_replicas().await,
@@ -56,7 +57,7 @@ impl GracefulShutdown {
         }
     }
 
-    /// Waits until those that go for good have left.
+    /// Waits until the controllers that are scaled away have left.
     async fn await_scale_down(&self, remaining: &DesiredReplicas) {
         let mut states = self.raft.state();
         let have_left = states.wait_for(|state| {
@@ -73,7 +74,7 @@ impl GracefulShutdown {
         }
     }
 
-    /// Lets another controller lead, where this one does and there is another.
+    /// Transfers leadership if this controller is the leader and there is another voter.
     async fn transfer_leadership(&self) {
         if !self.raft.leadership().borrow().is_leader {
             return;

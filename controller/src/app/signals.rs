@@ -1,4 +1,4 @@
-//! Waiting for what ends the process: a signal, or a vital task.
+//! Waits for a stop signal or for the exit of a vital task.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
@@ -6,7 +6,8 @@ use tracing::info;
 use super::AppError;
 use crate::supervise::Supervisor;
 
-/// The signals that tell the process to stop. They count from when this is made: what is sent to the first process of a container before is lost.
+/// The handlers of SIGTERM and SIGINT. A signal sent to a container's PID 1 before they are
+/// installed is lost.
 #[derive(Debug)]
 pub(super) struct Signals {
     terminate: Signal,
@@ -21,7 +22,7 @@ impl Signals {
         })
     }
 
-    /// Returns once the process is told to stop.
+    /// Waits for a stop signal.
     pub(super) async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => info!("received SIGTERM; shutting down"),
@@ -29,7 +30,7 @@ impl Signals {
         }
     }
 
-    /// `Ok` when the process was told to stop.
+    /// Returns `Ok` on a stop signal, and an error if a vital task exits.
     pub(super) async fn wait(&mut self, supervisor: &mut Supervisor) -> Result<(), AppError> {
         tokio::select! {
             () = self.recv() => Ok(()),
@@ -38,7 +39,7 @@ impl Signals {
     }
 }
 
-/// A second signal while stopping means now.
+/// Waits for a second signal, which forces an immediate exit.
 pub(super) async fn second_signal() {
     match Signals::listen() {
         Ok(mut signals) => signals.recv().await,

@@ -1,4 +1,4 @@
-//! The webhook's port, and what is kept in Kubernetes so that the API server asks there.
+//! Starts the admission webhook and the reconcilers that register it with the API server.
 
 use std::net::IpAddr;
 
@@ -13,10 +13,10 @@ use crate::identity::ServerTls;
 use crate::k8s::{self, NamespaceCache, ResourcePolicies};
 use crate::supervise::Stage;
 
-/// Where a pod finds its name servers.
+/// A pod's resolver configuration.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// What injects pods; none where the API server does not ask this controller.
+/// Creates the injector, or returns `None` if this controller does not serve the webhook.
 pub(super) fn injector(config: &Config) -> Result<Option<Injector>, AppError> {
     let Some(mut injection) = config.injection.clone() else {
         return Ok(None);
@@ -29,7 +29,8 @@ pub(super) fn injector(config: &Config) -> Result<Option<Injector>, AppError> {
     injector.map(Some).map_err(AppError::Injection)
 }
 
-/// The name servers that a `resolv.conf` names, but for those that are nobody else's.
+/// Returns the name servers of a `resolv.conf`, except loopback ones, which other pods cannot
+/// reach.
 fn resolvers(text: &str) -> Vec<IpAddr> {
     let addresses = text.lines().filter_map(|line| {
         let address = line.trim().strip_prefix("nameserver")?;

@@ -1,4 +1,5 @@
-//! Where an object says something that not all clients keep: the path of the first such field.
+//! Feature detectors. Each returns the path of the first field of an object that uses a feature
+//! which not all clients support.
 
 use super::Feature;
 use crate::model::kinds::mesh_settings::{DefaultAuthorization, Defaults};
@@ -8,7 +9,7 @@ use crate::model::kinds::{
 };
 use crate::model::{AnyObject, Kind};
 
-/// A filter of a route, of a rule's or a backend's.
+/// Finds a route filter, on a rule or on a backend.
 pub(super) fn filter(object: &AnyObject, feature: Feature) -> Option<String> {
     let rules = match object {
         AnyObject::HttpRoute(route) => route.spec.rules(),
@@ -36,7 +37,7 @@ pub(super) fn filter(object: &AnyObject, feature: Feature) -> Option<String> {
     })
 }
 
-/// A field of a `TrafficPolicy`, or of `MeshSettings.defaults`, which has the same ones.
+/// Finds a field of a `TrafficPolicy`, or of `MeshSettings.defaults`, which has the same fields.
 pub(super) fn policy(
     object: &AnyObject,
     field: &str,
@@ -138,7 +139,7 @@ pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {
     }
 }
 
-/// It is what holds where nothing is said: only exceptions are worth a word.
+/// Finds `Permissive` overrides. The mode is also the default, which does not merit a warning.
 pub(super) fn plaintext(object: &AnyObject) -> Option<String> {
     let AnyObject::MeshSettings(settings) = object else {
         return None;

@@ -1,25 +1,24 @@
-//! The ways in which the mesh is told to the kinds of clients that there are.
+//! The xDS dialects, one for each kind of client.
 
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 
 use crate::model::MeshMode;
 
-/// A way of saying what the mesh is. Every service is visible to every client.
+/// A translation of the mesh for one kind of client. Every service is visible to every client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Dialect {
     /// For `maille-proxy`.
     Native,
     /// For Envoy.
     Envoy,
-    /// For programs with gRPC's xDS in them.
+    /// For proxyless gRPC apps.
     Grpc,
 }
 
 impl Dialect {
-    /// All of them.
     pub(crate) const ALL: [Self; 3] = [Self::Native, Self::Envoy, Self::Grpc];
 
-    /// For people.
+    /// Returns the display name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Native => "native",
@@ -28,7 +27,7 @@ impl Dialect {
         }
     }
 
-    /// The dialect of a client program, by what it calls itself.
+    /// Returns the dialect of a client's user agent.
     pub(crate) fn from_agent(agent: &str) -> Option<Self> {
         match agent {
             NATIVE_AGENT => Some(Self::Native),
@@ -38,7 +37,7 @@ impl Dialect {
         }
     }
 
-    /// As which its clients register.
+    /// Returns the mode with which its clients register.
     pub(crate) const fn mode(self) -> MeshMode {
         match self {
             Self::Native => MeshMode::Native,
@@ -47,7 +46,7 @@ impl Dialect {
         }
     }
 
-    /// Its clients, for people.
+    /// Returns the display name of its clients.
     pub(super) const fn clients(self) -> &'static str {
         match self {
             Self::Native => "sidecars",

@@ -1,11 +1,11 @@
-//! What a translator can ask about, and what a row of the table says of it.
+//! The features of the client support matrix, and its row type.
 
 use super::table::TABLE;
 use super::{Dialect, SupportLevel};
 use crate::model::AnyObject;
 use crate::model::kinds::http_route::Filter;
 
-/// Something that can be written, in the order of the table.
+/// A configurable feature, in the order of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
     Ports,
@@ -52,12 +52,12 @@ pub(crate) enum Feature {
 }
 
 impl Feature {
-    /// What clients of a dialect keep of it.
+    /// Returns how far a dialect supports the feature.
     pub(crate) fn support(self, dialect: Dialect) -> SupportLevel {
         TABLE[self as usize].support(dialect)
     }
 
-    /// What a filter is in the table.
+    /// Returns the feature that a filter belongs to.
     pub(crate) const fn from_filter(filter: &Filter) -> Self {
         match filter {
             Filter::RequestHeaderModifier { .. } | Filter::ResponseHeaderModifier { .. } => {
@@ -71,15 +71,16 @@ impl Feature {
     }
 }
 
-/// A feature, and what becomes of it.
+/// A feature with its support levels.
 #[derive(Debug)]
 pub(crate) struct FeatureRow {
     pub(crate) feature: Feature,
-    /// The kinds and fields, as a person knows them.
+    /// The kinds and fields, as users know them.
     pub(crate) label: &'static str,
     envoy: SupportLevel,
     grpc: SupportLevel,
-    /// The field's path in an object that says it. Nothing where all keep it, or where it is the same whatever an object says.
+    /// Returns the field path at which an object uses the feature. Always `None` if all clients
+    /// support it, or if it does not depend on the object.
     pub(super) detect: fn(&AnyObject) -> Option<String>,
 }
 
@@ -97,7 +98,7 @@ impl FeatureRow {
     }
 }
 
-/// One whose `said` says nothing.
+/// Creates a row without a detector.
 pub(super) const fn row(
     feature: Feature,
     label: &'static str,

@@ -1,9 +1,9 @@
-//! Identities of another trust domain in a policy. Nobody who has one gets a connection, so a rule that names them matches nobody: an `Allow` shuts
-//! everybody out, and a `Deny` keeps nobody out.
+//! Detection of identities from a foreign trust domain in a policy. Such clients cannot connect, so
+//! a rule that names them never matches: an `Allow` rejects all clients, and a `Deny` rejects none.
 
 use crate::model::{AnyObject, Mesh};
 
-/// Every identity in a policy that nobody in this mesh can have: path and text.
+/// Returns the field path and a warning for each identity that cannot exist in this mesh.
 pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return Vec::new();
@@ -29,7 +29,7 @@ pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     found
 }
 
-/// Whether an id, or one of those that begin with what stands before a `*`, begins like ours.
+/// Whether an identity, or a pattern that ends in `*`, can match this mesh's SPIFFE id prefix.
 fn may_match(identity: &str, prefix: &str) -> bool {
     let stem = identity.strip_suffix('*');
     identity.starts_with(prefix) || stem.is_some_and(|stem| prefix.starts_with(stem))

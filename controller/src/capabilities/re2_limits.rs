@@ -28,7 +28,7 @@ fn repetitions(text: &str) -> Option<u64> {
 #[derive(Default)]
 struct RepetitionVisitor {
     max: u64,
-    /// How often what is looked at is repeated, outermost first.
+    /// The cumulative counts of the enclosing repetitions, outermost first.
     stack: Vec<u64>,
 }
 
@@ -58,7 +58,7 @@ impl ast::Visitor for RepetitionVisitor {
     }
 }
 
-/// As RE2 counts: `*`, `+` and `?` are no repetitions, and of `{3,}` the least.
+/// Counts as RE2 does: `*`, `+` and `?` count as 1, and `{3,}` as its minimum.
 fn repeat_count(repetition: &Repetition) -> u64 {
     let RepetitionKind::Range(range) = &repetition.op.kind else {
         return 1;

@@ -1,4 +1,4 @@
-//! The table: what can be written, and how Envoys and gRPC programs keep it. The native proxy keeps everything.
+//! The feature support table for Envoy and proxyless gRPC. The native proxy supports every feature.
 
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{Feature, FeatureRow, row};
@@ -6,7 +6,7 @@ use super::{detect, re2_limits};
 use crate::model::Kind;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
 
-/// Each row stands where its feature does.
+/// Compile-time check that the table is indexed by `Feature`.
 const _: () = {
     let mut index = 0;
     while index < TABLE.len() {

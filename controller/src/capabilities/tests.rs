@@ -1,4 +1,4 @@
-//! What is said of objects, and the page.
+//! Tests of the client support warnings, and the generator of the reference page.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;

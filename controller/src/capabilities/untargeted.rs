@@ -1,8 +1,9 @@
-//! Policies for a Service that finds no workload. They are about nobody, and whom they were meant for anybody may call where nothing else is allowed.
+//! Detection of policies whose target Service selects no workloads. Such a policy has no effect, so
+//! the workloads that it was meant for stay open to all clients unless another policy applies.
 
 use crate::model::{AnyObject, Mesh, Name};
 
-/// Where a policy names such a Service, and what that means.
+/// Returns the field path and a warning if the policy targets such a Service.
 pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return None;

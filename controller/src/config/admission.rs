@@ -1,4 +1,4 @@
-//! What a controller needs to know to put sidecars into pods: `webhook` and `injection`.
+//! Sidecar injection configuration: the `webhook` and `injection` sections.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,66 +11,67 @@ use super::reader::{ConfigErrors, FieldReader, Spanned};
 use super::resolve::{overlaps, resolve_with, socket_address, validate_trust_domain};
 use super::{ConfigError, ListenAddresses, ports};
 
-/// The service by which the API server reaches the controllers, where the chart has not been told otherwise.
+/// The Helm chart's default name of the webhook Service.
 const DEFAULT_SERVICE: &str = "maille-webhook.maille-system.svc";
 
-/// Where the API server asks.
+/// Admission webhook settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WebhookConfig {
-    /// Where to listen, `ip:port`.
+    /// Listen address, as `ip:port`.
     pub listen: SocketAddr,
     /// `<service>.<namespace>.svc`: the name that the API server expects in the certificate.
     pub service: String,
 }
 
 impl WebhookConfig {
-    /// The controllers' own namespace.
+    /// Returns the controllers' namespace.
     pub fn namespace(&self) -> &str {
         self.service.split('.').nth(1).unwrap_or_default()
     }
 }
 
-/// What is put into pods, where neither they nor their namespaces say otherwise.
+/// Sidecar injection defaults. Pods and namespaces can override them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InjectionConfig {
-    /// The sidecar's.
+    /// Image of the sidecar proxy.
     pub proxy_image: String,
-    /// That of the init container, which redirects traffic.
+    /// Image of the init container, which redirects traffic.
     pub init_image: String,
-    /// An Envoy's; none: there are no Envoys as sidecars.
+    /// Envoy image. `None` disables Envoy sidecars.
     pub envoy_image: Option<String>,
-    /// When nodes fetch these images.
+    /// Pull policy of these images.
     pub image_pull_policy: PullPolicy,
-    /// Where pods reach the controllers, `host:port`.
+    /// Addresses at which pods reach the controllers, as `host:port`.
     pub controllers: Vec<String>,
-    /// Name servers that know the controllers' names, for pods that ask others than the cluster's. Empty: the webhook takes those of its own pod.
+    /// DNS servers that resolve the controllers' names, for pods that do not use the cluster DNS.
+    /// If empty, the webhook uses those of its own pod.
     pub resolvers: Vec<IpAddr>,
-    /// Whether the cluster has sidecars among the init containers (Kubernetes 1.29).
+    /// Whether the cluster supports native sidecar containers (Kubernetes 1.29).
     pub native_sidecars: bool,
-    /// Whether nodes redirect their pods' traffic by a plugin (the chart `maille-cni`), and no init container does.
+    /// Whether the CNI plugin (chart `maille-cni`) redirects traffic instead of an init container.
     pub cni: bool,
-    /// Whether Linkerd's annotations are understood, too.
+    /// Whether Linkerd's annotations are also honoured.
     pub linkerd_compat: bool,
     /// `config.maille.dev/*` settings without the prefix.
     pub defaults: BTreeMap<String, String>,
 }
 
-/// Kubernetes' own words.
+/// A Kubernetes `imagePullPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub enum PullPolicy {
-    /// At each start.
+    /// Pull at each start.
     Always,
-    /// Where the node does not have it.
+    /// Pull if the node lacks the image.
     #[default]
     IfNotPresent,
-    /// The node must have it.
+    /// The node must already have the image.
     Never,
 }
 
 impl PullPolicy {
-    /// As Kubernetes writes it.
+    /// Returns the Kubernetes spelling.
     pub fn name(self) -> &'static str {
         match self {
             Self::Always => "Always",
@@ -93,10 +94,10 @@ impl std::str::FromStr for PullPolicy {
 }
 
 impl InjectionConfig {
-    /// Only this part of a controller's configuration, and the trust domain: what it takes to inject a file. The rest may be wrong for this host.
+    /// Loads only the trust domain and the `injection` section, which suffice to inject a manifest.
+    /// The rest of the file need not be valid on this host.
     ///
-    /// # Errors
-    /// The file cannot be read, or one of the two is missing or wrong.
+    /// Fails if the file cannot be read, or if either setting is missing or invalid.
     pub fn load(path: &Path) -> Result<(String, Self), ConfigError> {
         let text = xds_api::yaml::read_file(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
@@ -170,7 +171,7 @@ fn validate_service(
     None
 }
 
-/// `wanted`: it is missing where it is not there.
+/// Reads the `injection` section. Its absence is an error if `required` is set.
 pub(super) fn read_injection(
     file: &mut FieldReader,
     required: bool,

@@ -1,28 +1,30 @@
-//! Who this controller is, where others reach it, and who they are. What follows from the host's name may be left out, so that one file serves several controllers.
+//! The controller's name, advertised addresses and peer list. Defaults derive from the host name,
+//! so that several controllers can share one file.
 
 use std::net::SocketAddr;
 
 use super::reader::{ConfigErrors, FieldReader, Spanned};
 use super::{AdvertiseAddresses, ListenAddresses};
 
-/// A name stands in certificates and on the wire.
+/// Names appear in certificates and on the wire.
 const MAX_NAME_LEN: usize = 63;
 /// RFC 1035, section 2.3.4.
 const MAX_DOMAIN_LEN: usize = 253;
-/// More than these never found a cluster together.
+/// Maximum number of controllers that bootstrap a cluster.
 const MAX_BOOTSTRAP_EXPECT: u64 = 9;
-/// What a name may be, for those who have to choose one.
+/// The naming rule, for error messages.
 const NAME_RULE: &str =
     "use at most 63 characters of a–z, 0–9 and `-`, with no `-` at the start or end";
 
-/// What others call this controller, beside where they reach it.
+/// The parsed `advertise` section.
 pub(super) struct Advertised {
     pub(super) advertise: AdvertiseAddresses,
-    /// Where every controller is found by its name, where they are.
+    /// The DNS domain under which each controller's name resolves, if any.
     pub(super) domain: Option<String>,
 }
 
-/// This host's name up to its first dot, as the kernel has it: in a pod, the pod's. One in its node's own network has the node's there, and is told its own by `POD_NAME`.
+/// Returns the first label of the kernel's host name, which in a pod is the pod name. `POD_NAME`
+/// takes precedence, because a `hostNetwork` pod has its node's host name.
 pub(super) fn host_name() -> String {
     if let Ok(pod) = std::env::var("POD_NAME") {
         return pod;
@@ -86,7 +88,7 @@ pub(super) fn read_advertise(
     ) {
         (Some(address), _) => validate_host_port(address, errors),
         (None, Some(host)) if listening.port() != 0 => Some(format!("{host}:{}", listening.port())),
-        // The domain or the name is what is wrong, and that was said.
+        // The invalid domain or name has already been reported.
         (None, None) if has_domain => None,
         (None, _) if listening.ip().is_unspecified() || listening.port() == 0 => {
             errors.add(
@@ -126,13 +128,14 @@ fn validate_domain(
     None
 }
 
-/// A numbered name's stem and number: `c-2` is the third of `c`, as a StatefulSet names its pods.
+/// Splits a StatefulSet-style name into stem and ordinal: `c-2` gives `("c", 2)`.
 pub fn split_ordinal(name: &str) -> Option<(&str, u32)> {
     let (stem, number) = name.rsplit_once('-')?;
     Some((stem, number.parse().ok()?))
 }
 
-/// The peer ports of `expect` controllers that are numbered from 0, as this one is: `c-0`, `c-1` …; none where its name has no number, or they have no domain.
+/// Derives the peer addresses of `expect` controllers (`c-0`, `c-1`, ...) from this one's name.
+/// Returns `None` if the name has no ordinal or no domain is configured.
 pub(super) fn numbered_peers(
     name: &str,
     advertised: &Advertised,

@@ -1,4 +1,5 @@
-//! The file as a tree with positions, read field by field, so that every mistake is found in one pass.
+//! Config file reader. Reads a YAML tree with positions field by field, to find all errors in one
+//! pass.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,14 @@ use xds_api::yaml::{self, Node};
 
 use super::FieldError;
 
-/// One mapping being read. Fields are taken out of it; what is left at the end is unknown.
+/// Reader of one YAML mapping. Reading a field removes it; fields that remain at the end are
+/// unknown.
 pub(super) struct FieldReader {
     path: String,
     remaining: BTreeMap<String, (u64, Node)>,
 }
 
-/// Where mistakes are collected.
+/// Collector of validation errors.
 #[derive(Default)]
 pub(super) struct ConfigErrors(pub(super) Vec<FieldError>);
 
@@ -27,7 +29,7 @@ impl ConfigErrors {
     }
 }
 
-/// A value together with the place that a later complaint about it names.
+/// A value with its field path and line, for error messages.
 #[derive(Debug, Clone)]
 pub(super) struct Spanned<T> {
     pub(super) field: String,
@@ -135,7 +137,7 @@ impl FieldReader {
         }
     }
 
-    /// A mapping from names to texts, whatever the names; numbers and truth values are taken as they are written.
+    /// Reads a map of strings with arbitrary keys. Integers and booleans are converted to strings.
     pub(super) fn string_map(
         &mut self,
         name: &str,
@@ -187,7 +189,7 @@ impl FieldReader {
         })
     }
 
-    /// A mapping inside this one; an empty one where it is absent.
+    /// Returns a reader for a nested mapping, which is empty if the field is absent.
     pub(super) fn section(&mut self, name: &str, errors: &mut ConfigErrors) -> FieldReader {
         let (_, node) = self.remaining.remove(name).unwrap_or_default();
         Self::new(self.path_of(name), &node, errors)
@@ -197,7 +199,7 @@ impl FieldReader {
         self.remaining.is_empty()
     }
 
-    /// Complains of everything that nobody asked for.
+    /// Reports every unread field as unknown.
     pub(super) fn finish(self, known: &[&str], errors: &mut ConfigErrors) {
         let known = known.join(", ");
         for (name, (line, _)) in &self.remaining {

@@ -1,4 +1,5 @@
-//! From the file's text to a `Config`: defaults, checks of each field, and checks between fields.
+//! Config resolution: turns the file's text into a `Config`, with defaults, per-field validation
+//! and cross-field validation.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -12,53 +13,58 @@ use super::{
 };
 use crate::telemetry::{LogFormat, check_level};
 
-/// Entries between snapshots, as etcd has it.
+/// Log entries between snapshots, as in etcd.
 const SNAPSHOT_EVERY: u64 = 10_000;
-/// Entries kept behind a snapshot, as etcd has it.
+/// Log entries retained before a snapshot, as in etcd.
 const KEEP_LOG: u64 = 5_000;
-/// A leaf lives a day unless configured: about nine hours without any controller are then survivable.
+/// Default leaf lifetime. It lets workloads survive about nine hours without any controller.
 const LEAF_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// Below the least, renewals alone would be a load, and a controller that restarts would cost certificates. An issuer lives 72 h and is
-/// renewed after 24: a leaf that could outlive what is left would be cut short always.
+/// Below the minimum, renewals cause real load and certificates expire while a controller restarts.
+/// Above the maximum, leaves would always be truncated: an issuer lives 72 h and is renewed after
+/// 24 h.
 const LEAF_LIFETIME_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(60)..=Duration::from_secs(48 * 3600);
-/// A host may sleep over a weekend, and controllers may be away for one.
+/// Covers a weekend for which a host sleeps or the controllers are down.
 const RENEW_EXPIRED_FOR: Duration = Duration::from_secs(72 * 3600);
-/// For as long the key on a disk that was thrown away is still good for something, and revocations are kept.
+/// Bounded, because a key on a discarded disk stays usable, and revocations are retained, for this
+/// long.
 const RENEW_EXPIRED_RANGE: RangeInclusive<Duration> =
     Duration::ZERO..=Duration::from_secs(30 * 24 * 3600);
-/// Who had a certificate three months ago is still asked at times. A mesh of a thousand workloads makes some 2,000 a day, 100 MB in that time.
+/// Audits can reach three months back. A mesh of 1,000 workloads issues about 2,000 certificates a
+/// day, or 100 MB in that time.
 const KEEP_ISSUANCE: Duration = Duration::from_secs(90 * 24 * 3600);
-/// Ten years are more than anybody keeps; for less than an hour nobody would have seen them.
+/// Ten years exceeds any retention policy. Records retained for under an hour would go unseen.
 const KEEP_ISSUANCE_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(3600)..=Duration::from_secs(87_600 * 3600);
-/// New connections of sidecars a second: a handshake is half a millisecond of CPU, so a storm of them leaves most of a core to the rest.
+/// Rate limit for new proxy connections. A handshake costs 0.5 ms of CPU, so a reconnect storm
+/// leaves most of a core for other work.
 const ACCEPT_PER_SECOND: u32 = 500;
-/// New connections that may come at once after a quiet time.
+/// Burst size of that rate limit.
 const ACCEPT_BURST: u32 = 1_000;
-/// How the API server is called from a pod: as its service account.
+/// The `kubernetes.credentials` value that selects the pod's service account.
 const POD_CREDENTIALS: &str = "pod";
-/// Streams above the mean, and a fifth of it: a move costs a handshake, and what a few more cost a controller cannot be measured.
+/// Streams tolerated above the mean plus a fifth. Moving a stream costs a handshake, while a few
+/// extra streams have no measurable cost.
 const MOVE_STREAMS_ABOVE: u32 = 10;
-/// Clients report what they counted of their calls so often, in seconds: a rate over a minute is then of six reports.
+/// Default load report interval. A one-minute rate then spans six reports.
 const LOAD_REPORT_SECONDS: u64 = 10;
-/// More often gRPC does not report; more seldom the usual window of a minute would be of one report.
+/// gRPC reports at most once a second, and the usual one-minute window needs at least one report.
 const LOAD_REPORT_RANGE: RangeInclusive<u64> = 1..=60;
 /// SPIFFE-ID, section 2.1.
 const MAX_TRUST_DOMAIN_LEN: usize = 255;
 
-/// Checks a file's text. All mistakes come back together.
+/// Parses and validates a configuration. Returns all errors together.
 pub fn resolve(text: &str) -> Result<Config, Vec<FieldError>> {
     let host = naming::host_name();
     resolve_on(&host, text)
 }
 
-/// The same on a host of this name.
+/// Like [`resolve`], with an explicit host name.
 pub(super) fn resolve_on(host: &str, text: &str) -> Result<Config, Vec<FieldError>> {
     resolve_with(text, |file, errors| read(file, host, errors))
 }
 
-/// What a reader makes of a file's text, or every mistake that it has found.
+/// Parses `text` and runs `read` on it. Returns the result, or all errors sorted by line.
 pub(super) fn resolve_with<T>(
     text: &str,
     read: impl FnOnce(FieldReader, &mut ConfigErrors) -> Option<T>,
@@ -279,7 +285,7 @@ pub(super) fn socket_address(
     wildcard
 }
 
-/// How the cluster comes about, and who is in it.
+/// Cluster bootstrap and membership settings.
 struct BootstrapConfig {
     peers: Vec<String>,
     peers_are_members: bool,
@@ -287,7 +293,8 @@ struct BootstrapConfig {
     join_token_file: Option<PathBuf>,
 }
 
-/// `numbered` names as many controllers as it is told, where they can be named without being written.
+/// If `peers` is not set, `derive_peers` tries to derive the addresses of a given number of
+/// controllers.
 fn read_bootstrap(
     file: &mut FieldReader,
     derive_peers: impl Fn(u64) -> Option<Vec<String>>,
@@ -366,12 +373,12 @@ fn read_snapshots(file: &mut FieldReader, errors: &mut ConfigErrors) -> (u64, u6
         );
     }
     let every = every.map_or(SNAPSHOT_EVERY, |spanned| spanned.value);
-    // Where only `snapshotEvery` was lowered, keeping half of it keeps the default's proportion.
+    // If only `snapshotEvery` is lowered, retain half of it, as the defaults do.
     let keep = keep.map_or_else(|| KEEP_LOG.min(every / 2), |spanned| spanned.value);
     (every, keep)
 }
 
-/// A number of at least one.
+/// Reads a positive integer.
 fn read_count(
     file: &mut FieldReader,
     name: &'static str,
@@ -407,7 +414,7 @@ fn read_load_report_seconds(file: &mut FieldReader, errors: &mut ConfigErrors) -
     LOAD_REPORT_SECONDS
 }
 
-/// A duration in a range, which `spoken` says in words.
+/// Reads a duration within a range. `range_text` describes the range in error messages.
 fn read_duration(
     file: &mut FieldReader,
     name: &'static str,

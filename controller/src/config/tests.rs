@@ -1,4 +1,4 @@
-//! The configuration as data: what it resolves to, and what is refused with which words.
+//! Tests of config resolution: defaults and error messages.
 #![allow(clippy::unwrap_used)]
 
 use super::resolve::resolve_on;
@@ -7,7 +7,7 @@ use super::*;
 const MINIMAL: &str = "name: c1\ndataDir: /data\nsecrets: /secrets\ntrustDomain: mesh.local\nbootstrapExpect: 1\n\
                         listen: {xds: 127.0.0.1, peers: 127.0.0.1, admin: 127.0.0.1, health: 127.0.0.1}\n";
 
-/// Every expected text stands in one of the mistakes, and there are no more mistakes than texts.
+/// Asserts that each expected text appears in an error, and that there are no other errors.
 fn check(text: &str, expected: &[&str]) {
     let errors = resolve(text).unwrap_err();
     let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
@@ -38,7 +38,7 @@ fn defaults_are_filled_in_and_printed() {
     );
 }
 
-/// What a chart gives to every controller alike.
+/// The configuration that the Helm chart gives to every controller.
 const CHART_CONFIG: &str = "dataDir: /data\nsecrets: /secrets\ntrustDomain: mesh.local\nbootstrapExpect: 3\nadvertise: {domain: peers.system.svc}\n";
 
 #[test]
@@ -61,7 +61,7 @@ fn numbered_controllers_share_one_file() {
         config.peers[..]
     );
     assert!(config.peers_are_members);
-    // What is written goes before what follows from the host's name.
+    // Explicit values take precedence over those derived from the host name.
     let explicit = format!("{CHART_CONFIG}name: c1\npeers: ['c2:1', 'c3:1']\n");
     let config = resolve_on("C_1", &explicit).unwrap();
     assert_eq!(("c1", 2), (config.name.as_str(), config.peers.len()));
@@ -250,7 +250,7 @@ fn injection_section_has_defaults_and_loads_on_its_own() {
 
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("controller.yaml");
-    // The rest is of another host.
+    // The rest of the file is for another host.
     std::fs::write(
         &file,
         format!("trustDomain: mesh.local\ndataDir: 7\n{injection}"),

@@ -1,4 +1,5 @@
-//! The authority at work: it founds the root and changes it, gets itself an issuing certificate, renews it, and certifies who asks.
+//! The running CA. Creates and rotates the root, obtains and renews this controller's issuing
+//! certificate, and issues workload certificates.
 
 mod certify;
 mod rotation;
@@ -25,40 +26,40 @@ use crate::telemetry::Metrics;
 pub use certify::{CertifyInput, IssuedCertificate};
 pub use rotation::TrustProgress;
 
-/// An issuing certificate's life, seconds: several renewals may fail before it ends.
+/// Lifetime of an issuing certificate in seconds. Several renewals can fail before it expires.
 pub(super) const ISSUER_LIFETIME: i64 = 72 * 3600;
-/// After so long it is made anew, seconds.
+/// Age in seconds at which the issuing certificate is renewed.
 pub(super) const ISSUER_RENEWAL: i64 = 24 * 3600;
 
-/// How an authority is set up.
+/// Settings of the CA.
 #[derive(Debug, Clone)]
 pub struct AuthoritySettings {
     /// This controller's name.
     pub controller: String,
-    /// How long a workload's leaf lives.
+    /// Lifetime of a workload certificate.
     pub leaf_lifetime: Duration,
-    /// How long after its end a workload's leaf is still renewed.
+    /// Grace period in which an expired workload certificate can still be renewed.
     pub renew_expired_for: Duration,
-    /// A root brought along; read where the mesh needs one.
+    /// A user-supplied root, read when the mesh needs a root.
     pub root: Option<RootFiles>,
-    /// By which DNS names others than the mesh call this controller.
+    /// DNS names by which clients outside the mesh reach this controller.
     pub dns_names: Vec<String>,
-    /// Who knows pods' tokens; none where there is no Kubernetes.
+    /// Verifier of pod tokens. `None` without Kubernetes.
     pub token_reviewer: Option<Arc<dyn TokenReviewer>>,
 }
 
-/// Whether this controller can issue, and if not, why.
+/// Whether this controller can issue certificates, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CaState {
-    /// It waits for the cluster's root.
+    /// Waiting for the cluster's root.
     Waiting,
-    /// It cannot open the root key.
+    /// The root key cannot be decrypted.
     Sealed(String),
-    /// It issues.
+    /// Ready to issue.
     Issuing,
 }
 
-/// The certificate authority at this controller. Cheap to clone.
+/// This controller's certificate authority. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Authority {
     inner: Arc<Inner>,
@@ -77,7 +78,8 @@ struct Inner {
 }
 
 impl Authority {
-    /// Starts the authority's tasks. `server_tls` gets the mesh's roots and this controller's certificate from it.
+    /// Starts the CA's tasks, which supply `server_tls` with the roots and this controller's
+    /// certificate.
     pub fn start(
         stage: &Stage,
         settings: AuthoritySettings,
@@ -104,40 +106,40 @@ impl Authority {
         Self { inner }
     }
 
-    /// Whether this controller can issue, as it changes.
+    /// Subscribes to the CA's state.
     pub fn state(&self) -> watch::Receiver<CaState> {
         self.inner.state.subscribe()
     }
 
-    /// Shows in these metrics how many certificates were refused to those who ask too often.
+    /// Registers the counter of rate-limited certificate requests.
     pub fn register_metrics(&self, metrics: &Metrics) {
         self.inner.rate_limiter.register_metrics(metrics);
     }
 
-    /// When this controller's issuing certificate ends, Unix seconds; `None`: it has none.
+    /// Returns when this controller's issuing certificate expires, in Unix seconds, if it has one.
     pub fn issuer_expiry(&self) -> Option<i64> {
         let issuing = self.inner.issuing.load_full()?;
         Some(issuing.validity.not_after)
     }
 
-    /// A workload leaf's life: as `MeshSettings` has it, or else this controller's configuration.
+    /// Returns the leaf lifetime from `MeshSettings`, or else from this controller's configuration.
     pub fn leaf_lifetime(&self, mesh: &Mesh) -> Duration {
         self.inner.leaf_lifetime(mesh)
     }
 
-    /// How long after its end a workload's leaf is still renewed.
+    /// Returns the grace period in which an expired workload certificate can still be renewed.
     pub fn renew_expired_for(&self) -> Duration {
         self.inner.settings.renew_expired_for
     }
 
-    /// The cluster, for those who answer from its state.
+    /// Returns the consensus handle, for services that read the replicated state.
     pub fn consensus(&self) -> &Arc<dyn Consensus> {
         &self.inner.consensus
     }
 }
 
 impl Inner {
-    /// Writes in this controller's own name.
+    /// Proposes a command with this controller as its author.
     async fn propose(&self, command: Command) -> Result<ApplyResult, ConsensusError> {
         let proposal = Proposal {
             author: format!("controller {}", self.settings.controller),

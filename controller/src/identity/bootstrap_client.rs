@@ -1,5 +1,6 @@
-//! A new controller's first call: it has a join token and trusts nobody yet. It takes the roots from whoever answers, keeps those whose hash
-//! the token names, and asks for the cluster's secrets only from a controller that chains to them.
+//! Trust bootstrap of a joining controller, which has only a join token. It fetches the roots from
+//! an unverified server and keeps those whose hash the token pins. It then requests the cluster's
+//! secrets from a controller that chains to those roots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,33 +23,32 @@ use super::controller_identity;
 use crate::pki;
 use crate::tls::{self, ALPN_H2, Connector};
 
-/// Never looked at: who a controller is stands in its SPIFFE id.
+/// Never verified: a controller is identified by its SPIFFE id.
 const PLACEHOLDER_NAME: &str = "controller.maille";
-/// For one answer. Above the time that a read without a leader takes to fail; then the next controller is asked.
+/// Longer than a read takes to fail without a leader. On timeout, the next controller is tried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The secrets could not be had.
+/// A failure to fetch the cluster's secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustBootstrapError {
-    /// The token names nobody to ask.
+    /// The token lists no controllers.
     #[error(
         "the join token lists no controllers; create a new one with `maille token create --controller`"
     )]
     NoControllers,
-    /// The cluster refused.
+    /// The cluster rejected the token.
     #[error("{}", .0.message())]
     Rejected(Status),
-    /// None of the controllers could be asked.
+    /// No controller could be reached.
     #[error("no controller returned the secrets; the last one tried was {controller}")]
     Unreachable {
-        /// `host:port`.
+        /// The last controller tried, as `host:port`.
         controller: String,
-        /// Why not.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
 
-/// The whole mesh answered with roots that are not the token's.
+/// None of the controller's roots matches the token.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the controller's trust roots do not match the join token (root hash mismatch): the controller \
@@ -56,7 +56,7 @@ pub enum TrustBootstrapError {
 )]
 struct RootHashMismatch;
 
-/// Asks the token's controllers, in turn, for the secrets.
+/// Requests the secrets from each of the token's controllers in turn.
 pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, TrustBootstrapError> {
     let mut last = Err(TrustBootstrapError::NoControllers);
     for controller in &token.controllers {
@@ -77,7 +77,7 @@ pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, TrustBo
 }
 
 enum AttemptError {
-    /// Every controller would say the same.
+    /// Not retried: every controller would reject the token.
     Rejected(Status),
     Other(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -127,7 +127,7 @@ fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError
     };
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(tls::VERSIONS)
-        .expect("aws-lc speaks TLS 1.3")
+        .expect("aws-lc supports TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
@@ -139,10 +139,10 @@ fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError
     Ok(endpoint.connect_with_connector_lazy(Connector::new(Arc::new(config), name)))
 }
 
-/// Whom a connection is taken from.
+/// Which servers to accept.
 #[derive(Debug)]
 enum ServerTrust {
-    /// Whoever answers: what it says is checked against the token instead.
+    /// Any server. Its response is verified against the token instead.
     Unverified,
     /// A controller of the token's mesh.
     Controller {

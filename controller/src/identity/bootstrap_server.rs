@@ -1,6 +1,7 @@
-//! The cluster's secrets for a new controller's host: handed out to the holder of a controller's join token.
+//! Server side of trust bootstrap: gives the cluster's secrets to the holder of a controller join
+//! token.
 //!
-//! The token is not used up by it: that happens as the controller joins, and a download that broke off can be repeated until then.
+//! The token is not consumed until the controller joins, so an interrupted download can be retried.
 
 use std::path::Path;
 
@@ -11,18 +12,18 @@ use super::{TokenError, now, tokens};
 use crate::model::{State, TokenPurpose};
 use crate::peer_ca::{self, SecretsError};
 
-/// Why the secrets stay here.
+/// Why the secrets were not sent.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SecretsRequestError {
-    /// The token does not grant them.
+    /// The token does not grant access.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// This controller's own cannot be read.
+    /// This controller cannot read its own secrets.
     #[error("this controller cannot read its own secrets")]
     Secrets(#[from] SecretsError),
 }
 
-/// The secrets in `directory`, for `token`.
+/// Verifies `token`, and returns its id and the secrets in `directory`.
 pub(super) fn secrets_for_token(
     state: &State,
     token: &str,

@@ -1,4 +1,5 @@
-//! A certificate signing request: whether its sender holds a P-256 key, and whom it names. No certificate takes a name from it.
+//! Certificate signing request (CSR) parsing and proof of possession of a P-256 key. Names in a CSR
+//! are checked, but never copied into a certificate.
 
 use rcgen::PublicKeyData;
 use x509_parser::certification_request::X509CertificationRequest;
@@ -6,26 +7,26 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::oid_registry::{OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY};
 use x509_parser::prelude::FromDer;
 
-/// A request for P-256 has some 300 bytes; names and attributes that we ignore may add to it.
+/// A P-256 CSR has about 300 bytes, plus names and attributes that are ignored.
 const MAX_CSR_LEN: usize = 4096;
 /// An uncompressed point: 4, x, y.
 const POINT_LEN: usize = 65;
 
-/// Why a request is refused.
+/// Why a CSR is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    /// Too long, or no PKCS#10.
+    /// Too long, or not PKCS#10.
     #[error("the certificate request must be PKCS#10 in DER, of at most {MAX_CSR_LEN} bytes")]
     Format,
-    /// Another kind of key.
+    /// The key is not P-256.
     #[error("the certificate request has an unsupported key type; use a P-256 (prime256v1) key")]
     Key,
-    /// The signature is not by the key.
+    /// The CSR is not signed by its own key.
     #[error("the certificate request is not signed by its own key")]
     Signature,
 }
 
-/// The key that asks for a certificate; its holder has proved to have it.
+/// The public key and URI names of a CSR whose signature has been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VerifiedCsr {
     point: Vec<u8>,
@@ -34,7 +35,7 @@ pub(crate) struct VerifiedCsr {
 }
 
 impl VerifiedCsr {
-    /// Checks a PKCS#10 request, DER.
+    /// Parses and verifies a DER-encoded PKCS#10 request.
     pub(crate) fn parse(request: &[u8]) -> Result<Self, CsrError> {
         if request.len() > MAX_CSR_LEN {
             return Err(CsrError::Format);
@@ -68,19 +69,19 @@ impl VerifiedCsr {
         })
     }
 
-    /// SubjectPublicKeyInfo, DER.
+    /// Returns the DER-encoded SubjectPublicKeyInfo.
     pub(super) fn spki(&self) -> &[u8] {
         &self.spki
     }
 
-    /// Whom the request names besides this identity, if anybody: its first other URI name.
+    /// Returns the first URI SAN that differs from `identity`.
     pub(super) fn other_uri(&self, identity: &str) -> Option<&str> {
         let mut uris = self.uris.iter().map(String::as_str);
         uris.find(|uri| *uri != identity)
     }
 }
 
-/// The URI names that a request asks for.
+/// Returns the URI SANs that a CSR requests.
 fn requested_uris(request: &X509CertificationRequest<'_>) -> Vec<String> {
     let extensions = request.requested_extensions().into_iter().flatten();
     let names = extensions.filter_map(|extension| match extension {

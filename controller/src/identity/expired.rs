@@ -1,4 +1,5 @@
-//! A certificate that has ended still says who asks, for some days: a host that slept is not locked out. Pure.
+//! Renewal with an expired certificate. It still authenticates its holder during a grace period, so
+//! that a host that slept is not locked out. Pure.
 
 use std::time::Duration;
 
@@ -13,61 +14,60 @@ use super::server_tls::ServerTls;
 use crate::model::State;
 use crate::pki::{self, CertificateInfo};
 
-/// What helps whoever is refused.
+/// The hint in every error message.
 const REMEDY: &str = "create a new join token with `maille token create`";
 
-/// Why a certificate that has ended is of no use any more.
+/// Why an expired certificate cannot be renewed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExpiredRenewalError {
-    /// Its chain was never good, or somebody else has its key.
+    /// The chain was never valid, or the caller does not hold the key.
     #[error("cannot verify the expired certificate: {0}; {REMEDY}")]
     Unverified(String),
-    /// Too late.
+    /// The grace period is over.
     #[error(
         "the certificate expired {ago:#} ago, but can be renewed for only {grace:#} after expiry (`renewExpiredFor`); {REMEDY}"
     )]
     TooLate {
-        /// Since when.
+        /// Time since expiry.
         ago: SignedDuration,
-        /// For how long it could be.
+        /// The grace period.
         grace: SignedDuration,
     },
-    /// It is another workload's.
+    /// The certificate belongs to another workload.
     #[error("the expired certificate belongs to {proved:?}, not {claimed:?}; {REMEDY}")]
     WorkloadMismatch {
-        /// Whose it is.
+        /// The workload in the certificate.
         proved: String,
-        /// Whom the caller says that it is.
+        /// The workload that the caller claims to be.
         claimed: String,
     },
-    /// Somebody goes on with a newer one.
+    /// The workload has a newer, valid certificate.
     #[error(
         "the certificate has expired, and {workload:?} has a newer one, {serial}, which is valid \
          until {until}: this may be a copy of that workload's disk. If the newer certificate is \
          lost, wait until it expires, or {REMEDY}"
     )]
     Superseded {
-        /// Whose.
         workload: String,
-        /// The newer one's.
+        /// Serial number of the newer certificate.
         serial: String,
-        /// The newer one's end.
+        /// Expiry of the newer certificate.
         until: Timestamp,
     },
 }
 
-/// Who asks, and for what.
+/// What the caller claims and requests.
 #[derive(Debug)]
 pub(super) struct RenewalClaim<'a> {
-    /// The certificate's.
+    /// The identity in the expired certificate.
     pub(super) spiffe_id: &'a str,
     /// `<namespace>/<workload>`.
     pub(super) workload: &'a str,
-    /// SHA-256 of the public key that the next certificate is to be for.
+    /// SHA-256 of the public key for the new certificate.
     pub(super) key_sha256: [u8; 32],
 }
 
-/// What the certificate says, where its chain was good in its last second and its key has signed this request.
+/// Verifies that the chain was valid at the leaf's expiry and that the leaf's key signed the CSR.
 pub(super) fn verify(
     expired: &LapsedCertificate,
     csr: &[u8],
@@ -89,7 +89,8 @@ pub(super) fn verify(
     Ok(info)
 }
 
-/// Whether it ended no longer ago than `most`. One that is good yet is so: the caller's clock is ahead.
+/// Checks that the leaf expired at most `grace` ago. An unexpired leaf passes: the caller's clock
+/// is ahead.
 pub(super) fn check_grace_period(
     leaf: &CertificateInfo,
     grace: Duration,
@@ -103,7 +104,8 @@ pub(super) fn check_grace_period(
     Ok(())
 }
 
-/// Whether the workload is the certificate's, and nobody goes on as it. A newer certificate for the same key is the caller's own: its answer was lost.
+/// Checks that the leaf belongs to the claimed workload, and that the workload has no newer
+/// certificate. One for the same key does not count: it is the caller's, and the response was lost.
 pub(super) fn check_not_superseded(
     state: &State,
     leaf: &CertificateInfo,

@@ -1,4 +1,5 @@
-//! Putting leaves on record: all that wait go into one proposal, and no leaf leaves before its record is agreed on.
+//! Issuance log writer. Batches pending records into one proposal. No leaf is returned before its
+//! record is committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +15,15 @@ use crate::model::command::{Issue, IssueCertificate};
 use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, Rejection, RejectionCode};
 use crate::supervise::Stage;
 
-/// Leaves that may wait for their record: a mesh that starts at once. Beyond it callers are told to come back.
+/// Enough for a whole mesh that starts at once. Further callers get a retryable error.
 const QUEUE_CAPACITY: usize = 4096;
-/// Leaves in one entry: some 100 KB.
+/// Records per log entry: about 100 KB.
 const MAX_BATCH: usize = 256;
-/// How long a record may take, an election included.
+/// Time limit for committing a record, including an election.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
-/// Between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where leaves wait. Cheap to clone.
+/// Handle to the queue of pending records. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct IssuanceWriter {
     sender: mpsc::Sender<PendingRecord>,
@@ -36,13 +36,13 @@ struct PendingRecord {
 }
 
 impl IssuanceWriter {
-    /// Starts the task that writes.
+    /// Starts the writer task.
     pub(super) fn start(stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) -> Self {
         let (sender, mut queue) = mpsc::channel(QUEUE_CAPACITY);
         let mut writer = BatchProposer {
             consensus,
             author: format!("controller {controller}"),
-            // A new process is a new writer: its sequence begins anew.
+            // Each process needs a new client id, because its sequence numbers restart.
             client: format!("issuance/{controller}/{}", uuid::Uuid::new_v4()),
             sequence: 0,
         };
@@ -63,7 +63,8 @@ impl IssuanceWriter {
         Self { sender }
     }
 
-    /// Waits until the leaf is on record. `token` is used up with it, `renewed` is the SHA-256 of the certificate that it takes the place of; either may be empty.
+    /// Waits until the record is committed, which consumes `token`. `renewed` is the SHA-256 of the
+    /// certificate being replaced. Either may be empty.
     pub(super) async fn record(
         &self,
         record: &IssuanceRecord,
@@ -113,7 +114,8 @@ impl BatchProposer {
         }
     }
 
-    /// One bad token refuses a whole batch: then each is written alone, and only the bad one is refused.
+    /// Proposes each record of a rejected batch separately, because one bad token rejects the whole
+    /// batch.
     async fn record_each(&mut self, batch: Vec<PendingRecord>, rejection: Rejection) {
         if batch.len() == 1 {
             batch
@@ -133,7 +135,8 @@ impl BatchProposer {
         }
     }
 
-    /// The same sequence for every attempt: however often it is sent, it is applied once.
+    /// Proposes with retries. All attempts share a sequence number, so the batch is applied only
+    /// once.
     async fn propose(
         &mut self,
         certificates: Vec<IssueCertificate>,
@@ -160,7 +163,7 @@ impl BatchProposer {
     }
 }
 
-/// Who no longer listens has given up waiting; the record stands all the same.
+/// Sends the result. If the caller has stopped waiting, the record remains in the log.
 fn respond(pending: PendingRecord, result: Result<(), IssueError>) {
     pending.reply.send(result).ok();
 }

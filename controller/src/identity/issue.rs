@@ -1,4 +1,5 @@
-//! From a checked request to a leaf and its record. Pure but for the serial number and the renewal's jitter.
+//! Leaf signing: builds a certificate and its issuance record from a validated request. Pure,
+//! except for the serial number and the renewal jitter.
 
 use bytes::Bytes;
 use rustls_pki_types::CertificateDer;
@@ -14,71 +15,71 @@ use crate::model::{IssuanceRecord, State};
 use crate::pki::{self, CertificateError, CertificatePurpose, P256Key, SubjectNames, Validity};
 use crate::rate_limit::RateLimited;
 
-/// A leaf is renewed between these parts of its life, at a time that the server draws: renewals of a whole mesh that
-/// started together spread out.
+/// A leaf is renewed at a random time between these fractions of its lifetime. The server picks it,
+/// to spread the renewals of workloads that started together.
 const RENEW_FROM: f64 = 0.4;
 const RENEW_TO: f64 = 0.6;
 
-/// Why no certificate was made.
+/// Why no certificate was issued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
-    /// The request is wrong.
+    /// The CSR is invalid.
     #[error(transparent)]
     Csr(#[from] CsrError),
-    /// The token is not good.
+    /// The join token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The service account's token proves nothing.
+    /// The service account token was not accepted.
     #[error(transparent)]
     TokenReview(#[from] TokenReviewError),
-    /// The certificate has ended, and is not renewed any more.
+    /// The certificate has expired and cannot be renewed.
     #[error(transparent)]
     Expired(#[from] ExpiredRenewalError),
-    /// Nobody says who asks.
+    /// The request has no credentials.
     #[error(
         "the request has no credentials: send a join token or a service account token for the \
          first certificate, or connect with the current certificate to renew it"
     )]
     NoCredentials,
-    /// The certificate is not one that can be renewed.
+    /// This kind of certificate cannot be renewed.
     #[error("the certificate cannot be renewed: {0}")]
     NotRenewable(String),
-    /// The certificate was made for a pod that is not there.
+    /// The certificate's pod does not exist.
     #[error(
         "the certificate was issued for pod {0}, which no longer exists; a running pod must authenticate with its service account token"
     )]
     PodGone(String),
-    /// The request names somebody else than who sends it.
+    /// The CSR names an identity other than the caller's.
     #[error(
         "{caller} ({reason}) requested a certificate for {requested:?}, which is another identity; remove that name from the request, or use a token that grants it"
     )]
     IdentityMismatch {
-        /// Who asks.
+        /// The caller's identity.
         caller: String,
-        /// What proves it.
+        /// The credential that proves it.
         reason: String,
-        /// Whom the request names.
+        /// The identity in the CSR.
         requested: String,
     },
-    /// A field is too long.
+    /// The workload name is invalid or too long.
     #[error("`workload` must be `<namespace>/<name>` with at most {0} characters")]
     InvalidWorkload(usize),
-    /// This controller cannot sign now.
+    /// This controller cannot currently sign.
     #[error("this controller cannot issue certificates: {0}")]
     NotIssuing(String),
-    /// The record could not be written.
+    /// The issuance record could not be committed.
     #[error("cannot record the certificate in the issuance log: {0}")]
     Consensus(#[from] ConsensusError),
-    /// The record was refused.
+    /// The issuance record was rejected.
     #[error("{0}")]
     Rejected(String),
-    /// The identity, or the certificate that was to be renewed, is revoked.
+    /// The identity, or the certificate being renewed, is revoked.
     #[error("{0}")]
     Revoked(String),
-    /// Too many wait.
+    /// The issuance queue is full.
     #[error("too many certificates are being issued at once; retry in a second")]
     Busy,
-    /// Whoever asks has had many.
+    /// The caller exceeded its rate limit.
     #[error(transparent)]
     RateLimited(#[from] RateLimited),
     /// Signing failed.
@@ -106,11 +107,11 @@ pub(super) struct IssuingCa {
     pub(super) validity: Validity,
     /// SHA-256 of the root that signed it.
     pub(super) root_sha256: [u8; 32],
-    /// That root's key as the one before it certifies it, for who knows only that one.
+    /// That root, cross-signed by the previous one, for clients that know only the previous root.
     pub(super) cross_signed: Option<CertificateDer<'static>>,
 }
 
-/// A leaf, not yet on record.
+/// A signed leaf that is not recorded yet.
 #[derive(Debug)]
 pub(super) struct SignedLeaf {
     pub(super) leaf: CertificateDer<'static>,
@@ -119,13 +120,13 @@ pub(super) struct SignedLeaf {
     pub(super) renew_at: i64,
 }
 
-/// Who gets a leaf and why.
+/// The subject of a leaf, and the reason for issuing it.
 #[derive(Debug)]
 pub(super) struct LeafGrant<'a> {
     pub(super) spiffe_id: &'a str,
     pub(super) dns: Vec<String>,
     pub(super) workload: String,
-    /// A pod's UID; empty for who is none.
+    /// Empty unless the subject is a pod.
     pub(super) pod_uid: String,
     pub(super) reason: String,
     pub(super) controller: &'a str,
@@ -145,15 +146,15 @@ pub(super) fn server_dns_names(extra: &[String]) -> Vec<String> {
     [&[crate::peer_ca::SERVER_NAME.to_owned()], extra].concat()
 }
 
-/// The first second of a certificate that is made at `now` by this host's clock. Where that is far ahead of what time is agreed on, this counts: nobody
-/// else would take the certificate yet.
+/// Returns `notBefore` for a certificate issued at local time `now`. Uses the cluster's time if the
+/// local clock is far ahead, because other hosts would not accept the certificate yet.
 pub(super) fn valid_from(state: &State, now: i64) -> i64 {
     let cluster_time = state.time_seconds();
     let is_ahead = cluster_time != 0 && now > cluster_time + pki::BACKDATE_SECS;
     (if is_ahead { cluster_time } else { now }) - pki::BACKDATE_SECS
 }
 
-/// Signs a leaf for `key` (whose SubjectPublicKeyInfo is `public_info`).
+/// Signs a leaf for `key` (whose SubjectPublicKeyInfo is `spki`).
 pub(super) fn sign_leaf(
     state: &State,
     issuer: &IssuingCa,
@@ -164,7 +165,7 @@ pub(super) fn sign_leaf(
     now: i64,
 ) -> Result<SignedLeaf, IssueError> {
     let cluster_time = state.time_seconds();
-    // Its record would keep all later ones in the state until that day, and an old root with them.
+    // Such a record would keep all later records, and any old root, in the state until that date.
     if cluster_time != 0 && now > cluster_time + ISSUER_LIFETIME {
         return Err(IssueError::NotIssuing(
             "its clock is days ahead of the cluster's time; synchronize it, for example with NTP"
@@ -218,7 +219,7 @@ pub(super) fn sign_leaf(
     })
 }
 
-/// `draw` is in 0..1.
+/// `jitter` is a random number in `0..1`.
 fn renewal_time(now: i64, not_after: i64, jitter: f64) -> i64 {
     let fraction = RENEW_FROM + (RENEW_TO - RENEW_FROM) * jitter;
     now + ((not_after - now) as f64 * fraction) as i64

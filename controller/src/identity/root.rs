@@ -1,4 +1,5 @@
-//! The mesh's root: made at bootstrap by the leader, or brought as files; its key sealed before anybody else sees it.
+//! The root CA, which the leader generates at bootstrap or imports from files. Its key is sealed
+//! before it is proposed.
 
 use std::path::PathBuf;
 
@@ -12,54 +13,47 @@ use crate::model::command::SetTrust;
 use crate::model::{Root, RootPhase, SealedSecret, State};
 use crate::pki::{self, CertificateError, KeyError, P256Key, SubjectNames, Validity};
 
-/// A root's life. Rotation, not expiry, is what ends it.
+/// A root is rotated before it expires.
 const ROOT_LIFETIME: i64 = 10 * 365 * 86_400;
 
-/// The root could not be made, read or opened.
+/// A failure to generate, import or unseal the root.
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
     /// A file cannot be read.
     #[error("cannot read the root CA file {path}")]
     Read {
-        /// Which.
         path: PathBuf,
-        /// Why not.
         source: std::io::Error,
     },
-    /// The files do not make a root.
+    /// The files do not contain a usable root.
     #[error("cannot use the root CA in {path}: {reason}")]
-    Unusable {
-        /// Which file.
-        path: PathBuf,
-        /// In what way.
-        reason: String,
-    },
-    /// The cluster has none yet.
+    Unusable { path: PathBuf, reason: String },
+    /// The cluster has no root yet.
     #[error(
         "the cluster has no root CA yet; the leader creates it within seconds of the first election"
     )]
     Missing,
-    /// The key is not the certificate's.
+    /// The key does not match the certificate.
     #[error("the sealed root key does not match the active root certificate")]
     KeyMismatch,
     /// Sealing failed.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// A key could not be used.
+    /// A key operation failed.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// A certificate could not be made.
+    /// A certificate operation failed.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
 }
 
-/// A root with its key in clear. Lives for one step.
+/// A root with its plaintext key. Lives for one operation.
 pub(super) struct UnsealedRoot {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) key: P256Key,
 }
 
-/// The command that gives a new cluster its root.
+/// Builds the command that gives a new cluster its root.
 pub(super) fn bootstrap(
     state: &State,
     keyring: &Keyring,
@@ -76,7 +70,7 @@ pub(super) fn bootstrap(
 }
 
 impl UnsealedRoot {
-    /// As it is agreed on, from now on in this phase.
+    /// Returns the replicated form of this root, entering `phase` at the current time.
     pub(super) fn to_root(&self, phase: RootPhase) -> Root {
         Root {
             certificate: Bytes::copy_from_slice(&self.certificate),
@@ -86,7 +80,7 @@ impl UnsealedRoot {
         }
     }
 
-    /// Its key, under its name.
+    /// Encrypts the root's key with the data key.
     pub(super) fn seal(
         &self,
         data_key: &DataKey,
@@ -97,7 +91,7 @@ impl UnsealedRoot {
     }
 }
 
-/// What a root's key is called among the sealed secrets.
+/// Returns the name of a root's key among the sealed secrets.
 pub(super) fn secret_name(certificate: &[u8]) -> String {
     format!("root/{}", hex::encode(pki::fingerprint(certificate)))
 }
@@ -124,7 +118,7 @@ pub(super) fn import_or_generate(
 
 fn generate(trust_domain: &str) -> Result<(CertificateDer<'static>, P256Key), RootError> {
     let key = P256Key::generate()?;
-    // No two are called the same: some clients look for a certificate's issuer by its name.
+    // Give each root a unique name, because some clients look up issuers by name.
     let suffix = hex::encode(&pki::fingerprint(key.spki())[..4]);
     let names = SubjectNames {
         common_name: format!("Maille root {suffix} of {trust_domain}"),
@@ -176,10 +170,9 @@ fn import(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootE
     Ok((certificate, key))
 }
 
-/// Whether this key-encryption key opens the root's key, where there is a root; else nothing could be issued.
+/// Checks that the key-encryption key can unseal the root key, if there is a root.
 ///
-/// # Errors
-/// It does not.
+/// Fails if it cannot, because this controller could then issue no certificates.
 pub fn check_kek(state: &State, keyring: &Keyring) -> Result<(), RootError> {
     match state.mesh().active_root() {
         Some(_) => unseal(state, keyring).map(drop),
@@ -187,7 +180,7 @@ pub fn check_kek(state: &State, keyring: &Keyring) -> Result<(), RootError> {
     }
 }
 
-/// Opens the active root. Drop it as soon as it has signed.
+/// Unseals the active root. Drop the result right after signing.
 pub(super) fn unseal(state: &State, keyring: &Keyring) -> Result<UnsealedRoot, RootError> {
     let active = state.mesh().active_root();
     let certificate = &active.ok_or(RootError::Missing)?.certificate;

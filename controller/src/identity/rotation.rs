@@ -1,6 +1,8 @@
-//! One root after another: the new one is prepared in every bundle, active once everybody trusts it, and the old one goes after its last certificate.
+//! Root rotation steps. A new root is added to every trust bundle, and is activated once all
+//! clients trust it. The old root is retired after its last certificate expires.
 //!
-//! Each step replaces the trust of the revision that was read: of two controllers that take the same step one does.
+//! Each step is a compare-and-swap on the trust revision, so only one controller's attempt
+//! succeeds.
 
 use std::collections::BTreeSet;
 
@@ -13,52 +15,52 @@ use crate::model::command::SetTrust;
 use crate::model::{Root, RootPhase, SealedSecret, State};
 use crate::pki;
 
-/// How long after the end of its last certificate a root stays, seconds: clocks differ.
+/// Seconds for which a root is retained after its last certificate expires.
 const CLOCK_SKEW: i64 = 30;
 
-/// The step cannot be taken.
+/// Why a rotation step is not possible.
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
-    /// One at a time.
+    /// Another rotation is in progress.
     #[error(
         "a root rotation is already in progress; follow it with `maille ca rotation`, and start the next one after it finishes"
     )]
     InProgress,
-    /// Nothing was begun.
+    /// There is no rotation to cancel.
     #[error("no root rotation is in progress, so there is nothing to cancel")]
     NotInProgress,
-    /// The new root has signed.
+    /// The new root already signs certificates.
     #[error(
         "cannot cancel the rotation: the new root is already trusted everywhere and signs \
          certificates; once the old root is retired, run `maille ca rotate` to replace the new one"
     )]
     AlreadyActive,
-    /// The files were not changed.
+    /// The configured files still contain the current root.
     #[error(
         "this mesh uses an imported root CA, and the files under `root` in this controller's \
          configuration still contain the current root; replace them with the next root, and try \
          again"
     )]
     SameFiles,
-    /// A root could not be made, read or opened.
+    /// A root could not be generated, imported or unsealed.
     #[error(transparent)]
     Root(#[from] RootError),
 }
 
-/// What the roots and their certificates ask for.
+/// The next step of a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RotationStep {
-    /// Nothing, or time.
+    /// Nothing is due yet.
     Wait,
-    /// The root's life is nearly over: another one.
+    /// Add a new root, because the active one nears expiry.
     Prepare,
-    /// The new root is to sign as soon as everybody trusts it.
+    /// Activate the new root as soon as all clients trust it.
     Activate,
-    /// The old root has no good certificate left.
+    /// Remove the old root, which has no valid certificates left.
     Retire,
 }
 
-/// What is due at this time, in Unix seconds.
+/// Returns the step that is due at `now`, in Unix seconds.
 pub(super) fn next_step(state: &State, now: i64) -> RotationStep {
     let Some(active) = state.mesh().active_root() else {
         return RotationStep::Wait;
@@ -76,32 +78,32 @@ pub(super) fn next_step(state: &State, now: i64) -> RotationStep {
     }
 }
 
-/// The root that does not sign yet, or not any more.
+/// Returns the prepared or retiring root, if any.
 pub fn inactive_root(state: &State) -> Option<&Root> {
     let mut roots = state.mesh().roots().iter();
     roots.find(|root| root.phase() != RootPhase::Active)
 }
 
-/// What keeps an old root.
+/// The certificates that still depend on an old root.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RootUsage {
-    /// How many certificates of it are good.
+    /// Number of valid certificates under the root.
     pub certificates: u64,
-    /// When the last of them ends, Unix seconds.
+    /// When the last of them expires, in Unix seconds.
     pub until: i64,
-    /// Who has signed with it since another one should.
+    /// Controllers that issued under the root after it was replaced.
     pub signers: BTreeSet<String>,
 }
 
 impl RootUsage {
-    /// At this time, in Unix seconds.
+    /// Computes the usage at `now`, in Unix seconds.
     pub fn at(state: &State, root: &Root, now: i64) -> Self {
         let mut usage = Self::default();
         let valid = state.valid_certificates(now);
         for record in valid.filter(|record| record.chains_to(root)) {
             usage.certificates += 1;
             usage.until = record.not_after.max(usage.until);
-            // A certificate is good from five minutes before it was made.
+            // `not_before` is backdated by five minutes.
             if record.not_before > root.since {
                 usage.signers.insert(record.controller.clone());
             }
@@ -110,7 +112,7 @@ impl RootUsage {
     }
 }
 
-/// Everybody is told of another root, which signs nothing yet.
+/// Adds a new root to the trust bundle. It does not sign yet.
 pub(super) fn prepare(
     state: &State,
     keyring: &Keyring,
@@ -142,7 +144,7 @@ pub(super) fn prepare(
     Ok(trust)
 }
 
-/// The new root goes again.
+/// Removes the prepared root.
 pub(super) fn cancel(state: &State) -> Result<SetTrust, RotationError> {
     match inactive_root(state).map(Root::phase) {
         Some(RootPhase::Prepared) => Ok(remove_phase(state, RootPhase::Prepared)),
@@ -151,7 +153,7 @@ pub(super) fn cancel(state: &State) -> Result<SetTrust, RotationError> {
     }
 }
 
-/// The new root signs from now on (Unix seconds), the old one does not.
+/// Activates the new root and marks the old one as retiring, at `now` in Unix seconds.
 pub(super) fn activate(state: &State, now: i64) -> SetTrust {
     let mut trust = current_trust(state);
     for root in &mut trust.roots {
@@ -164,7 +166,7 @@ pub(super) fn activate(state: &State, now: i64) -> SetTrust {
     trust
 }
 
-/// The old root goes, and its key.
+/// Removes the old root and its key.
 pub(super) fn retire(state: &State) -> SetTrust {
     remove_phase(state, RootPhase::Retiring)
 }
@@ -181,7 +183,7 @@ fn current_trust(state: &State) -> SetTrust {
     }
 }
 
-/// Without the root in this phase.
+/// Removes the root in `phase` and its key.
 fn remove_phase(state: &State, phase: RootPhase) -> SetTrust {
     let mut trust = current_trust(state);
     let removed = state
@@ -195,7 +197,7 @@ fn remove_phase(state: &State, phase: RootPhase) -> SetTrust {
     trust.roots.retain(|root| root.phase() != phase);
     trust.sealed.retain(|secret| !keys.contains(&secret.name));
     for root in &mut trust.roots {
-        // Nobody is left who knows only the one before.
+        // No remaining client trusts only the previous root.
         root.cross_signed.clear();
     }
     trust

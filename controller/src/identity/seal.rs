@@ -1,7 +1,9 @@
-//! Sealing what goes into Raft: a key-encryption key wraps a data key, the data key encrypts a secret.
+//! Envelope encryption of secrets stored in Raft: a key-encryption key (KEK) wraps a data key,
+//! which encrypts the secrets.
 //!
-//! Everything is encrypted before it is proposed, and `apply` never decrypts. AES-256-GCM-SIV, so that a nonce that is drawn
-//! twice (a cloned machine, say) gives nothing away but that two plaintexts are equal.
+//! Secrets are encrypted before they are proposed, and `apply` never decrypts. The cipher is
+//! AES-256-GCM-SIV, so nonce reuse (on a cloned machine, for example) reveals only that two
+//! plaintexts are equal.
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
@@ -19,59 +21,60 @@ const SCOPE_LEN: usize = 16;
 const NONCE_LEN: usize = 12;
 const KEY_LEN: usize = 32;
 
-/// A secret could not be sealed or opened.
+/// A failure to seal or unseal a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// The state names another key-encryption key.
+    /// The data key was wrapped by a different KEK.
     #[error(
         "the sealed secrets were encrypted with the key-encryption key {theirs}, but this \
          controller has {ours}; copy the cluster's `kek` into its secrets directory"
     )]
     KekMismatch {
-        /// What wrapped them.
+        /// Id of the KEK that wrapped the data key.
         theirs: String,
-        /// What is here.
+        /// Id of this controller's KEK.
         ours: String,
     },
     /// There is no such secret.
     #[error("the cluster has no sealed secret `{0}`")]
     Missing(String),
-    /// Wrong key, another cluster's secret, or changed bytes: an authenticated cipher cannot tell which.
+    /// A wrong key, another cluster's secret or modified bytes. An AEAD cannot distinguish these.
     #[error(
         "cannot decrypt the sealed secret `{0}`: it was modified, was swapped with another, or has a newer format"
     )]
     Decrypt(String),
-    /// The cipher refused to work.
+    /// Encryption failed.
     #[error("cannot encrypt the sealed secret `{0}`")]
     Encrypt(String),
 }
 
-/// Opens and seals by one key-encryption key. Holds no data key: that is unwrapped for each use.
+/// Holder of the KEK. It does not cache the data key, but unwraps it for each use.
 #[derive(Debug)]
 pub struct Keyring {
     kek: Kek,
     id: String,
 }
 
-/// A data key in clear, for as long as it is in use.
+/// A plaintext data key, held only while in use.
 pub(super) struct DataKey {
     id: String,
     bytes: Zeroizing<[u8; KEY_LEN]>,
 }
 
 impl Keyring {
-    /// A keyring with this key.
+    /// Creates a keyring for `kek`.
     pub fn new(kek: Kek) -> Self {
         let id = key_id("kek", kek.bytes());
         Self { kek, id }
     }
 
-    /// Names the key-encryption key without telling it.
+    /// Returns the KEK's id, which reveals nothing about the key.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Draws a data key and answers it with its wrapped form, to be proposed together with what it seals.
+    /// Generates a data key. Also returns its wrapped form, to propose together with the secrets it
+    /// seals.
     pub(super) fn new_data_key(
         &self,
         cluster_id: &str,
@@ -145,7 +148,7 @@ impl DataKey {
         })
     }
 
-    /// Decrypts the state's secret of that name.
+    /// Decrypts the named secret of the state.
     pub(super) fn unseal(
         &self,
         state: &State,
@@ -162,7 +165,7 @@ impl DataKey {
     }
 }
 
-/// A key's public name: derived one way, so it tells nothing of the key.
+/// Derives a key's public id with a one-way function.
 fn key_id(purpose: &'static str, key: &[u8; KEY_LEN]) -> String {
     struct Length;
     impl KeyType for Length {
@@ -175,7 +178,7 @@ fn key_id(purpose: &'static str, key: &[u8; KEY_LEN]) -> String {
     derived
         .expand(&[purpose.as_bytes()], Length)
         .and_then(|okm| okm.fill(&mut id))
-        .expect("HKDF gives eight bytes from any key");
+        .expect("HKDF can derive eight bytes from any key");
     format!("{purpose}/{}", hex::encode(id))
 }
 
@@ -197,8 +200,8 @@ fn cipher(key: &[u8; KEY_LEN]) -> LessSafeKey {
     )
 }
 
-/// The cluster in which a secret is sealed stands in the blob: after a restore into another cluster it still opens, and
-/// bytes from elsewhere never do.
+/// Encrypts a secret. The blob embeds and authenticates the cluster id, so it still decrypts after
+/// a restore into another cluster, while foreign bytes never do.
 fn encrypt(
     key: &[u8; KEY_LEN],
     cluster_id: &str,
@@ -211,7 +214,7 @@ fn encrypt(
         .map_err(|_| failed())?
         .as_bytes();
     let nonce: [u8; NONCE_LEN] = rand::random();
-    // With room for the tag: growing would leave a copy of the secret behind.
+    // Reserve space for the tag: reallocating would leave a copy of the secret in memory.
     let mut sealed = Zeroizing::new(Vec::with_capacity(
         plaintext.len() + AES_256_GCM_SIV.tag_len(),
     ));

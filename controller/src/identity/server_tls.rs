@@ -1,4 +1,5 @@
-//! TLS of the xDS and identity port: the controller's own mesh certificate, and clients of the mesh, or of no name at all.
+//! TLS for the xDS and identity port. Presents the controller's mesh certificate, and accepts mesh
+//! clients and anonymous clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use rustls::{
 
 use crate::tls::{self, ALPN_H2, RotatingCertificate};
 
-/// The port's TLS. It begins without a certificate: handshakes fail until the authority has one.
+/// The port's TLS state. Handshakes fail until the CA supplies a certificate.
 #[derive(Debug, Clone)]
 pub struct ServerTls {
     config: Arc<ServerConfig>,
@@ -30,17 +31,17 @@ impl Default for ServerTls {
 }
 
 impl ServerTls {
-    /// Without a certificate and without roots.
+    /// Creates the state without a certificate or roots.
     pub fn new() -> Self {
         let certificate = RotatingCertificate::empty();
         let client_verifier = Arc::new(MeshClientVerifier::new());
         let mut config = ServerConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc speaks TLS 1.3")
+            .expect("aws-lc supports TLS 1.3")
             .with_client_cert_verifier(Arc::clone(&client_verifier) as _)
             .with_cert_resolver(Arc::clone(&certificate) as _);
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
-        // A resumed session would carry a certificate past its end or past a change of roots.
+        // A resumed session could outlive its certificate or a root rotation.
         config.send_tls13_tickets = 0;
         Self {
             config: Arc::new(config),
@@ -49,16 +50,17 @@ impl ServerTls {
         }
     }
 
-    /// For the port. The certificate and the roots in it change without a restart.
+    /// Returns the port's config. Its certificate and roots are updated without a restart.
     pub fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config)
     }
 
-    /// For the API server's questions: the same certificate, and no client has to say who it is. HTTP/1.1, as API servers call.
+    /// Returns the admission webhook's config: the same certificate, no client authentication, and
+    /// HTTP/1.1, which API servers use.
     pub fn webhook_config(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc speaks TLS 1.3")
+            .expect("aws-lc supports TLS 1.3")
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&self.certificate) as _);
         config.alpn_protocols = vec![tls::ALPN_HTTP1.to_vec()];
@@ -66,7 +68,7 @@ impl ServerTls {
         Arc::new(config)
     }
 
-    /// The certificate that is presented.
+    /// Returns the server certificate.
     pub(super) fn certificate(&self) -> &RotatingCertificate {
         &self.certificate
     }
@@ -76,7 +78,7 @@ impl ServerTls {
         self.certificate.is_set()
     }
 
-    /// Trusts clients that chain to these roots from now on.
+    /// Replaces the roots against which clients are verified.
     pub(super) fn set_roots(&self, roots: &[CertificateDer<'static>]) -> Result<(), String> {
         let mut store = RootCertStore::empty();
         for root in roots {
@@ -92,7 +94,7 @@ impl ServerTls {
         Ok(())
     }
 
-    /// Whether a client with this chain was to be trusted at a moment, Unix seconds, by the roots of today.
+    /// Verifies a client chain against the current roots, as of `time` in Unix seconds.
     pub(super) fn verify_at(
         &self,
         leaf: &CertificateDer<'_>,
@@ -107,7 +109,7 @@ impl ServerTls {
     }
 }
 
-/// Clients may present a certificate; one that is presented must chain to the mesh's roots.
+/// Optional client authentication: a certificate, if presented, must chain to the mesh's roots.
 #[derive(Debug)]
 struct MeshClientVerifier {
     verifier: ArcSwapOption<Arc<dyn ClientCertVerifier>>,

@@ -1,4 +1,5 @@
-//! The `Identity` service: the roots for everybody, leaves for those who may have them.
+//! The `Identity` gRPC service: serves the trust bundle to all callers, and certificates to
+//! authorized ones.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,10 +20,10 @@ use crate::consensus::ConsensusError;
 use crate::model::State;
 use crate::tls::Caller;
 
-/// A request holds a PKCS#10 and a token; far below this.
+/// Far above the size of a CSR and a token.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
 
-/// Answers `maille.v1.Identity`.
+/// Implements `maille.v1.Identity`.
 #[derive(Debug, Clone)]
 pub struct IdentityService {
     authority: Authority,
@@ -30,7 +31,8 @@ pub struct IdentityService {
 }
 
 impl IdentityService {
-    /// The tonic service; `secrets` is the secrets directory. `tls::Caller` must stand in each request's extensions.
+    /// Creates the tonic service. `secrets` is the secrets directory. Each request's extensions
+    /// must contain a `tls::Caller`.
     pub fn server(authority: Authority, secrets: PathBuf) -> IdentityServer<Self> {
         IdentityServer::new(Self { authority, secrets })
             .max_decoding_message_size(MAX_REQUEST_BYTES)
@@ -104,7 +106,7 @@ impl Identity for IdentityService {
             .get::<Caller>()
             .and_then(|caller| caller.remote);
         let token = request.into_inner().join_token;
-        // A read, for the token may have been made a moment ago at another controller.
+        // Linearizable read: the token may have just been created through another controller.
         let state = self.authority.consensus().read().await?;
         match secrets_for_token(&state, &token, &self.secrets) {
             Ok((token, secrets)) => {

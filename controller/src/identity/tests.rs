@@ -1,4 +1,4 @@
-//! The authority over a cluster of one: who gets a certificate, who is refused with which words, and what stays sealed.
+//! Tests of the CA on a single-node cluster: issuance, rejections and sealing.
 #![allow(clippy::unwrap_used)]
 
 mod disk;
@@ -75,7 +75,7 @@ impl TestCa {
         ca
     }
 
-    /// Waits until it issues and can be called.
+    /// Waits until the CA can issue and has a server certificate.
     async fn wait_until_ready(&self) {
         self.wait_for_state(|state| *state == CaState::Issuing)
             .await;
@@ -168,7 +168,7 @@ fn uri(name: &str) -> SanType {
     SanType::URI(name.try_into().unwrap())
 }
 
-/// A root of our own.
+/// Generates a root to import.
 fn generate_root() -> (CertificateDer<'static>, P256Key) {
     let key = P256Key::generate().unwrap();
     let names = pki::SubjectNames {
@@ -182,7 +182,7 @@ fn generate_root() -> (CertificateDer<'static>, P256Key) {
     (pki::self_signed(&names, validity, &key).unwrap(), key)
 }
 
-/// Files with a root and a key, to be brought along.
+/// Writes a root and its key to files, for import.
 fn root_files(dir: &Path, root: &CertificateDer<'static>, key: &P256Key) -> RootFiles {
     let files = RootFiles {
         certificate: dir.join("root.crt"),

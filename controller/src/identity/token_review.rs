@@ -1,53 +1,52 @@
-//! Who stands behind a service account's token: asked of whoever issued it.
+//! Token review: verifies a service account token with its issuer.
 
 use std::fmt;
 
 use futures_util::future::BoxFuture;
 
-/// The audience that a token must be for: one that was given to another service must not be good here.
+/// The required token audience, so that tokens meant for other services are rejected.
 pub const AUDIENCE: &str = "maille";
 
-/// A pod, as the issuer of its token vouches for it.
+/// The pod identity that a token proves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceAccount {
-    /// Its namespace.
     pub namespace: String,
-    /// Its service account.
+    /// Name of the service account.
     pub name: String,
-    /// Its own name.
+    /// Name of the pod.
     pub pod: String,
-    /// What tells it from others that have had its name.
+    /// UID of the pod, which distinguishes it from earlier pods of the same name.
     pub uid: String,
 }
 
-/// A token proves nothing.
+/// Why a service account token was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenReviewError {
-    /// No Kubernetes belongs to this mesh.
+    /// The mesh is not connected to Kubernetes.
     #[error("this mesh is not connected to Kubernetes; use a join token")]
     NoKubernetes,
-    /// It is not good.
+    /// The token is invalid.
     #[error("the service account token was rejected: {0}")]
     Rejected(String),
-    /// It is good, and of somebody who may not use it so.
+    /// The token is valid, but not for the claimed identity.
     #[error("the service account token belongs to {proved}, not {claimed}")]
     IdentityMismatch {
-        /// Whom it proves.
+        /// The identity that the token proves.
         proved: String,
-        /// Whom the caller says that it is.
+        /// The identity that the caller claims.
         claimed: String,
     },
-    /// Its namespace is one of hosts: who is whom there is said by join tokens.
+    /// The namespace is for hosts, whose identities come from join tokens.
     #[error("namespace `{0}` is not managed by Kubernetes; use a join token")]
     UnmanagedNamespace(String),
-    /// The issuer does not answer.
+    /// The issuer is unavailable.
     #[error("cannot verify the service account token: {0}")]
     Unavailable(String),
 }
 
-/// Who knows service accounts' tokens.
+/// Verifier of service account tokens.
 pub trait TokenReviewer: fmt::Debug + Send + Sync + 'static {
-    /// Whose a token is. It must be for [`AUDIENCE`] and bound to a pod that is there.
+    /// Returns the owner of a token, which must be for [`AUDIENCE`] and bound to an existing pod.
     fn review(&self, token: String)
     -> BoxFuture<'static, Result<ServiceAccount, TokenReviewError>>;
 }

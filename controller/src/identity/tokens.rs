@@ -1,4 +1,4 @@
-//! Join tokens: made for one exact identity, good once, known to the cluster only by a hash.
+//! Join tokens: single-use, bound to one identity, and stored in the cluster only as a hash.
 
 use std::sync::Arc;
 
@@ -10,71 +10,67 @@ use super::{controller_identity, now};
 use crate::model::{InvalidToken, IssuanceRecord, State, TokenPurpose, TokenRecord};
 use crate::pki;
 
-/// A secret that nobody guesses.
+/// Bytes of randomness in a token's secret.
 const SECRET_LEN: usize = 32;
-/// Unless asked otherwise.
 const DEFAULT_LIFETIME: i64 = 3600;
-/// A token that lies around for longer is better made anew.
+/// An older token should be replaced rather than kept around.
 const MAX_LIFETIME: i64 = 30 * 86_400;
 
-/// Why a token is refused.
+/// Why a join token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The text is no token.
+    /// The text is not a join token.
     #[error("{0}")]
     Malformed(#[from] xds_api::join_token::JoinTokenError),
-    /// It is none of ours, or made for something else.
+    /// The token is unknown or has another purpose.
     #[error(transparent)]
     Invalid(#[from] InvalidToken),
-    /// Too late.
+    /// The token has expired.
     #[error("the join token {id} expired {ago} s ago; create a new one with `maille token create`")]
     Expired {
-        /// Which.
         id: String,
-        /// Since when, seconds.
+        /// Seconds since expiry.
         ago: i64,
     },
-    /// Used before.
+    /// The token was already used.
     #[error(
         "the join token {id} was already used (by {by}), and tokens are single-use. Create a new \
          one with `maille token create`. If that use was unexpected, revoke the certificate that \
          it obtained"
     )]
     Used {
-        /// Which.
         id: String,
         /// The leaf's serial or the controller's name.
         by: String,
     },
-    /// Made for other roots.
+    /// The token pins other roots.
     #[error(
         "the join token {0} does not match this mesh's trust roots (root hash mismatch): it \
          belongs to another mesh, or predates the last root rotation. Create a new one with \
          `maille token create`"
     )]
     RootMismatch(String),
-    /// The cluster is still forming.
+    /// The cluster is still bootstrapping.
     #[error("the cluster has no root CA yet; the leader creates it after the first election")]
     NoRoot,
-    /// What is asked for cannot be granted.
+    /// The request cannot be granted.
     #[error("{0}")]
     Request(String),
 }
 
-/// A token to be made.
+/// Parameters of a new join token.
 #[derive(Debug, Clone)]
 pub struct TokenSpec {
-    /// What it is for.
     pub purpose: TokenPurpose,
-    /// For a workload.
+    /// For workload tokens only.
     pub namespace: String,
-    /// For a workload.
+    /// For workload tokens only.
     pub service_account: String,
-    /// 0: an hour.
+    /// 0 selects the default of one hour.
     pub lifetime_seconds: u32,
 }
 
-/// Makes a token: what is proposed, and what is shown once.
+/// Creates a token. Returns the record to propose and the join token, which is shown only once.
 pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinToken), TokenError> {
     let roots: Vec<[u8; 32]> = state
         .mesh()
@@ -139,7 +135,8 @@ fn granted_identity(
     Ok(id.to_string())
 }
 
-/// The identity that a token grants (none where it is a controller's), if it is good now. Whether it was used is decided again in `apply`.
+/// Validates a token and returns the identity that it grants (empty for a controller). `apply`
+/// checks again that the token is unused.
 pub(super) fn validate(
     state: &State,
     join_token: &JoinToken,
@@ -171,8 +168,8 @@ pub(super) fn validate(
     Ok(stored.spiffe_id.clone())
 }
 
-/// The newest certificate of the key that has used this workload's token up. The answer may have been lost, so until the
-/// token's end that key, and no other, may have another in its place.
+/// Returns the newest certificate of the key that consumed this workload token. The response may
+/// have been lost, so that key alone may obtain a replacement until the token expires.
 pub(super) fn certificate_for<'a>(
     state: &'a State,
     join_token: &JoinToken,

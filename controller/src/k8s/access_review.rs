@@ -1,4 +1,4 @@
-//! Kubernetes' own rules, by the word of its API server.
+//! Kubernetes RBAC checks through the SubjectAccessReview API.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,21 +15,22 @@ use tokio::sync::Semaphore;
 use crate::peer_ca::{AccessRequest, K8sRbac, K8sUser};
 use crate::telemetry::error_chain;
 
-/// The API group of all that is asked for.
+/// The API group of all reviewed resources.
 const GROUP: &str = "maille.dev";
-/// A command asks the same several times within seconds, and one that goes on showing something every second. Whoever loses a right
-/// has lost it after this, and whoever gets one has it.
+/// A CLI command repeats a check within seconds, or every second in watch mode. RBAC changes take
+/// effect after at most this long.
 const CACHE_TTL: Duration = Duration::from_secs(10);
-/// Answers that are kept: of a few people who may see some of a thousand namespaces.
+/// Enough for a few users with access to some of a thousand namespaces.
 const CACHE_CAPACITY: usize = 16_384;
-/// A person waits meanwhile.
+/// Short, because a user is waiting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Questions under way; others wait for their turn within the same limit. The API server answers the watches, too.
+/// Concurrency limit, because the API server must also serve the watches. Queueing counts against
+/// the timeout.
 const MAX_CONCURRENT: usize = 16;
 
 type DecisionCache = HashMap<(Arc<K8sUser>, AccessRequest), (bool, Instant)>;
 
-/// Asks the API server, and keeps its answers for some seconds.
+/// RBAC authorizer that queries the API server and caches its decisions for a few seconds.
 #[derive(Clone)]
 pub struct AccessReviewer {
     reviews: Api<SubjectAccessReview>,
@@ -38,7 +39,7 @@ pub struct AccessReviewer {
 }
 
 impl AccessReviewer {
-    /// Asks by this client.
+    /// Creates a reviewer that uses `client`.
     pub fn new(client: Client) -> Self {
         Self {
             reviews: Api::all(client),
@@ -129,7 +130,8 @@ mod tests {
 
     type RequestLog = Arc<Mutex<Vec<Value>>>;
 
-    /// The rules of an API server that permits only to look, and what it has been asked.
+    /// Returns a reviewer whose API server allows only `get`, and the requests that the server
+    /// receives.
     fn stub_reviewer(status: StatusCode) -> (AccessReviewer, RequestLog) {
         let requests = RequestLog::default();
         let recorded = Arc::clone(&requests);

@@ -1,4 +1,4 @@
-//! What there is of a small kind, kept up to date by a watch, for those who must know at once.
+//! Watch-backed cache (reflector) of a small kind, for lookups without a request.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::manifest::format::StringFormat;
 use crate::supervise::Stage;
 use crate::telemetry::error_chain;
 
-/// A pod waits for it.
+/// Short, because a pod's admission waits for the lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Objects by the key that the watch derives from each.
 pub(super) type CachedObjects<K> = OrdMap<String, Arc<K>>;
 
-/// Objects of one kind.
+/// Cache of the objects of one kind.
 #[derive(Debug)]
 pub(super) struct WatchCache<K: Clone>(watch::Receiver<CachedObjects<K>>);
 
@@ -41,7 +41,8 @@ impl<K> WatchCache<K>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
-    /// Watches until the stage stops. Each object is known `by` something of its own; one without that is left out.
+    /// Watches until the stage stops. `key_fn` returns an object's key, or `None` to skip the
+    /// object.
     pub(super) fn start(
         stage: &Stage,
         client: Client,
@@ -59,12 +60,12 @@ where
         Self(receiver)
     }
 
-    /// What there is by now.
+    /// Returns the cached objects.
     pub(super) fn snapshot(&self) -> CachedObjects<K> {
         self.0.borrow().clone()
     }
 
-    /// Says whenever something has changed.
+    /// Returns a stream that yields on every change.
     pub(super) fn changes(&self) -> impl Stream<Item = ()> + Send + use<K> {
         WatchStream::from_changes(self.0.clone()).map(drop)
     }
@@ -117,7 +118,7 @@ async fn reflect<K>(
     }
 }
 
-/// The cluster's namespaces. Cheap to clone.
+/// Cache of the cluster's namespaces. Cheap to clone.
 #[derive(Clone)]
 pub struct NamespaceCache {
     client: Client,
@@ -131,7 +132,7 @@ impl std::fmt::Debug for NamespaceCache {
 }
 
 impl NamespaceCache {
-    /// Watches them until the stage stops.
+    /// Watches namespaces until the stage stops.
     pub fn start(stage: &Stage, client: Client) -> Self {
         let config = watcher::Config::default();
         let key_fn = |namespace: &Namespace| Some(namespace.name_any());
@@ -142,10 +143,9 @@ impl NamespaceCache {
         }
     }
 
-    /// The metadata of one. One that is not known yet, or no longer, is asked for.
+    /// Returns a namespace's metadata. On a cache miss, fetches it from the API server.
     ///
-    /// # Errors
-    /// There is none of the name, or the API server does not answer.
+    /// Fails if the namespace does not exist or the API server does not respond.
     pub async fn metadata(&self, name: &str) -> Result<Value, String> {
         let cached = self.cache.snapshot().get(name).cloned();
         match cached {
@@ -154,13 +154,11 @@ impl NamespaceCache {
         }
     }
 
-    /// The same as the API server has it, however little time the watch had to tell of it.
-    ///
-    /// # Errors
-    /// As above.
+    /// Like [`Self::metadata`], but bypasses the cache, which may lag.
     pub async fn fetch_metadata(&self, name: &str) -> Result<Value, String> {
-        // It becomes a part of the path that is asked for, and whoever reaches the webhook chooses it: `maille-system/secrets/…` is one that controllers may read.
-        // Of one that is too long for a path kube makes no error where the server's own address has a path: it panics.
+        // The name becomes part of the request path, and any client of the webhook can choose it:
+        // controllers may read `maille-system/secrets/…`, for example. kube also panics on an
+        // overlong name if the server's URL has a path.
         StringFormat::Label.check(name)?;
         let api: Api<Namespace> = Api::all(self.client.clone());
         let result = tokio::time::timeout(LOOKUP_TIMEOUT, api.get(name)).await;

@@ -1,4 +1,4 @@
-//! The way to the API server: by the pod's own service account, or by a kubeconfig.
+//! Kubernetes client setup, from the pod's service account or a kubeconfig.
 
 mod proxy;
 
@@ -10,29 +10,29 @@ use kube::{Client, Config};
 
 use super::timeout::with_headers_timeout;
 
-/// Beyond it a server that took the connection and says nothing is given up.
+/// Also covers a server that accepts the connection but never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// There is no way to the API server.
+/// A failure to create the Kubernetes client.
 #[derive(Debug, thiserror::Error)]
 pub enum K8sClientError {
-    /// The kubeconfig.
+    /// The kubeconfig is unusable.
     #[error("cannot use the kubeconfig {0}")]
     Kubeconfig(std::path::PathBuf, #[source] kube::config::KubeconfigError),
-    /// No pod, or one without a token.
+    /// The process is not in a pod, or the pod has no token.
     #[error(
         "this controller is not running in a pod with a service account; configure a kubeconfig"
     )]
     NotInCluster(#[source] kube::config::InClusterError),
-    /// TLS.
+    /// TLS setup failed.
     #[error("cannot create a client for the Kubernetes API server")]
     Client(#[source] kube::Error),
 }
 
-/// A client by this kubeconfig, or, without one, by the service account of the pod in which this controller runs. Calls nobody yet.
+/// Creates a client from `kubeconfig`, or else from the pod's service account. Does not connect
+/// yet.
 ///
-/// # Errors
-/// The kubeconfig cannot be used, or there is no service account.
+/// Fails if the kubeconfig is unusable or there is no service account.
 pub async fn connect(kubeconfig: Option<&Path>) -> Result<Client, K8sClientError> {
     let mut config = match kubeconfig {
         Some(path) => {

@@ -11,21 +11,22 @@ use crate::model::limits::{MAX_INSTANCE_ADDRESSES, MAX_INSTANCE_PORTS};
 use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{Health, Instance, InstancePort, MeshMode, Name, Protocol};
 
-/// Slices that Kubernetes makes of pods are of no interest: the pods themselves are watched.
+/// Label selector that excludes the slices generated from pods, because the pods are watched
+/// directly.
 pub(super) const MANUAL_SLICES: &str =
     "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 
-/// Whether an instance was made here.
+/// Whether an instance came from an EndpointSlice.
 pub(super) fn is_from_slice(instance: &Instance) -> bool {
     instance.source.is_some() && instance.labels.contains_key(SERVICE)
 }
 
-/// What was made of each slice: one that loses an endpoint does not say which.
+/// The instance names of each slice, because an update does not say which endpoints were removed.
 #[derive(Debug, Default)]
 pub(super) struct SliceIndex(BTreeMap<Name, BTreeSet<Name>>);
 
 impl SliceIndex {
-    /// The endpoints of a slice as it is now, and the names of those that it has lost.
+    /// Stores a slice. Returns its endpoints and the names of the removed ones.
     pub(super) fn put(&mut self, slice: &EndpointSlice) -> (Vec<Instance>, BTreeSet<Name>) {
         let Some(name) = translate::name(&slice.metadata) else {
             return Default::default();
@@ -36,7 +37,7 @@ impl SliceIndex {
         (endpoints, previous.difference(&names).cloned().collect())
     }
 
-    /// What a slice that is gone had.
+    /// Removes a deleted slice and returns the names of its endpoints.
     pub(super) fn remove(&mut self, slice: &EndpointSlice) -> BTreeSet<Name> {
         let name = translate::name(&slice.metadata);
         let names = name.and_then(|name| self.0.remove(&name));
@@ -75,7 +76,7 @@ fn instance(slice: &EndpointSlice, service: &str, endpoint: &Endpoint) -> Option
     } else {
         Health::Unhealthy
     };
-    // Each endpoint of the slice has them all: thousands of both would take a controller's memory.
+    // Every endpoint gets all ports of the slice, so thousands of both would exhaust memory.
     let ports = slice.ports.iter().flatten();
     let ports = ports.filter_map(|item| port(item, health));
     Some(Instance {

@@ -1,5 +1,5 @@
-//! Whether Kubernetes' storage was restored from a copy: its versions are lower then than they were, and watches, which go on from the version that they
-//! have seen last, would say nothing before it is past that again.
+//! Detection of an etcd restore. Resource versions then go backwards, and watches, which resume
+//! from the last version seen, would report nothing until the versions catch up.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tracing::warn;
 
 use crate::model::State;
 
-/// Between two looks. A restore is rare, and the versions take longer to catch up.
+/// Restores are rare, and the versions take longer than this to catch up.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The newest version of anything that was observed.
+/// Returns the highest committed resource version.
 pub(super) fn newest_version(state: &State) -> u64 {
     let instances = state.mesh().instances().values();
     let pods = instances.filter_map(|entry| entry.instance.source.as_ref());
@@ -24,7 +24,7 @@ pub(super) fn newest_version(state: &State) -> u64 {
         .unwrap_or_default()
 }
 
-/// Waits until the storage is older than this version, or than it was at a later look; answers its version then.
+/// Waits until the storage's version drops below `version` or a later poll's value, and returns it.
 pub(super) async fn wait_for_restore(client: &Client, mut version: u64) -> u64 {
     loop {
         let result = tokio::time::timeout(POLL_INTERVAL, storage_version(client)).await;
@@ -43,8 +43,8 @@ pub(super) async fn wait_for_restore(client: &Client, mut version: u64) -> u64 {
     }
 }
 
-/// None where it is not told. Without a `resourceVersion` the API server has to answer with what a majority of its storage holds, so the answer is as new as
-/// anything that was seen before, whichever replica gives it.
+/// Returns the current resource version, or `None` on failure. A list without `resourceVersion` is
+/// a quorum read, so no replica returns a version older than one seen before.
 async fn storage_version(client: &Client) -> Option<u64> {
     let namespaces = Api::<Namespace>::all(client.clone());
     let list = namespaces.list(&ListParams::default().limit(1)).await;

@@ -1,4 +1,5 @@
-//! What was seen and is not agreed on yet. Pure: it holds no connection and reads no clock.
+//! Pending Kubernetes changes: observed but not committed yet. Includes the mass-deletion guard.
+//! Pure: no IO and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,33 +11,33 @@ use super::topology::{self, ZoneCapacity};
 use crate::model::kinds::feature_levels;
 use crate::model::{Instance, K8sSource, Kind, Name, ObjectKey, Observe, ObservedObject, State};
 
-/// What one observation takes: an entry of the log stays small, and others get their turn.
+/// Items per batch, so that log entries stay small and do not starve other writes.
 const MAX_BATCH_ITEMS: usize = 512;
-/// And so many bytes, with one part more at most: far below the largest write.
+/// Bytes per batch, exceeded by at most one item. Far below the maximum write size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Of what there is of a kind, this part may be missing from one list. More is likelier a list that is wrong.
+/// Share of a kind's objects that one list may delete. A list that lacks more is probably wrong.
 const MAX_MISSING_PERCENT: usize = 30;
-/// So many may always be missing: a small namespace goes at once.
+/// Number of objects that a list may always delete, so that a small namespace is removed at once.
 const MIN_MISSING_LIMIT: usize = 10;
 
-/// The kinds that are watched one by one.
+/// A kind that has its own watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum WatchedKind {
     Namespaces,
     Objects(Kind),
     Pods,
-    /// Endpoints that are written down; to the mesh they are pods without a sidecar.
+    /// Manually managed EndpointSlices. The mesh treats their endpoints as pods without a sidecar.
     Slices,
-    /// Nothing is agreed on of them: pods stand where their nodes do.
+    /// Not committed. Nodes determine the locality of their pods.
     Nodes,
-    /// Nor of these: they say what becomes of routes.
+    /// Not committed. ReferenceGrants determine how routes are translated.
     Grants,
-    /// As which versions Gateway API's kinds can be watched.
+    /// The API versions in which the Gateway API kinds can be watched.
     Versions,
 }
 
 impl WatchedKind {
-    /// As the API server names it in paths.
+    /// Returns the name that the API server uses in URL paths.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Namespaces => "namespaces",
@@ -50,7 +51,7 @@ impl WatchedKind {
     }
 }
 
-/// The name of something that is watched.
+/// The key of a watched object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ItemKey {
     Namespace(String),
@@ -59,7 +60,7 @@ pub(super) enum ItemKey {
 }
 
 impl ItemKey {
-    /// In which it lies; none for a namespace itself.
+    /// Returns the containing namespace, or `None` for a namespace itself.
     const fn namespace(&self) -> Option<&String> {
         match self {
             Self::Namespace(_) => None,
@@ -69,14 +70,15 @@ impl ItemKey {
     }
 }
 
-/// Something as it was seen.
+/// The observed state of one object.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ObservedItem {
     Namespace(String),
     Object(ObservedObject),
-    /// A service that is one of both, by what else there is.
+    /// A Service with automatic topology-aware routing. Zones and endpoints decide which variant
+    /// applies.
     Auto(Box<[ObservedObject; 2]>),
-    /// One that is there and cannot be read: what is agreed on of it stays.
+    /// An object that exists but cannot be parsed. Its committed version is retained.
     Unreadable {
         key: ObjectKey,
         uid: String,
@@ -95,7 +97,7 @@ impl ObservedItem {
         }
     }
 
-    /// In which lists it stands.
+    /// Returns the kind whose list contains this item.
     fn kind(&self) -> WatchedKind {
         match self {
             Self::Namespace(_) => WatchedKind::Namespaces,
@@ -108,7 +110,7 @@ impl ObservedItem {
         }
     }
 
-    /// How many bytes it adds to an observation, but for a name.
+    /// Returns the bytes that this item adds to a batch, not counting bare names.
     fn encoded_size(&self) -> usize {
         match self {
             Self::Object(object) => object.encoded_len(),
@@ -118,7 +120,7 @@ impl ObservedItem {
         }
     }
 
-    /// Has it pass for no older than a version.
+    /// Raises the item's resource version to at least `min_version`.
     fn raise_version(&mut self, min_version: u64) {
         let raise = |source: &mut K8sSource| source.version = source.version.max(min_version);
         match self {
@@ -132,29 +134,32 @@ impl ObservedItem {
     }
 }
 
-/// What became of a list.
+/// The outcome of applying a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListOutcome {
-    /// It was taken.
     Accepted,
-    /// So many of those that there are were missing in it that nothing is deleted before a second list says the same.
-    Unconfirmed { missing: usize, total: usize },
+    /// The list lacks so many objects that none is deleted until a second list confirms it.
+    Unconfirmed {
+        missing: usize,
+        total: usize,
+    },
 }
 
-/// What was seen since the last observation that was agreed on, and what was doubted.
+/// Changes observed since the last committed batch, and deletions that await confirmation.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
-    /// `None`: it is gone.
+    /// `None` marks a deletion.
     pending: BTreeMap<ItemKey, Option<ObservedItem>>,
     unconfirmed: BTreeMap<WatchedKind, BTreeSet<ItemKey>>,
-    /// None: not known yet.
+    /// `None` until the nodes have been listed.
     zones: Option<ZoneCapacity>,
-    /// What is seen passes for no older than this version.
+    /// Observed resource versions are raised to at least this value.
     min_version: u64,
 }
 
 impl PendingChanges {
-    /// One for a Kubernetes whose storage was restored: what is seen there counts, though versions up to this one are agreed on.
+    /// Creates the set for use after an etcd restore: observed objects take effect although
+    /// versions up to `newest` are already committed.
     pub(super) fn after_restore(newest: u64) -> Self {
         Self {
             min_version: newest,
@@ -167,23 +172,24 @@ impl PendingChanges {
         self.pending.is_empty()
     }
 
-    /// Notes what is new or has changed.
+    /// Records a new or changed object.
     pub(super) fn upsert(&mut self, mut seen: ObservedItem) {
         seen.raise_version(self.min_version);
         self.pending.insert(seen.key(), Some(seen));
     }
 
-    /// Notes what there is in each zone.
+    /// Records the capacity of each zone.
     pub(super) fn set_zones(&mut self, zones: ZoneCapacity) {
         self.zones = Some(zones);
     }
 
-    /// Notes what is gone, by the API server's own word.
+    /// Records a deletion that the API server reported.
     pub(super) fn delete(&mut self, key: ItemKey) {
         self.pending.insert(key, None);
     }
 
-    /// Takes a complete list of one kind: what is missing in it is gone, whether it is agreed on or was only seen.
+    /// Applies a complete list of one kind. Objects that it lacks are deleted, whether committed or
+    /// pending.
     pub(super) fn apply_list(
         &mut self,
         kind: WatchedKind,
@@ -201,7 +207,7 @@ impl PendingChanges {
         }
         let missing: BTreeSet<ItemKey> = committed.difference(&present).cloned().collect();
         let limit = MIN_MISSING_LIMIT.max(committed.len() * MAX_MISSING_PERCENT / 100);
-        // Where many come and go, some more have gone since the list that was doubted.
+        // Under churn, a few more objects have disappeared since the unconfirmed list.
         let previously_missing = self.unconfirmed.remove(&kind).unwrap_or_default();
         if missing.difference(&previously_missing).count() > limit {
             let unconfirmed = ListOutcome::Unconfirmed {
@@ -217,7 +223,7 @@ impl PendingChanges {
         ListOutcome::Accepted
     }
 
-    /// What is pending of a pod, else what is agreed on.
+    /// Returns a pod's pending state, or else its committed state.
     pub(super) fn pod(&self, name: &Name, state: &State) -> Option<Instance> {
         match self.pending.get(&ItemKey::Pod(name.clone())) {
             Some(Some(ObservedItem::Pod(pod))) => Some(Instance::clone(pod)),
@@ -230,8 +236,8 @@ impl PendingChanges {
         }
     }
 
-    /// The next observation: the differences from what is agreed on, so many as go at once. What makes none is forgotten, but for a service that may be
-    /// another as soon as its endpoints are.
+    /// Builds the next batch of differences from the committed state. Drops items that change
+    /// nothing, except `Auto` Services, whose variant can change with their endpoints.
     pub(super) fn next_batch(&mut self, term: u64, state: &State) -> Observe {
         let mut observe = Observe {
             term,
@@ -241,7 +247,8 @@ impl PendingChanges {
         let mut bytes = 0;
         self.pending.retain(|key, seen| {
             let count = observe.len();
-            // What is seen of a namespace that goes would go with it, and may be of the next one of that name.
+            // Hold back items of a namespace that this batch deletes. They would be deleted with
+            // it, but may belong to a new namespace of the same name.
             let namespace_deleted = key.namespace();
             let namespace_deleted =
                 namespace_deleted.is_some_and(|name| observe.deleted_namespaces.contains(name));
@@ -269,8 +276,8 @@ impl PendingChanges {
         observe
     }
 
-    /// Forgets what an observation held, and has not been seen otherwise since. Settings are looked at once more: services that came with them may have
-    /// left too few addresses.
+    /// Drops the items of a committed batch, unless they have changed since. Settings are checked
+    /// again, because Services in the same batch may have left too few addresses.
     pub(super) fn mark_committed(&mut self, observe: &Observe) {
         let objects = observe.objects.iter();
         let objects = objects.filter(|object| object.key.kind() != Kind::MeshSettings);
@@ -302,7 +309,8 @@ impl PendingChanges {
         }
     }
 
-    /// Forgets the objects of an observation of which nothing was taken. A service that may be another would be said again at once, for ever.
+    /// Drops the objects of a batch that was skipped entirely. Otherwise an `Auto` Service would be
+    /// proposed in an endless loop.
     pub(super) fn mark_skipped(&mut self, observe: &Observe) {
         for object in &observe.objects {
             self.pending.remove(&ItemKey::Object(object.key.clone()));
@@ -310,7 +318,7 @@ impl PendingChanges {
     }
 }
 
-/// Everything of a kind that is agreed on, and observed.
+/// Returns the keys of all committed objects of a kind that came from Kubernetes.
 fn committed_keys(kind: WatchedKind, state: &State) -> BTreeSet<ItemKey> {
     let mesh = state.mesh();
     match kind {
@@ -338,12 +346,13 @@ fn committed_keys(kind: WatchedKind, state: &State) -> BTreeSet<ItemKey> {
     }
 }
 
-/// What lies in a namespace that is not Kubernetes' yet, or never will be, waits for that; so does what people write there.
+/// Whether an item must wait, because Kubernetes does not manage its namespace (yet) or a user
+/// wrote the object directly.
 fn is_blocked(key: &ItemKey, state: &State) -> bool {
     match key {
         ItemKey::Namespace(_) => false,
         ItemKey::Object(key) => !state.may_sync(key),
-        // A host that has the pod's name keeps it for as long as it is there.
+        // A host with the pod's name keeps that name while it is registered.
         ItemKey::Pod(name) => {
             let mesh = state.mesh();
             let committed = mesh.instances().get(name);
@@ -353,7 +362,7 @@ fn is_blocked(key: &ItemKey, state: &State) -> bool {
     }
 }
 
-/// Adds a part that makes a difference; answers whether it is to be kept until it is agreed on.
+/// Adds an item to the batch if it changes the state. Returns whether the item stays pending.
 fn add_change(
     observe: &mut Observe,
     key: &ItemKey,
@@ -365,7 +374,8 @@ fn add_change(
     }
     let mesh = state.mesh();
     match (key, seen) {
-        // Kubernetes ends a namespace after all that is in it. Where the watches of that are faster, they may tell of the next one of that name already.
+        // Kubernetes deletes a namespace after its contents. If their watches are ahead, the
+        // objects may already belong to a new namespace of the same name.
         (ItemKey::Namespace(name), None) if has_observed_objects(name, state) => true,
         (ItemKey::Namespace(name), seen) => {
             let list = match seen {
@@ -394,7 +404,7 @@ fn add_change(
         }
         (ItemKey::Object(key), seen) => {
             let committed = state.observed().get(key);
-            // Where another of the name was agreed on, that one is gone.
+            // If the committed object has another UID, it has been deleted.
             let differs = committed.is_some_and(|committed| match seen {
                 Some(ObservedItem::Unreadable { uid, .. }) => *uid != committed.uid,
                 _ => true,
@@ -415,11 +425,12 @@ fn add_change(
     }
 }
 
-/// `add` of an object that is there.
+/// Implements `add_change` for an object that exists.
 fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> bool {
     let ObservedObject { key, json, source } = object;
     let (kind, mesh) = (key.kind(), state.mesh());
-    // Kubernetes' own services have no status to say what they wait for: meanwhile they are what an older controller makes of them.
+    // A built-in Service has no status to report that it waits for a feature level, so it is
+    // committed as an older controller would translate it.
     let older = match kind {
         Kind::Service => feature_levels::downgrade(kind, json, mesh.level()),
         _ => None,
@@ -428,7 +439,8 @@ fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> 
     let stored = mesh.stored(key);
     let unchanged = stored.is_some_and(|stored| **stored.json == **json)
         && same_uid(state.observed().get(key), source);
-    // Settings that would cost services their addresses wait until there are enough, and what not every controller reads until they all do.
+    // Hold back settings that leave too few addresses for the Services, and fields that not every
+    // controller supports yet.
     let can_commit = || {
         (kind != Kind::MeshSettings || state.has_enough_vips(json))
             && state.too_new(kind, json).is_none()
@@ -443,7 +455,7 @@ fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> 
     !unchanged || older.is_some()
 }
 
-/// Whether something is agreed on that was observed in a namespace.
+/// Whether the committed state has any object from this Kubernetes namespace.
 fn has_observed_objects(namespace: &str, state: &State) -> bool {
     let in_namespace = |name: &Name| name.namespace == namespace;
     let instances = state.mesh().instances().range(Name::new(namespace, "")..);
@@ -453,12 +465,12 @@ fn has_observed_objects(namespace: &str, state: &State) -> bool {
         || objects.any(|key| key.kind() != Kind::MeshSettings && in_namespace(&key.name))
 }
 
-/// Whether it is the same object, in whatever version: what the mesh makes of it is compared beside.
+/// Whether both are the same object, in any version. The caller compares the contents.
 fn same_uid(committed: Option<&K8sSource>, seen: &K8sSource) -> bool {
     committed.is_some_and(|committed| committed.uid == seen.uid)
 }
 
-/// Whether a pod is the same to the mesh, though its version may be newer.
+/// Whether a pod is unchanged apart from its resource version.
 fn same_pod(committed: &Instance, seen: &Instance) -> bool {
     let (Some(before), Some(after)) = (&committed.source, &seen.source) else {
         return false;

@@ -1,5 +1,5 @@
-//! What the controller that leads keeps as it should be in Kubernetes: each thing by a small task that looks what is there and writes what differs, whenever
-//! something has changed and from time to time.
+//! The leader's Kubernetes reconcilers. Each is a small task that reads the actual state and writes
+//! the differences, after every change and periodically.
 
 mod administrator;
 mod labels;
@@ -38,36 +38,38 @@ use crate::telemetry::error_chain;
 use backoff::NamespaceBackoff;
 pub use roots::ROOTS_CONFIG_MAP;
 
-/// Under this name the API server keeps what is ours of an object.
+/// The field manager for server-side apply.
 const FIELD_MANAGER: &str = "maille-controller";
-/// How often everything is looked at without a reason. Webhooks that come anew are useless until they have been seen.
+/// Interval between runs without a trigger. A recreated webhook does not work until it is
+/// reconciled.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// After a write that did not come through.
+/// Delay after a failed run.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// What happens together is looked at together.
+/// Delay after a trigger, to coalesce changes.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 
-/// Something is not as it should be.
+/// A failed reconciliation.
 #[derive(Debug, thiserror::Error)]
 enum K8sReconcileError {
-    /// The API server refuses, or is away.
+    /// The API server rejected a request or is unavailable.
     #[error(transparent)]
     Kubernetes(#[from] kube::Error),
-    /// What this controller has of the cluster's secrets is of no use.
+    /// This controller's copy of the cluster's secrets is unusable.
     #[error("cannot issue a certificate")]
     Certificate(#[from] InitError),
 }
 
-/// One thing that is kept.
+/// One reconcile loop.
 struct Reconciler {
     name: &'static str,
-    /// Says that something may have changed.
+    /// Yields when something may have changed.
     triggers: BoxStream<'static, ()>,
-    /// Looks, and writes what differs.
+    /// Reads the actual state and writes the differences.
     reconcile: Box<dyn Fn() -> BoxFuture<'static, Result<(), K8sReconcileError>> + Send + Sync>,
 }
 
-/// Keeps everything until the stage stops, while this controller leads. `secrets` is the directory of the cluster's own.
+/// Starts all reconcilers, which are active while this controller is the leader. `secrets` is the
+/// directory of the cluster's secrets.
 pub fn start_reconcilers(
     stage: &Stage,
     client: &Client,
@@ -238,7 +240,7 @@ fn root_changes(state: &watch::Receiver<Arc<State>>) -> impl Stream<Item = ()> +
     })
 }
 
-/// The mesh's trust bundle as PEM; empty where it has none yet.
+/// Returns the mesh's trust bundle as PEM, which is empty until there is a root.
 fn bundle(state: &watch::Receiver<Arc<State>>) -> String {
     pki::trust_bundle(state.borrow().mesh())
 }

@@ -1,4 +1,5 @@
-//! Gateway API's `ReferenceGrant`s: who may name a Service of another namespace as a backend.
+//! Gateway API `ReferenceGrant`s, which permit routes to use a Service of another namespace as a
+//! backend.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +8,19 @@ use serde_json::Value;
 
 use crate::model::{Kind, Name};
 
-/// The group of Gateway API's kinds.
+/// The API group of Gateway API.
 pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
-/// Every grant, by its own name.
+/// All ReferenceGrants.
 #[derive(Debug, Default)]
 pub(super) struct ReferenceGrants {
-    /// Whether there was a complete list, or a word that there are none.
+    /// Whether the grants have been listed, or the kind is known to be absent.
     is_synced: bool,
     by_name: BTreeMap<Name, Value>,
 }
 
 impl ReferenceGrants {
-    /// Takes a complete list.
+    /// Replaces all grants.
     pub(super) fn apply_list(&mut self, grants: Vec<DynamicObject>) {
         self.is_synced = true;
         self.by_name.clear();
@@ -28,26 +29,28 @@ impl ReferenceGrants {
         }
     }
 
-    /// The cluster does not know of grants: what there is stays, and if that is nothing, nothing is permitted.
+    /// Records that the cluster does not serve this kind. Known grants stay; without any, all
+    /// references are denied.
     pub(super) fn mark_unavailable(&mut self) {
         self.is_synced = true;
     }
 
-    /// Takes one that is new or has changed.
+    /// Stores a new or changed grant.
     pub(super) fn put(&mut self, grant: DynamicObject) {
         if let Some(name) = super::translate::name(&grant.metadata) {
             self.by_name.insert(name, grant.data);
         }
     }
 
-    /// Forgets one that is gone.
+    /// Removes a deleted grant.
     pub(super) fn remove(&mut self, grant: &DynamicObject) {
         if let Some(name) = super::translate::name(&grant.metadata) {
             self.by_name.remove(&name);
         }
     }
 
-    /// Whether routes of a namespace may name a Service of another; none where that is not known yet.
+    /// Whether routes in namespace `from` may reference `service`. `None` until the grants are
+    /// synced.
     pub(super) fn permits(&self, kind: Kind, from: &str, service: &Name) -> Option<bool> {
         let local = self.by_name.iter();
         let mut local = local.filter(|(name, _)| name.namespace == service.namespace);

@@ -1,4 +1,5 @@
-//! How many controllers Kubernetes wants: one that is told to stop asks, for it may be that it goes for good.
+//! The desired number of controller replicas. A stopping controller reads it to detect a
+//! scale-down.
 
 use std::time::Duration;
 
@@ -9,17 +10,17 @@ use tracing::warn;
 use crate::config::split_ordinal;
 use crate::telemetry::error_chain;
 
-/// Whoever is told to stop has not long.
+/// Short, because the termination grace period is running.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The StatefulSet whose pods the controllers are.
+/// The StatefulSet that runs the controllers.
 #[derive(Clone)]
 pub struct ControllerStatefulSet {
     client: Client,
     set: String,
 }
 
-/// Its pods that stay: the first so many.
+/// The pods that the StatefulSet retains: the first `count` ordinals.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredReplicas {
     set: String,
@@ -34,13 +35,13 @@ impl std::fmt::Debug for ControllerStatefulSet {
 }
 
 impl ControllerStatefulSet {
-    /// Those beside the controller of this name; none where it is not numbered.
+    /// Returns the StatefulSet of the named controller, or `None` if the name has no ordinal.
     pub fn for_controller(client: Client, controller: &str) -> Option<Self> {
         let set = split_ordinal(controller)?.0.to_owned();
         Some(Self { client, set })
     }
 
-    /// Who stays; none where nobody is known to go for good.
+    /// Returns the pods that remain, or `None` if no pod is known to be removed permanently.
     pub async fn desired_replicas(&self) -> Option<DesiredReplicas> {
         let sets: Api<StatefulSet> = Api::default_namespaced(self.client.clone());
         let why = match tokio::time::timeout(REQUEST_TIMEOUT, sets.get_opt(&self.set)).await {
@@ -56,9 +57,10 @@ impl ControllerStatefulSet {
     }
 }
 
-/// A set that is deleted, or has no pods for a while, comes back to what was agreed on.
+/// Returns `None` for a set that is deleted or scaled to zero, because it will resume with the
+/// committed membership.
 fn desired_replicas(set: &StatefulSet) -> Option<DesiredReplicas> {
-    // As the API server does where nothing is said.
+    // The API server's default.
     let count = set.spec.as_ref()?.replicas.unwrap_or(1);
     let count = u32::try_from(count).ok().filter(|count| *count > 0)?;
     let set = match set.metadata.deletion_timestamp {
@@ -69,7 +71,7 @@ fn desired_replicas(set: &StatefulSet) -> Option<DesiredReplicas> {
 }
 
 impl DesiredReplicas {
-    /// Whether a controller stays. One that is no pod of the set does.
+    /// Whether a controller remains. True for one that is not a pod of the set.
     pub fn includes(&self, controller: &str) -> bool {
         split_ordinal(controller).is_none_or(|(set, number)| set != self.set || number < self.count)
     }

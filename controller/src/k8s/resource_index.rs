@@ -1,4 +1,5 @@
-//! What Kubernetes has of the kinds that the mesh's own language describes, and what the mesh makes of each. Pure.
+//! Index of the Kubernetes custom resources that configure the mesh, with their parse results.
+//! Pure.
 
 use std::sync::Arc;
 
@@ -18,49 +19,48 @@ use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, Name, ObjectKey, ObservedObject};
 
-/// Every object, by its name in the mesh. Cheap to clone.
+/// All resources, by their key in the mesh. Cheap to clone.
 pub(super) type ResourceEntries = OrdMap<ObjectKey, Arc<ResourceEntry>>;
 
-/// An object as Kubernetes has it.
+/// A resource as Kubernetes stores it.
 #[derive(Debug)]
 pub(super) struct ResourceEntry {
-    /// The version that it was read as.
+    /// The API version in which it was read.
     pub(super) types: Option<TypeMeta>,
     pub(super) metadata: ObjectMeta,
-    /// `spec`, `status` and whatever else there is.
+    /// `spec`, `status` and all other fields.
     pub(super) data: Value,
     pub(super) outcome: ParseOutcome,
 }
 
-/// What the mesh makes of an object.
+/// The result of parsing a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ParseOutcome {
-    /// It is taken, as this text.
+    /// Accepted, as this JSON.
     Accepted(Arc<str>),
-    /// It cannot be read; what was taken of it before stays.
+    /// Invalid. The last accepted version stays in effect.
     Rejected(Vec<ManifestProblem>),
-    /// That is not known yet.
+    /// Undecided until the ReferenceGrants have been listed.
     AwaitingGrants,
-    /// It is nothing to the mesh any more, and its status still speaks of the mesh.
+    /// Not for the mesh, but its status still has the mesh's entries.
     Foreign,
 }
 
-/// All of it.
+/// The resources and the ReferenceGrants that apply to them.
 #[derive(Debug, Default)]
 pub(super) struct ResourceIndex {
     entries: ResourceEntries,
     grants: ReferenceGrants,
-    /// Whether the grants have changed since the routes were last looked at by them.
+    /// Whether the grants have changed since the routes were last evaluated.
     grants_changed: bool,
 }
 
 impl ResourceIndex {
-    /// What there is now.
     pub(super) fn entries(&self) -> &ResourceEntries {
         &self.entries
     }
 
-    /// Takes a complete list of one kind: what of it is the mesh's.
+    /// Replaces all resources of a kind. Returns those that concern the mesh.
     pub(super) fn apply_list(
         &mut self,
         kind: Kind,
@@ -74,10 +74,8 @@ impl ResourceIndex {
         items.filter_map(Result::ok).collect()
     }
 
-    /// Takes an object that is new or has changed.
-    ///
-    /// # Errors
-    /// It is nothing to the mesh, or not any more.
+    /// Stores a new or changed resource. Returns its key as the error if it does not concern the
+    /// mesh.
     pub(super) fn put(
         &mut self,
         kind: Kind,
@@ -92,7 +90,7 @@ impl ResourceIndex {
             }
             None => (Err(ItemKey::Object(key.clone())), ParseOutcome::Foreign),
         };
-        // What nobody here looks at is longer than the rest.
+        // Drop the unused fields, which are larger than the rest.
         let metadata = ObjectMeta {
             managed_fields: None,
             annotations: None,
@@ -108,20 +106,21 @@ impl ResourceIndex {
         item
     }
 
-    /// Forgets an object that is gone.
+    /// Removes a deleted resource.
     pub(super) fn remove(&mut self, kind: Kind, object: &DynamicObject) -> ItemKey {
         let key = object_key(kind, &object.metadata);
         self.entries.remove(&key);
         ItemKey::Object(key)
     }
 
-    /// Changes the grants; what that means to routes is told by `granted`.
+    /// Updates the grants. Call `reevaluate_routes` for the effect on routes.
     pub(super) fn update_grants(&mut self, change: impl FnOnce(&mut ReferenceGrants)) {
         change(&mut self.grants);
         self.grants_changed = true;
     }
 
-    /// The routes that are others by grants that have changed. Whoever may write in one namespace may change grants all day: only these are read anew.
+    /// Re-parses and returns only the routes that changed grants affect, because any user with
+    /// write access to one namespace can change grants constantly.
     pub(super) fn reevaluate_routes(&mut self) -> Vec<ObservedItem> {
         if !std::mem::take(&mut self.grants_changed) {
             return Vec::new();
@@ -143,7 +142,7 @@ impl ResourceIndex {
         items.filter_map(Result::ok).collect()
     }
 
-    /// Whether a route may be another by the grants as they are now.
+    /// Whether the current grants may change a route.
     fn needs_reevaluation(&self, kind: Kind, outcome: &ParseOutcome) -> bool {
         match outcome {
             ParseOutcome::Accepted(json) if kind.is_route() => {
@@ -156,7 +155,7 @@ impl ResourceIndex {
         }
     }
 
-    /// What the mesh makes of an object; none where it is nothing to it.
+    /// Parses a resource. Returns `None` if it does not concern the mesh.
     fn parse(
         &self,
         key: &ObjectKey,
@@ -179,7 +178,8 @@ impl ResourceIndex {
         };
         let serialized = parsed.and_then(|object| {
             let json = object.to_json();
-            // With why its rules are refused a route may be much longer than it was written, and an observation has to fit into the log.
+            // Rejection reasons can make a route much larger than its source, and a batch must fit
+            // in the log.
             match json.len() {
                 ..=MAX_OBJECT_BYTES => Ok(json),
                 bytes => Err(ParseOutcome::Rejected(vec![ManifestProblem {
@@ -207,7 +207,7 @@ impl ResourceIndex {
     }
 }
 
-/// The name of an object in the mesh. There is one `MeshSettings`, which Kubernetes has in no namespace.
+/// Returns a resource's key in the mesh. The single `MeshSettings` is cluster-scoped in Kubernetes.
 pub(super) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
     let namespace = match kind {
         Kind::MeshSettings => SETTINGS_NAMESPACE.to_owned(),
@@ -217,7 +217,7 @@ pub(super) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
     ObjectKey::new(kind, Name::new(namespace, name))
 }
 
-/// Without annotations: they are long, and the mesh never looks at them.
+/// Converts metadata. Drops annotations, which are large and unused.
 pub(super) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata {
     let created = metadata.creation_timestamp.as_ref();
     let created = created.map(|time| time.0.to_string());
@@ -225,20 +225,20 @@ pub(super) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata 
         name: key.name.name.clone(),
         namespace: key.name.namespace.clone(),
         labels: metadata.labels.clone().unwrap_or_default(),
-        // Only routes are ordered by it.
+        // Only routes are ordered by age.
         creation_timestamp: created.filter(|_| key.kind().is_route()),
         ..Metadata::default()
     }
 }
 
-/// Why an object is not taken that has so many bytes.
+/// Returns the rejection message for an oversized object.
 pub(super) fn too_large(bytes: usize) -> String {
     format!(
         "the object has {bytes} bytes, but the limit is {MAX_OBJECT_BYTES}; split it into smaller objects"
     )
 }
 
-/// Why an object is not taken where people write its kind.
+/// Returns the rejection message for an object whose kind is managed with `maille apply`.
 pub(super) fn managed_elsewhere(kind: Kind) -> String {
     let subject = match kind {
         Kind::MeshSettings => "MeshSettings are".to_owned(),

@@ -1,8 +1,10 @@
-//! Gateway API's routes as the mesh has them.
+//! Translation of Gateway API routes.
 //!
-//! A route may be for gateways too, and ask for more than the mesh can do. Parents that are no Services are others' affair, and `hostnames` mean nothing
-//! in a mesh (GEP-1294), but for TLS, which has nothing else to match by. A rule that the mesh cannot do stays, with why: its requests are answered with an error, never without the filter that was
-//! asked for. Only a rule whose conditions cannot be read takes the whole route with it, for nobody could say which requests it is about.
+//! A route may also attach to gateways and use features that the mesh lacks. Parents other than
+//! Services are ignored. So are `hostnames` (GEP-1294), except in a TLSRoute, which has nothing
+//! else to match on. An unsupported rule is retained with its reason, and its requests fail rather
+//! than skip a filter. The whole route is rejected only if a rule's matches are invalid, because
+//! the affected requests are then unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,25 +17,25 @@ use crate::model::kinds::http_route::{BackendRef, BackendRefusal, ParentRef, Ser
 use crate::model::kinds::{AnyObject, Metadata};
 use crate::model::{Kind, Name};
 
-/// Whose conditions they are, in a route's status.
+/// The `controllerName` in a route's status.
 pub(super) const CONTROLLER_NAME: &str = "maille.dev/mesh";
-/// What the language is told of a parent or a backend that is read here.
+/// Name that the manifest parser sees in place of a parent or backend that this module parses.
 const PLACEHOLDER: &str = "read-elsewhere";
 
-/// What a route is to the mesh.
+/// The result of parsing a route.
 #[derive(Debug)]
 pub(super) enum RouteOutcome {
     /// None of its parents is a Service.
     Foreign,
-    /// As the mesh keeps it.
+    /// The route as the mesh stores it.
     Accepted(AnyObject),
-    /// It cannot be read.
+    /// The route is invalid.
     Rejected(Vec<ManifestProblem>),
-    /// Whether a backend may be named is not known yet.
+    /// A backend needs a ReferenceGrant, and the grants are not synced yet.
     AwaitingGrants,
 }
 
-/// Reads a route.
+/// Parses a route.
 pub(super) fn parse(
     kind: Kind,
     metadata: &Metadata,
@@ -62,7 +64,7 @@ pub(super) fn parse(
     apply_grants(object, grants)
 }
 
-/// A route that was read, by the grants as they are: those backends are refused that nobody lets it name.
+/// Applies the current ReferenceGrants to a parsed route, rejecting backends that none permits.
 pub(super) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> RouteOutcome {
     let (kind, metadata) = (object.kind(), object.metadata());
     let name = Name::new(metadata.namespace.as_str(), metadata.name.as_str());
@@ -79,7 +81,8 @@ pub(super) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
         .flat_map(|rule| all_backends_mut(rule.backend_refs, rule.filters));
     for (_, backend) in backends {
         let service = backend.service(&name);
-        // Who routes only its own clients' requests sends them nowhere where they could not go by themselves.
+        // A consumer route needs no grant: it affects only its own clients, which could call the
+        // backend directly.
         let needs_grant = is_producer && service.namespace != name.namespace;
         if needs_grant && backend.refused != Some(BackendRefusal::InvalidKind) {
             let granted = grants.permits(kind, &name.namespace, &service);
@@ -93,7 +96,7 @@ pub(super) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
     }
 }
 
-/// What a route asks for that the mesh cannot do.
+/// Returns a message for each unsupported part of a route.
 pub(super) fn rejections(object: &AnyObject) -> Vec<String> {
     let mut found = Vec::new();
     edit_route(&mut object.clone(), Vec::new(), |rule, reason, backends| {
@@ -107,7 +110,8 @@ pub(super) fn rejections(object: &AnyObject) -> Vec<String> {
     found
 }
 
-/// The Services among the parents, as they stand there. Who leaves the group out gets Gateway API's own, which has no such kind: the core's is meant.
+/// Returns the `parentRefs` that are Services. An omitted group defaults to Gateway API's, which
+/// has no Service kind, so it is treated as the core group.
 pub(super) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
     let parents = spec["parentRefs"].as_array().into_iter().flatten();
     parents.filter(|parent| {
@@ -116,7 +120,7 @@ pub(super) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
     })
 }
 
-/// What a route's status says in the mesh's name, and what it says in others'.
+/// Splits `status.parents` into the mesh's entries and those of other controllers.
 pub(super) fn partition_parent_statuses(data: &Value) -> (Vec<&Value>, Vec<&Value>) {
     let statuses = data["status"]["parents"].as_array();
     let statuses = statuses.into_iter().flatten();
@@ -146,7 +150,8 @@ fn port(value: &Value) -> Option<u16> {
     value["port"].as_u64().and_then(|port| port.try_into().ok())
 }
 
-/// Takes out what the language does not know and the mesh need not; answers the backends that are no Services, by rule and place.
+/// Strips fields that the manifest parser does not know and the mesh does not need. Replaces
+/// non-Service backends with placeholders, and returns them by rule and position.
 fn normalize(kind: Kind, spec: &mut Value) -> BTreeMap<(usize, BackendPosition), Value> {
     if let Some(fields) = spec.as_object_mut() {
         if kind != Kind::TlsRoute {
@@ -178,7 +183,8 @@ fn normalize(kind: Kind, spec: &mut Value) -> BTreeMap<(usize, BackendPosition),
     foreign
 }
 
-/// Of several conditions on one header the first counts, by Gateway API. An API server takes those whose names differ in their case.
+/// Gateway API uses only the first match on each header. The API server accepts names that differ
+/// only in case.
 fn keep_first_headers(rule: &mut Value) {
     let matches = rule.get_mut("matches").and_then(Value::as_array_mut);
     for condition in matches.into_iter().flatten() {
@@ -187,7 +193,7 @@ fn keep_first_headers(rule: &mut Value) {
     }
 }
 
-/// Leaves of a list the first of each name.
+/// Deduplicates a list by name, keeping the first entry.
 fn keep_first(list: Option<&mut Value>, name: impl Fn(&Value) -> Option<String>) {
     let mut seen = BTreeSet::new();
     if let Some(list) = list.and_then(Value::as_array_mut) {
@@ -195,7 +201,7 @@ fn keep_first(list: Option<&mut Value>, name: impl Fn(&Value) -> Option<String>)
     }
 }
 
-/// The backends that a rule names, as they are written.
+/// Returns a rule's raw backend references.
 fn backends(rule: &mut Value) -> Vec<(BackendPosition, &mut Value)> {
     let mut found = Vec::new();
     for (field, value) in rule.as_object_mut().into_iter().flatten() {
@@ -214,7 +220,8 @@ fn backends(rule: &mut Value) -> Vec<(BackendPosition, &mut Value)> {
     found
 }
 
-/// Reads a route without what is wrong in its rules; answers which are without, and why.
+/// Parses a route, reducing each invalid rule to its matches. Also returns the reasons, by rule
+/// index.
 fn parse_lenient(
     kind: Kind,
     metadata: &Metadata,
@@ -228,7 +235,7 @@ fn parse_lenient(
         messages.push(format!("{}: {}", problem.path, problem.message));
     }
     for rule in rejected.keys() {
-        // What is no map has no conditions that could be read, and a field may be called `rules[7]`.
+        // A rule that is not a map has no matches, and a field may be literally named `rules[7]`.
         let raw = spec["rules"].get_mut(*rule);
         let raw = raw.and_then(Value::as_object_mut);
         let raw = raw.ok_or_else(|| first.problems.clone())?;
@@ -248,13 +255,14 @@ fn parse_lenient(
     Ok((object, rejected.collect()))
 }
 
-/// The number in `spec.rules[N]…`.
+/// Returns `N` from a path that starts with `spec.rules[N]`.
 fn rule_index(path: &str) -> Option<usize> {
     let rest = path.strip_prefix("spec.rules[")?;
     rest.split_once(']')?.0.parse().ok()
 }
 
-/// Changes a route: its parents, and rule by rule why it is refused, and its backends.
+/// Replaces a route's parents, and calls `edit_rule` with each rule's rejection reason and
+/// backends.
 fn edit_route(
     object: &mut AnyObject,
     parents: Vec<ParentRef>,

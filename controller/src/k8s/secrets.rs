@@ -1,4 +1,5 @@
-//! The cluster's secrets where Kubernetes keeps them: whichever controller comes first makes them, the others read them, and nobody writes over them.
+//! Storage of the cluster's secrets in Kubernetes Secrets. The first controller creates them and
+//! the others read them. They are never overwritten.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,52 +16,49 @@ use tracing::{info, warn};
 use crate::peer_ca::{self, AdminGrant, ClusterSecrets, InitError, SecretsError};
 use crate::telemetry::error_chain;
 
-/// What `maille-controller init` makes for controllers, a key a file.
+/// Holds the files that `maille-controller init` creates, one per key.
 const CLUSTER_SECRET: &str = "maille-secrets";
-/// An administrator: whoever may read it administers the mesh.
+/// Holds an administrator's credentials. Read access to it grants full control of the mesh.
 pub(super) const ADMIN_SECRET: &str = "maille-admin";
 const ADMIN_NAME: &str = "admin";
-/// An API server that restarts, or permissions that are on their way, take seconds; a pod that still has none is started again by its kubelet, which says so.
+/// Covers an API server restart or RBAC propagation, which take seconds. After that, the kubelet
+/// restarts the pod and reports it.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// One call.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Files by their names.
+/// File contents by name.
 pub(super) type SecretData = BTreeMap<String, ByteString>;
 
-/// The secrets are not there.
+/// A failure to obtain the cluster's secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum EnsureSecretsError {
-    /// The API server refused or was away for too long.
+    /// The API server rejected the requests or was unavailable for too long.
     #[error("cannot read or create the Secret {namespace}/{name}: {reason}")]
     Kubernetes {
-        /// Where.
         namespace: String,
-        /// Which.
         name: &'static str,
-        /// In the API server's words.
+        /// The API server's message.
         reason: String,
     },
-    /// Somebody changed it.
+    /// The Secret was modified and lacks a valid file.
     #[error(
         "the Secret {CLUSTER_SECRET} has no valid `{0}`: restore the Secret from a backup, or delete it if no controller has ever run with it"
     )]
     Incomplete(&'static str),
-    /// They cannot be made, or not be written.
+    /// The secrets cannot be generated or written.
     #[error(transparent)]
     Generate(#[from] InitError),
-    /// What was written cannot be used.
+    /// The written secrets cannot be loaded.
     #[error(transparent)]
     Load(#[from] SecretsError),
 }
 
-/// Sees to it that the secrets and an administrator are there, in the namespace of the client, and writes the secrets to `directory`, in place of older ones.
-/// `endpoints` are admin ports, `host:port`, for the administrator. Answers the cluster's id.
+/// Ensures that the cluster and administrator Secrets exist in the client's namespace, and writes
+/// the cluster's secrets to `directory`, replacing older ones. `endpoints` are the admin addresses
+/// (`host:port`) for the administrator. Returns the cluster id.
 ///
-/// # Errors
-/// The API server refuses, or is away, for a minute; or what is there cannot be used.
+/// Fails if the API server rejects requests or is down for a minute, or if the Secret is unusable.
 pub async fn ensure_secrets(
     client: Client,
     directory: &Path,
@@ -85,7 +83,7 @@ pub async fn ensure_secrets(
     Ok(bundle.cluster_id)
 }
 
-/// One who may do everything, as kept under `ADMIN`.
+/// Issues the credentials of an administrator with all permissions, for `ADMIN_SECRET`.
 pub(super) fn admin_secret_data(
     secrets: &ClusterSecrets,
     endpoints: &[String],
@@ -97,11 +95,12 @@ pub(super) fn admin_secret_data(
     Ok(files.collect())
 }
 
-/// The namespace's Secrets.
+/// The Secrets of the client's namespace.
 struct SecretStore(Api<Secret>, Client);
 
 impl SecretStore {
-    /// What is kept under the name; where nothing is, what `make` makes, unless somebody else is faster.
+    /// Returns the named Secret's data. If it is missing, creates it with `generate`; the first
+    /// creator wins.
     async fn get_or_create(
         &self,
         name: &'static str,
@@ -167,7 +166,7 @@ impl SecretStore {
                 info!(secret = name, "created the Secret");
                 Ok(files)
             }
-            // Another controller was faster.
+            // Another controller created it first.
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
                 let existing = self.0.get(name).await?;
                 Ok(existing.data.unwrap_or_default())
@@ -179,9 +178,9 @@ impl SecretStore {
 
 /// Why an attempt failed.
 enum CreateSecretError {
-    /// What was to be kept could not be made: it will not be better next time.
+    /// The data could not be generated. Not retried.
     Generate(InitError),
-    /// The API server's words, or those about the way to it.
+    /// An error from the API server or the transport.
     Request(String),
 }
 

@@ -1,7 +1,7 @@
-//! What an object's `status` shall say. Pure.
+//! Computes the desired `status` of a custom resource. Pure.
 //!
-//! A route has conditions for each of its Services, beside what other controllers say there of their own parents. Our own kinds have them at once for
-//! the whole object.
+//! A route has conditions for each parent Service, next to other controllers' entries for their
+//! parents. Maille's own kinds have one list of conditions for the whole object.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::manifest::ManifestProblem;
 use crate::model::references::{self, conditions};
 use crate::model::{AnyObject, Kind, ManagedBy, ObjectKey, State};
 
-/// What the API takes.
+/// The API's limit.
 const MAX_MESSAGE_CHARS: usize = 32_768;
 
-/// The conditions that a route may have of the mesh.
+/// The condition types that the mesh sets on a route.
 const ROUTE_CONDITIONS: [&str; 4] = [
     "Accepted",
     "ResolvedRefs",
@@ -27,18 +27,18 @@ const ROUTE_CONDITIONS: [&str; 4] = [
     "PartiallyKept",
 ];
 
-/// What is known beside the state.
+/// The inputs for computing statuses.
 pub(super) struct StatusContext<'a> {
     pub(super) state: &'a State,
     /// RFC 3339, whole seconds.
     pub(super) now: &'a str,
-    /// Every client; none where they were not asked.
+    /// All clients, or `None` if they were not queried.
     pub(super) clients: Option<&'a [Proxy]>,
-    /// Who may do otherwise than an object says.
+    /// The kinds of client in the mesh that may not support a feature.
     pub(super) audience: Audience<'a>,
 }
 
-/// A condition before it is compared with what stands there.
+/// A condition before it is merged with the existing status.
 struct DesiredCondition {
     kind: &'static str,
     is_true: bool,
@@ -68,7 +68,7 @@ impl From<conditions::RouteCondition> for DesiredCondition {
     }
 }
 
-/// The `status` that an object shall have; none where it has it, or where nothing can be said yet.
+/// Returns an object's desired `status`, or `None` if it is up to date or not known yet.
 pub(super) fn desired_status(
     key: &ObjectKey,
     entry: &ResourceEntry,
@@ -80,7 +80,7 @@ pub(super) fn desired_status(
     }
 }
 
-/// Whether it is worth asking who has acknowledged what: the mesh has the object, and it has not been live yet as it is.
+/// Whether ACKs are needed: the object is committed, and this generation has not been `Live` yet.
 pub(super) fn awaits_acks(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
     !key.kind().is_route()
         && !has_been_live(entry)
@@ -131,7 +131,7 @@ fn route_status(
         let before = ours.iter().find(|item| item["parentRef"] == **parent);
         let before = before.map_or(&Value::Null, |item| &item["conditions"]);
         let mut conditions = to_json(conditions, before, &entry.metadata, context.now);
-        // The API server takes the list as one value: what others have noted there would be gone.
+        // The API server replaces the list atomically, so preserve other controllers' conditions.
         let foreign = before.as_array().into_iter().flatten();
         let foreign =
             foreign.filter(|item| !ROUTE_CONDITIONS.iter().any(|ours| item["type"] == *ours));
@@ -165,13 +165,14 @@ fn resource_status(
             conditions.push(accepted_condition(key, context.state));
             conditions.extend(partial_support(key, context).map(DesiredCondition::from));
             let changed_at = context.state.mesh().stored(key)?.changed_at;
-            // Others may be awaited, and some client is always just starting.
+            // Keep `Live` once set: clients may be queried for other objects, and one is always
+            // just starting.
             match context.clients.filter(|_| !has_been_live(entry)) {
                 Some(clients) => {
                     let acked = clients.iter().all(|item| item.has_taken(changed_at));
                     conditions.push(live(acked));
                 }
-                // It has been live.
+                // The object has already been live.
                 None => retained = live_condition(entry).cloned(),
             }
         }
@@ -186,7 +187,7 @@ fn resource_status(
     (*before != desired).then(|| json!({"conditions": desired}))
 }
 
-/// Whether an object that the mesh has fits to the others.
+/// Returns the `Accepted` condition of a committed object, from its references to other objects.
 fn accepted_condition(key: &ObjectKey, state: &State) -> DesiredCondition {
     let mesh = state.mesh();
     let problems = references::check(mesh, mesh, std::slice::from_ref(key));
@@ -206,7 +207,8 @@ fn accepted_condition(key: &ObjectKey, state: &State) -> DesiredCondition {
     }
 }
 
-/// What clients that are there do otherwise than an object of the mesh says; nothing where they all keep it.
+/// Returns the `PartiallyKept` condition if some clients in the mesh do not fully support the
+/// object.
 fn partial_support(
     key: &ObjectKey,
     context: &StatusContext<'_>,
@@ -233,15 +235,15 @@ fn live(is_live: bool) -> DesiredCondition {
     }
 }
 
-/// What became of an object.
+/// Whether an object was committed.
 enum ObjectStatus {
-    /// The mesh has of it what it shall.
+    /// The committed state reflects the object.
     Committed,
-    /// It has not, for a reason with a message.
+    /// The object was not committed, with a reason and a message.
     Rejected(&'static str, String),
 }
 
-/// None: that is not known yet.
+/// Returns `None` while the outcome is not known.
 fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Option<ObjectStatus> {
     if state.managed_by(key.kind(), &key.name.namespace) == Some(ManagedBy::Cli) {
         let message = managed_elsewhere(key.kind());
@@ -282,7 +284,7 @@ fn join_problems(problems: &[ManifestProblem]) -> String {
     messages.collect::<Vec<_>>().join("; ")
 }
 
-/// Conditions as the API has them. One that was the same before keeps its time.
+/// Converts conditions to the API's format. An unchanged one keeps its `lastTransitionTime`.
 fn to_json(
     conditions: Vec<DesiredCondition>,
     before: &Value,

@@ -1,4 +1,4 @@
-//! An API server that answers as a test wants it.
+//! Stub API server for tests.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,20 +11,21 @@ use kube::client::Body;
 use serde_json::Value;
 use tower_service::Service;
 
-/// By the path and what was sent there. A watch has its list's path and `?watch`, and sends how many seconds it is to last. None: the caller waits for ever.
+/// Handles a request, given its path and body. A watch has `?watch` appended to the path, and its
+/// timeout in seconds as the body. `None` never responds.
 type StubHandler = dyn Fn(&str, Value) -> Option<(StatusCode, Value)> + Send + Sync;
 
 #[derive(Clone)]
 struct StubApiServer(Arc<StubHandler>);
 
-/// A client of such a server.
+/// Creates a client of a stub that always responds.
 pub(crate) fn client(
     handler: impl Fn(&str, Value) -> (StatusCode, Value) + Send + Sync + 'static,
 ) -> Client {
     stalling_client(move |path, body| Some(handler(path, body)))
 }
 
-/// A client of a server that does not answer everything.
+/// Creates a client of a stub that may never respond.
 pub(super) fn stalling_client(
     handler: impl Fn(&str, Value) -> Option<(StatusCode, Value)> + Send + Sync + 'static,
 ) -> Client {
@@ -52,7 +53,7 @@ impl Service<Request<Body>> for StubApiServer {
             let timeout = query.find_map(|param| param.strip_prefix("timeoutSeconds="));
             let timeout = timeout.map_or(Value::Null, Value::from);
             let body = request.into_body().collect_bytes().await;
-            let body = match &*body.expect("it is all there") {
+            let body = match &*body.expect("the body is in memory") {
                 [] => timeout,
                 json => serde_json::from_slice(json).expect("JSON"),
             };

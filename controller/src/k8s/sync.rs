@@ -1,4 +1,4 @@
-//! The controller that leads observes; every other waits for its turn.
+//! The Kubernetes-to-Raft sync loop. Runs on the leader only.
 
 mod watches;
 
@@ -34,18 +34,18 @@ use crate::telemetry::Metrics;
 
 use watches::WatchSet;
 
-/// The pause after what was agreed on: a first change goes at once, and those of the next moment go together. A rollout is dozens of them within milliseconds.
+/// Delay after a commit. The first change is proposed at once, and those that follow are batched: a
+/// rollout causes dozens within milliseconds.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// After an observation that did not come through.
+/// Delay after a failed proposal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a list was of.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct KindLabels {
     kind: &'static str,
 }
 
-/// What is counted.
+/// Metrics of the sync loop.
 #[derive(Debug, Clone, Default)]
 pub struct K8sSyncMetrics {
     batches: Counter,
@@ -57,7 +57,7 @@ pub struct K8sSyncMetrics {
 }
 
 impl K8sSyncMetrics {
-    /// Registers them.
+    /// Creates and registers the metrics.
     pub fn new(metrics: &Metrics) -> Self {
         let this = Self::default();
         metrics.register(|registry| {
@@ -85,13 +85,13 @@ impl K8sSyncMetrics {
         this
     }
 
-    /// Notes how many of a kind are doubted since its newest list.
+    /// Records the number of unconfirmed deletions in a kind's latest list.
     fn set_unconfirmed(&self, kind: WatchedKind, missing: usize) {
         let labels = KindLabels { kind: kind.name() };
         swap_gauge(&self.unconfirmed.get_or_create(&labels), missing);
     }
 
-    /// Notes how many services have no address.
+    /// Records the number of Services without a virtual IP.
     fn set_unaddressed(&self, unaddressed: usize) {
         if swap_gauge(&self.unaddressed, unaddressed) < unaddressed {
             error!(
@@ -102,13 +102,13 @@ impl K8sSyncMetrics {
     }
 }
 
-/// Answers what it was before.
+/// Sets a gauge and returns its previous value.
 fn swap_gauge(gauge: &Gauge, count: usize) -> usize {
     let before = gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     usize::try_from(before).unwrap_or_default()
 }
 
-/// Watches Kubernetes while this controller leads.
+/// Task that syncs Kubernetes objects into the Raft log while this controller is the leader.
 pub struct K8sSyncer {
     client: Client,
     log: Arc<dyn LeaderConsensus>,
@@ -126,7 +126,7 @@ impl std::fmt::Debug for K8sSyncer {
 }
 
 impl K8sSyncer {
-    /// One that has not begun.
+    /// Creates the task without starting it.
     pub fn new(
         client: Client,
         log: Arc<dyn LeaderConsensus>,
@@ -143,7 +143,7 @@ impl K8sSyncer {
         }
     }
 
-    /// Observes until the stage stops.
+    /// Runs until the stage stops.
     pub fn start(self, stage: &Stage) {
         let stopping = stage.stopping();
         stage.spawn_critical("kubernetes", self.run(stopping));
@@ -173,15 +173,16 @@ impl K8sSyncer {
         }
     }
 
-    /// Observes in one term, from a fresh list of everything on, and again from one where Kubernetes' storage was restored.
+    /// Syncs during one Raft term. Starts with a full list, and lists again after an etcd restore.
     async fn run_term(&self, term: u64) {
         let mut states = self.log.state();
-        // What the leaders before have written must be here: a list is compared with it.
+        // Read barrier: lists are diffed against the state, which must include all writes of
+        // earlier leaders.
         while let Err(error) = self.log.read().await {
             debug!(term, failure = %error, "waiting for the entries of earlier terms to be applied");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        // Names of accounts are known by it only; it is there from the cluster's first entry on.
+        // Service account identities need the trust domain, which the cluster's first entry sets.
         let ready = states.wait_for(|state| !state.mesh().trust_domain().is_empty());
         let Ok(trust_domain) = ready
             .await
@@ -213,7 +214,7 @@ impl K8sSyncer {
         }
     }
 
-    /// Answers what became of it.
+    /// Proposes a batch and returns the result of applying it.
     async fn propose(&self, observe: Observe) -> Result<ApplyResult, String> {
         let (count, term) = (observe.len() as u64, observe.term);
         let proposal = Proposal {
@@ -236,22 +237,22 @@ impl K8sSyncer {
     }
 }
 
-/// One term of observing.
+/// The sync state of one term.
 struct SyncSession<'a> {
     syncer: &'a K8sSyncer,
     term: u64,
     trust_domain: String,
     localities: Localities,
     index: ResourceIndex,
-    /// What the statuses are written by.
+    /// Publishes the resources to the status writer.
     entries: watch::Sender<ResourceEntries>,
     pending: PendingChanges,
-    /// The nodes that pods run on.
+    /// The node of each pod.
     pod_nodes: BTreeMap<Name, String>,
     versions: ApiVersions,
-    /// What is to be listed and watched from its beginning.
+    /// Kinds whose list and watch must be restarted.
     to_relist: BTreeSet<WatchedKind>,
-    /// After an observation that failed: when the next is made.
+    /// When to retry after a failed proposal.
     retry_at: Option<Instant>,
 }
 
@@ -272,7 +273,8 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// Answers what `restored` does, between two proposals: none may come after what is seen next. None where there is nothing left to observe.
+    /// Syncs until `restored` completes, and returns its result. Returns only between proposals, so
+    /// that none can follow a later observation. Returns `None` if there is nothing left to watch.
     async fn run(
         &mut self,
         states: &mut watch::Receiver<Arc<State>>,
@@ -286,7 +288,7 @@ impl<'a> SyncSession<'a> {
             WatchedKind::Slices,
             WatchedKind::Versions,
         ];
-        // Gateway API's follow as soon as their versions are known.
+        // Gateway API kinds are watched once their versions are known.
         let objects = Kind::ALL.into_iter().filter(|kind| !kind.is_route());
         let objects = objects.map(WatchedKind::Objects);
         for kind in kinds.into_iter().chain(objects) {
@@ -295,7 +297,7 @@ impl<'a> SyncSession<'a> {
         self.process_events(watches, states, restored).await
     }
 
-    /// The same by what these watches say.
+    /// Runs that loop on the given watches.
     async fn process_events(
         &mut self,
         mut watches: WatchSet,
@@ -311,7 +313,7 @@ impl<'a> SyncSession<'a> {
                     Some(events) => self.handle_events(events, &committed_state(states)),
                     None => return None,
                 },
-                // What people have written may have been in the way of what is pending.
+                // An object from `maille apply` that blocked a pending change may be gone.
                 changed = states.changed() => match changed {
                     Ok(()) if self.pending.is_empty() => continue,
                     Ok(()) => {}
@@ -320,7 +322,7 @@ impl<'a> SyncSession<'a> {
                 version = &mut restored => return Some(version),
                 () = sleep_until_some(self.retry_at) => self.retry_at = None,
             }
-            // Who may name what has changed, and with it some routes.
+            // Changed grants may have changed some routes.
             for seen in self.index.reevaluate_routes() {
                 self.pending.upsert(seen);
             }
@@ -414,7 +416,7 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// Nothing is left of a kind that is gone.
+    /// Deletes all objects of a kind that the cluster has stopped serving.
     fn remove_kind(&mut self, kind: Kind, state: &State) {
         if state.observed().keys().any(|key| key.kind() == kind) {
             let empty = self.index.apply_list(kind, Vec::new());
@@ -442,8 +444,8 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// The pods of a complete list stand where their nodes do by now: a node may have come, or moved, while the list was read. Those of a node that is not
-    /// known yet stay where they were.
+    /// Sets the listed pods' localities from the current nodes, which may have changed while the
+    /// list was read. Pods on a node that is not known yet keep their locality.
     fn assign_localities(&mut self, seen: &mut [ObservedItem], state: &State) {
         let localities = self.localities.lock();
         let localities = localities.unwrap_or_else(PoisonError::into_inner);
@@ -462,7 +464,7 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// The pods on a node stand where it stands.
+    /// Updates the locality of all pods on a node.
     fn set_node_locality(&mut self, node: &str, locality: &str, state: &State) {
         let on_node = self
             .pod_nodes
@@ -478,8 +480,8 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// Proposes until nothing differs from what is agreed on, or something fails: what the watches say meanwhile may be the remedy. Answers whether anything
-    /// was agreed on.
+    /// Proposes batches until no difference remains, or until one fails, because later events may
+    /// fix the failure. Returns whether anything was committed.
     async fn commit_pending(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
         let mut committed_any = false;
         while self.retry_at.is_none() {
@@ -495,7 +497,7 @@ impl<'a> SyncSession<'a> {
                     if applied.skipped as usize == observe.len() {
                         self.pending.mark_skipped(&observe);
                     }
-                    // The next difference is one from what it has become.
+                    // The next diff must be against the state that includes this batch.
                     let caught_up = states.wait_for(|state| state.mesh().index() >= applied.index);
                     if caught_up.await.is_err() {
                         break;
@@ -511,13 +513,14 @@ impl<'a> SyncSession<'a> {
     }
 }
 
-/// What is agreed on by now, and no longer borrowed: while it is, no entry can be applied, and soon all of Raft waits. A list that takes long would cost an
-/// election, and the next leader begins with the same list.
+/// Clones the committed state, to release the borrow. A borrow blocks applying entries, and soon
+/// all of Raft. A slow list would then cause an election, and the next leader would start with the
+/// same list.
 fn committed_state(states: &watch::Receiver<Arc<State>>) -> Arc<State> {
     states.borrow().clone()
 }
 
-/// Waits for a time; for ever where there is none.
+/// Sleeps until `time`, or forever if it is `None`.
 async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,
@@ -552,7 +555,7 @@ mod tests {
         }
     }
 
-    /// Such a cluster's observer, which is asked nothing of Kubernetes.
+    /// Creates a sync task whose Kubernetes client panics if used.
     fn new_syncer(log: &Arc<FakeConsensus>) -> K8sSyncer {
         syncer_with(stub::client(|path, _| unreachable!("{path}")), log)
     }
@@ -562,7 +565,8 @@ mod tests {
         K8sSyncer::new(client, log.clone(), Arc::new(NoClients), "c1", metrics)
     }
 
-    /// One look at what is to be agreed on. It ends, whatever comes of it: the watches are read next.
+    /// Runs one commit round. It must return whatever the outcome, because the watches are read
+    /// next.
     async fn commit_pending(session: &mut SyncSession<'_>, log: &FakeConsensus) {
         let mut states = log.state();
         let result =
@@ -584,7 +588,7 @@ mod tests {
         let mut states = log.state();
         let running = session.process_events(watches, &mut states, std::future::pending());
         let mut running = std::pin::pin!(running);
-        // No timer can end between these: the runtime has no turn.
+        // No timer can fire between these polls, because the task never yields to the runtime.
         for _ in 0..5 {
             assert!(futures_util::poll!(&mut running).is_pending());
         }
@@ -610,11 +614,11 @@ mod tests {
             all.await.unwrap();
         };
         tokio::select! {
-            _ = session.process_events(watches, &mut states, std::future::pending()) => panic!("it observes no longer"),
+            _ = session.process_events(watches, &mut states, std::future::pending()) => panic!("the sync loop exited"),
             known = tokio::time::timeout(Duration::from_secs(60), changing) => known.unwrap(),
         }
         let entries = usize::try_from(syncer.metrics.batches.get()).unwrap();
-        assert!(entries < CHANGES / 4, "{entries} entries of the log");
+        assert!(entries < CHANGES / 4, "{entries} log entries");
     }
 
     #[tokio::test]
@@ -625,7 +629,7 @@ mod tests {
         let (written, write_done) = std::sync::mpsc::channel();
         let limit = Duration::from_secs(10);
         std::thread::scope(|scope| {
-            // Without it no list of pods can be taken.
+            // Holding this lock blocks the processing of a pod list.
             let held = localities.lock().unwrap();
             scope.spawn(|| {
                 let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
@@ -639,7 +643,7 @@ mod tests {
                 let running = session.process_events(watches, &mut states, std::future::pending());
                 assert!(running.now_or_never().is_none());
             });
-            // The list before it is told as soon as it is taken.
+            // The preceding list sets its metric as soon as it is processed.
             let kind = WatchedKind::Slices.name();
             let start = Instant::now();
             while syncer
@@ -648,7 +652,7 @@ mod tests {
                 .get(&KindLabels { kind })
                 .is_none()
             {
-                assert!(start.elapsed() < limit, "no list is taken");
+                assert!(start.elapsed() < limit, "no list was processed");
                 std::thread::yield_now();
             }
             scope.spawn(|| {
@@ -657,7 +661,7 @@ mod tests {
             });
             let in_time = write_done.recv_timeout(limit);
             drop(held);
-            in_time.expect("the write waits for the list");
+            in_time.expect("the list blocked the write");
         });
     }
 
@@ -673,7 +677,7 @@ mod tests {
         log.fail_with(Some(ConsensusError::Unavailable("no majority".to_owned())));
         commit_pending(&mut session, &log).await;
         log.fail_with(None);
-        // Not before the pause is over.
+        // No retry before the interval has passed.
         commit_pending(&mut session, &log).await;
         assert!(!is_known());
         assert!(session.retry_at.take().is_some());
@@ -721,7 +725,7 @@ mod tests {
         let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
         let mut polls = 0;
         while log.current().mesh().stored(&key).is_some() {
-            assert!(polls < 100, "it stays for ever");
+            assert!(polls < 100, "the route was never deleted");
             session.handle_events(
                 vec![WatchEvent::ServedVersions(BTreeMap::new())],
                 &log.current(),
@@ -740,10 +744,10 @@ mod tests {
         session
             .pending
             .upsert(ObservedItem::Namespace("shop".to_owned()));
-        // It went while nobody watched.
+        // This pod was deleted while no watch was running.
         let (gone, here) = (Name::new("shop", "web-0"), Name::new("shop", "web-1"));
         session.pod_nodes.insert(gone, "n1".to_owned());
-        // The node is known at the list's end, has moved by then, and is not known yet.
+        // At the end of the list, the node is known, has moved, or is not known yet.
         for (node, expected) in [
             (Some("eu/a"), "eu/a"),
             (Some("eu/b"), "eu/b"),
@@ -801,7 +805,7 @@ mod tests {
             stored.is_some_and(|stored| stored.json.contains("10.96.0.2"))
         });
         tokio::select! {
-            () = syncer.run_term(1) => panic!("it observes no longer"),
+            () = syncer.run_term(1) => panic!("the sync loop exited"),
             seen = tokio::time::timeout(Duration::from_secs(30), moved) => drop(seen.unwrap().unwrap()),
         }
     }

@@ -1,4 +1,5 @@
-//! A client that waits for no answer for ever: an API server may go without closing its connections, and the kernel gives those up after a quarter of an hour.
+//! Request timeouts for the Kubernetes client. An API server can vanish without closing its
+//! connections, and the kernel takes 15 minutes to drop them.
 
 use std::error::Error;
 use std::task::{Context, Poll};
@@ -10,17 +11,19 @@ use kube::Client;
 use kube::client::Body;
 use tower_service::Service;
 
-/// For one call, until its answer is whole. What is given up takes its connection along, so that the next call has another.
+/// Timeout of a request, including the response body. A timeout also drops the connection, so the
+/// next request uses a new one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Until an answer begins, as long as the API server's longest lists are to take. A watch may be asked for on a connection whose other end has died.
+/// Timeout for response headers, long enough for the slowest lists. A watch can be sent on a dead
+/// connection.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same client for everything but watches, whose answers have no end.
+/// Wraps a client for all requests but watches, whose responses never end.
 pub(super) fn with_request_timeout(client: &Client) -> Client {
     with_timeout(REQUEST_TIMEOUT, true, client)
 }
 
-/// The same client for watches, too: only the beginning of an answer has a limit.
+/// Wraps a client that can also watch: only the response headers have a timeout.
 pub(super) fn with_headers_timeout(client: &Client) -> Client {
     with_timeout(HEADERS_TIMEOUT, false, client)
 }
@@ -38,7 +41,7 @@ fn with_timeout(limit: Duration, include_body: bool, client: &Client) -> Client 
 struct TimeoutService {
     client: Client,
     limit: Duration,
-    /// Whether the limit is for a whole answer.
+    /// Whether the timeout also covers the response body.
     include_body: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Service accounts' tokens are reviewed by the API server that issued them.
+//! Verifies service account tokens with the Kubernetes TokenReview API.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +12,22 @@ use tokio::sync::Semaphore;
 use crate::identity::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
 use crate::telemetry::error_chain;
 
-/// How the API server names a service account, before its namespace and name.
+/// Prefix of a service account's user name, before `<namespace>:<name>`.
 const USERNAME_PREFIX: &str = "system:serviceaccount:";
-/// Where it names the pod that a token is bound to.
+/// Key in the user's `extra` for the name of the pod that the token is bound to.
 const POD_NAME_KEY: &str = "authentication.kubernetes.io/pod-name";
-/// And its UID, always beside it.
+/// Key for the pod's UID, which always accompanies the name.
 const POD_UID_KEY: &str = "authentication.kubernetes.io/pod-uid";
-/// For one answer. A pod waits for its certificate meanwhile; it asks again.
+/// Timeout of one review. The pod is waiting for its certificate, and retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// For one's turn before. Both together are over before a pod gives this controller up, after ten seconds.
+/// Timeout for acquiring a permit. Both timeouts together stay below the pod's ten-second timeout.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Reviews under way; others wait for their turn. Whoever reaches the port can ask, and the API server answers the watches, too.
+/// Concurrency limit. Any client can trigger a review, and the API server must also serve the
+/// watches.
 const MAX_CONCURRENT: usize = 16;
 
-/// Asks the API server.
+/// Token reviewer backed by the API server.
 #[derive(Clone)]
 pub struct K8sTokenReviewer {
     client: Client,
@@ -34,7 +35,7 @@ pub struct K8sTokenReviewer {
 }
 
 impl K8sTokenReviewer {
-    /// Asks by this client.
+    /// Creates a reviewer that uses `client`.
     pub fn new(client: Client) -> Self {
         Self {
             client,
@@ -74,7 +75,8 @@ impl TokenReviewer for K8sTokenReviewer {
                     reason.unwrap_or_else(|| "the API server did not authenticate it".to_owned());
                 return Err(TokenReviewError::Rejected(reason));
             }
-            // An API server without audiences answers without them; it has not looked at whom the token is for.
+            // An API server without audience support returns none: it has not checked the token's
+            // audience.
             let audiences = status.audiences.unwrap_or_default();
             if !audiences.iter().any(|audience| audience == AUDIENCE) {
                 let reason = format!("it was not issued for the audience `{AUDIENCE}`");
@@ -85,8 +87,9 @@ impl TokenReviewer for K8sTokenReviewer {
     }
 }
 
-/// The answer to a question, whose time begins with its turn. If the wait counted, too, nobody would get an answer where more ask than the API server can take:
-/// each would have its turn just before its time is up. So it is where a whole cluster starts at once.
+/// Runs a request under a permit, with separate timeouts for the queue and the request. With one
+/// timeout, no request would succeed under overload, such as a whole cluster starting: each would
+/// get its permit just before its deadline.
 async fn with_permit<T>(
     permits: &Semaphore,
     queue_timeout: Duration,
@@ -144,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// An API server that takes its time, and notes how many ask at once.
+    /// A slow API server that counts concurrent requests.
     #[derive(Clone, Default)]
     struct SlowServer(Arc<Mutex<RequestCounts>>);
 
@@ -208,17 +211,19 @@ mod tests {
         let (permits, queue_timeout) = (Semaphore::new(1), Duration::from_millis(5));
         let (response, received) = oneshot::channel();
         let first = with_permit(&permits, queue_timeout, async {
-            received.await.expect("the API server answers");
+            received.await.expect("the API server responds");
             Ok(())
         });
-        // When this one has lost patience, the first would have long before.
+        // This times out long after the first request's queue timeout would have.
         let second = async {
             let late = with_permit(&permits, 10 * queue_timeout, async { Ok(()) }).await;
-            response.send(()).expect("the first still waits");
+            response
+                .send(())
+                .expect("the first request is still waiting");
             late
         };
         let (first, second) = tokio::join!(first, second);
         assert!(first.is_ok(), "{first:?}");
-        assert!(second.is_err(), "there was one turn only");
+        assert!(second.is_err(), "there is only one permit");
     }
 }

@@ -1,8 +1,9 @@
-//! Services that let the cluster say whether zones keep to themselves (`service.kubernetes.io/topology-mode: Auto`). Pure.
+//! Topology-aware routing (`service.kubernetes.io/topology-mode: Auto`). Pure.
 //!
-//! Kubernetes' own controller (`endpointslice/topologycache`) takes it that each zone calls by its part of the nodes' processors, and lets zones keep to
-//! themselves only while no endpoint gets a fifth more calls by that. Where a zone lacks endpoints it gives it some of another's; the mesh has no such
-//! thing, and lets everybody call all of them then.
+//! Like Kubernetes' `endpointslice/topologycache`, this assumes that a zone's traffic is
+//! proportional to its CPU, and keeps traffic in its zone only if no endpoint is overloaded by more
+//! than 20%. Kubernetes lends endpoints to a zone that has too few; the mesh falls back to using
+//! all endpoints.
 
 use std::collections::BTreeMap;
 
@@ -13,26 +14,26 @@ use kube::runtime::watcher::Event;
 use super::translate::{self, ZONE};
 use crate::model::{Health, Mesh, ObservedObject, ServiceEndpoint};
 
-/// The older name holds where both are there, as in Kubernetes.
+/// The older annotation takes precedence, as in Kubernetes.
 const ANNOTATIONS: [&str; 2] = [
     "service.kubernetes.io/topology-aware-hints",
     "service.kubernetes.io/topology-mode",
 ];
-/// The ports of a service whose endpoints are counted: a pod is ready at all of them or at none, and whoever leads counts anew with each change of the
-/// mesh.
+/// Ports whose endpoints are counted. A pod is ready on all ports or none, and the leader recounts
+/// on every change of the mesh.
 const COUNTED_PORTS: usize = 4;
-/// How much more than its share an endpoint may get, in percent.
+/// How far an endpoint's load may exceed its fair share.
 const MAX_OVERLOAD_PERCENT: u64 = 20;
-/// Nodes with one of these labels take no part.
+/// Nodes with one of these labels are not counted.
 const EXCLUDED_NODE_LABELS: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
 ];
 
-/// The processors of the nodes in each zone, in thousandths. None at all: some node does not say what it has, or where it stands.
+/// Allocatable CPU of each zone, in millicores. Empty if any node lacks its CPU or zone.
 pub(super) type ZoneCapacity = BTreeMap<String, u64>;
 
-/// Whether a service lets the cluster say it; it says nothing itself then.
+/// Whether a Service has the `Auto` topology mode, which overrides its `trafficDistribution`.
 pub(super) fn is_auto(metadata: &ObjectMeta) -> bool {
     let annotations = metadata.annotations.as_ref();
     let mut values = ANNOTATIONS
@@ -43,7 +44,7 @@ pub(super) fn is_auto(metadata: &ObjectMeta) -> bool {
         .is_some_and(|values| values == "Auto" || values == "auto")
 }
 
-/// Such a service as it is where everybody calls all endpoints, and where zones keep to themselves.
+/// Translates such a Service twice: with cluster-wide routing, and with same-zone routing.
 pub(super) fn variants(service: &core::Service) -> Option<Box<[ObservedObject; 2]>> {
     let with = |distribution: Option<&str>| {
         let mut service = service.clone();
@@ -53,7 +54,7 @@ pub(super) fn variants(service: &core::Service) -> Option<Box<[ObservedObject; 2
     Some(Box::new([with(None)?, with(Some("PreferSameZone"))?]))
 }
 
-/// Which of both it is now. Before the nodes are known it stays what it was.
+/// Selects the variant that applies. Keeps the current one until the nodes are known.
 pub(super) fn select_variant<'a>(
     [any_zone, same_zone]: &'a [ObservedObject; 2],
     zones: Option<&ZoneCapacity>,
@@ -71,7 +72,7 @@ pub(super) fn select_variant<'a>(
     if prefer_zone { same_zone } else { any_zone }
 }
 
-/// Whether each zone has as large a part of the endpoints as of the processors, less what the others of the zone can take.
+/// Whether each zone's share of endpoints matches its share of CPU, within the allowed overload.
 fn is_balanced(zones: &ZoneCapacity, endpoints: &[ServiceEndpoint]) -> bool {
     let mut counts = BTreeMap::<&str, u64>::new();
     for endpoint in endpoints
@@ -85,14 +86,14 @@ fn is_balanced(zones: &ZoneCapacity, endpoints: &[ServiceEndpoint]) -> bool {
         let counts = counts.get(zone.as_str()).copied().unwrap_or_default();
         counts * millicores * (100 + MAX_OVERLOAD_PERCENT) >= endpoints * zone_millicores * 100
     };
-    // Nobody knows who calls from where there is no node.
+    // The traffic from a zone without nodes is unknown.
     zones.len() > 1
         && endpoints > 0
         && counts.keys().all(|zone| zones.contains_key(*zone))
         && zones.iter().all(has_enough)
 }
 
-/// The nodes that take part: where each stands, and its processors.
+/// The zone and CPU of each counted node.
 #[derive(Debug, Default)]
 pub(super) struct NodeCapacities {
     by_name: BTreeMap<String, (String, u64)>,
@@ -100,7 +101,7 @@ pub(super) struct NodeCapacities {
 }
 
 impl NodeCapacities {
-    /// Takes what a watch says; answers what there is in each zone where that is known and has changed.
+    /// Applies a watch event. Returns the zone capacities if they are complete and have changed.
     pub(super) fn handle_event(&mut self, event: &Event<core::Node>) -> Option<ZoneCapacity> {
         match event {
             Event::Init => self.by_name.clear(),
@@ -151,7 +152,7 @@ impl NodeCapacities {
     }
 }
 
-/// As the API server writes it: `4` or `3920m`. 0: nobody knows.
+/// Parses a CPU quantity such as `4` or `3920m`. Returns 0 if it is invalid.
 fn parse_millicores(quantity: &str) -> u64 {
     let (number, unit) = match quantity.strip_suffix('m') {
         Some(number) => (number, 1),
@@ -235,7 +236,7 @@ mod tests {
             };
             let all = endpoints.iter();
             let all = all.flat_map(|(zone, count)| vec![at(zone, Health::Healthy); *count]);
-            // One that gets nothing helps nobody.
+            // An unhealthy endpoint does not count.
             let all: Vec<_> = all.chain([at("a", Health::Unhealthy)]).collect();
             let found = is_balanced(&zones(capacity), &all);
             assert_eq!(found, expected, "{capacity:?}: {endpoints:?}");

@@ -1,4 +1,5 @@
-//! Kubernetes' objects as ours. What the mesh cannot carry is left out: ports that are not TCP, services that are only a name.
+//! Translation of Services and Pods into the mesh's model. Omits what the mesh cannot carry:
+//! non-TCP ports and ExternalName Services.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,24 +22,24 @@ use crate::model::{
     ObservedObject, Protocol,
 };
 
-/// What the injector writes on a pod that has a sidecar, with its kind.
+/// The annotation in which the injector records the kind of a pod's sidecar.
 const INJECTED: &str = "maille.dev/injected";
-/// And what that sidecar is to write of whatever comes in, where it was asked for.
+/// The annotation that configures that sidecar's inbound access log.
 const ACCESS_LOG: &str = "maille.dev/access-log";
-/// Where sidecars take mesh connections (`DESIGN.md`, ports).
+/// The port on which sidecars accept mesh connections.
 const MESH_PORT: u32 = 4743;
-/// Where one takes what its application sends.
+/// The port on which a sidecar accepts its application's outbound connections.
 const OUTBOUND_PORT: u32 = 4740;
 const REGION: &str = "topology.kubernetes.io/region";
-/// The label of a node that says its zone.
+/// The node label that names its zone.
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
-/// Ports of a service; Kubernetes takes as many as there are. Every Envoy has a listener for each, at each of the service's addresses, and a hundred KiB of
-/// memory with it: one service must not take all of them. What is left out is called in plain text.
+/// Kubernetes has no limit, but every Envoy needs a 100 KiB listener for each port and address, so
+/// one Service could exhaust their memory. Further ports are reached in plaintext.
 const MAX_SERVICE_PORTS: usize = 256;
 /// `spec.clusterIP` of a headless service.
 const HEADLESS: &str = "None";
 
-/// What an object is and as which of its versions; none where the API server did not say.
+/// Returns an object's UID and resource version, or `None` if the API server omitted them.
 pub(super) fn source(metadata: &ObjectMeta) -> Option<K8sSource> {
     Some(K8sSource {
         uid: metadata.uid.clone()?,
@@ -46,13 +47,13 @@ pub(super) fn source(metadata: &ObjectMeta) -> Option<K8sSource> {
     })
 }
 
-/// An object's name.
+/// Returns an object's namespaced name.
 pub(super) fn name(metadata: &ObjectMeta) -> Option<Name> {
     let namespace = metadata.namespace.clone()?;
     Some(Name::new(namespace, metadata.name.clone()?))
 }
 
-/// A service; none where there is nothing that the mesh could carry.
+/// Translates a Service. Returns `None` if the mesh cannot carry any of it.
 pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
@@ -66,7 +67,7 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
     }
     let mut selector = spec.selector.clone().unwrap_or_default();
     if selector.is_empty() {
-        // Its endpoints are written down, with their own port for each of the service's names.
+        // Its endpoints come from manual EndpointSlices, which map each port name to a number.
         selector.insert(SERVICE.to_owned(), name.name.clone());
         for port in &mut ports {
             port.target_port = Some(PortRef::Name(port.name.clone()));
@@ -101,7 +102,7 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
     })
 }
 
-/// How many ports of a service are left out because it has too many.
+/// Returns how many of a Service's ports exceed the limit.
 pub(super) fn dropped_ports(service: &core::Service) -> usize {
     let spec = service.spec.iter();
     let ports = spec.flat_map(|spec| spec.ports.iter().flatten());
@@ -127,13 +128,13 @@ fn port(port: &core::ServicePort) -> Option<ServicePort> {
     })
 }
 
-/// A word of Kubernetes', where the mesh knows it. Of a protocol that it does not know it looks at the bytes.
+/// Parses a Kubernetes enum value, if the mesh knows it. An unknown protocol is auto-detected.
 fn parse_enum<'a, T: Deserialize<'a>>(value: Option<&'a str>) -> Option<T> {
     let text: StrDeserializer<'a, ValueError> = value?.into_deserializer();
     T::deserialize(text).ok()
 }
 
-/// Where a node stands, `<region>/<zone>`; empty where it does not say.
+/// Returns a node's `<region>/<zone>`, or an empty string if it has neither label.
 pub(super) fn locality(node: &core::Node) -> String {
     let labels = node.metadata.labels.as_ref();
     let label = |key| {
@@ -147,13 +148,13 @@ pub(super) fn locality(node: &core::Node) -> String {
     }
 }
 
-/// The name of the node that a pod runs on.
+/// Returns the name of a pod's node.
 pub(super) fn node(pod: &core::Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
 
-/// A pod that may get traffic, now or later; none where it has ended. Without an address it is of interest where it has a sidecar, which asks for its
-/// policy as soon as it runs: what the kubelet says of the pod may come later.
+/// Translates a pod, unless it has terminated. A pod without an address is included only if it has
+/// a sidecar, which may request its config before the kubelet reports the address.
 pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option<Instance> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
     let has_terminated = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
@@ -168,7 +169,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         .collect();
     let annotations = pod.metadata.annotations.as_ref();
     let injected = annotations.and_then(|all| all.get(INJECTED));
-    // In the node's own network there is no sidecar, whatever is written on the pod.
+    // A `hostNetwork` pod has no sidecar, whatever its annotations say.
     let is_host_network = spec.host_network.unwrap_or(false);
     let mesh = match injected.map(String::as_str) {
         Some("native") if !is_host_network => MeshMode::Native,
@@ -213,7 +214,8 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
     })
 }
 
-/// What an injected Envoy binds. It refuses a whole listener for one address that is not there, and IPv6 is there where the pod has such an address.
+/// Returns the addresses that an injected Envoy binds. One unavailable address makes it reject the
+/// whole listener, so IPv6 is included only if the pod has an IPv6 address.
 fn envoy_listeners(addresses: &[IpAddr]) -> EnvoyListeners {
     let has_v6 = addresses.iter().any(IpAddr::is_ipv6);
     let binds = |v4: &str, v6: &str, port: u32| {
@@ -226,7 +228,8 @@ fn envoy_listeners(addresses: &[IpAddr]) -> EnvoyListeners {
     }
 }
 
-/// The first so many, in order: no selector asks for more. One is for endpoints that are written down.
+/// Returns the first labels, up to a limit that no selector exceeds. Drops the label reserved for
+/// EndpointSlice endpoints.
 fn labels(metadata: &ObjectMeta) -> BTreeMap<String, String> {
     let all = metadata.labels.iter().flatten();
     let retained = all
@@ -237,8 +240,8 @@ fn labels(metadata: &ObjectMeta) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The ports that containers name, native sidecars' among them: a service may ask for them by name. An Envoy takes in only what it is told of, so it
-/// needs those without a name, too (`unnamed`).
+/// Returns the named ports of containers and native sidecars, which a Service may target by name.
+/// Envoy accepts traffic only on configured ports, so `include_unnamed` adds the other ports.
 fn ports(spec: &core::PodSpec, health: Health, include_unnamed: bool) -> Vec<InstancePort> {
     let sidecars = spec.init_containers.iter().flatten();
     let sidecars = sidecars.filter(|item| item.restart_policy.as_deref() == Some("Always"));
@@ -412,7 +415,7 @@ mod tests {
             (MeshMode::Envoy, MESH_PORT)
         );
         let ports: Vec<_> = observed.ports.iter().map(|item| item.port).collect();
-        assert_eq!(ports, [8080, 9], "those without a name, too");
+        assert_eq!(ports, [8080, 9], "unnamed ports must be included");
         let listeners = observed.envoy.unwrap();
         assert_eq!(listeners.mesh, ["0.0.0.0:4743", "[::]:4743"]);
         assert_eq!(listeners.outbound, ["127.0.0.1:4740", "[::1]:4740"]);

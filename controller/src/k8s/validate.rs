@@ -1,7 +1,9 @@
-//! What is said of an object before Kubernetes takes it. Pure.
+//! Admission validation of custom resources. Pure.
 //!
-//! Our own kinds are refused where they cannot be read. A route may be others' affair too, and Gateway API wants a `status` for what a mesh cannot do:
-//! it is refused only where it is the mesh's alone and says nothing that the mesh could keep, and warned of else.
+//! Maille's own kinds are rejected if they are invalid. A route may also belong to other
+//! controllers, and Gateway API expects unsupported features to be reported in `status`. So a route
+//! is rejected only if all its parents are Services and it is unusable as a whole; otherwise it
+//! gets warnings.
 
 use kube::api::DynamicObject;
 use serde::Deserialize;
@@ -16,16 +18,16 @@ use crate::manifest::{ManifestProblem, value};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, ManagedBy, State};
 
-/// What is wrong with an object; each text begins with the field's path.
+/// The errors and warnings for an object. Each message starts with the field path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ValidationResult {
-    /// Where there is one, the object is refused.
+    /// Any error rejects the object.
     pub errors: Vec<String>,
-    /// What is told to whoever writes it.
+    /// Warnings shown to the user.
     pub warnings: Vec<String>,
 }
 
-/// Looks at an object as an `AdmissionReview` has it. What is of no kind of the mesh's has nothing wrong with it.
+/// Validates the object of an `AdmissionReview`. Kinds that do not belong to the mesh always pass.
 pub fn validate(object: &Value, state: &State) -> ValidationResult {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     let kind = Kind::ALL
@@ -92,7 +94,8 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
     result
 }
 
-/// What clients that are there do otherwise than the object says, and what it has to wait for.
+/// Returns warnings for features that some clients do not support or that need a higher feature
+/// level.
 fn support_warnings(state: &State, object: &AnyObject) -> Vec<String> {
     let found = capabilities::warnings(state.mesh(), object).into_iter();
     found
@@ -123,7 +126,7 @@ mod tests {
     use crate::model::tests::{TestLog, instance};
     use crate::model::{Command, Instance, MeshMode, Observe};
 
-    /// With a namespace of Kubernetes'.
+    /// Returns a log with one Kubernetes namespace.
     fn log_with_namespace() -> TestLog {
         let mut log = TestLog::new();
         let observe = Observe {
@@ -217,7 +220,7 @@ mod tests {
             let object = json!({
                 "apiVersion": format!("gateway.networking.k8s.io/{version}"), "kind": "TLSRoute",
                 "metadata": {"name": "web", "namespace": "shop"},
-                // v1 asks for names.
+                // v1 requires hostnames.
                 "spec": {"parentRefs": [web], "rules": rules},
             });
             let result = validate(&object, &log.state);

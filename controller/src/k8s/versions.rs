@@ -1,7 +1,9 @@
-//! As which version Gateway API's kinds are watched: the newest that the cluster serves, of those that the mesh reads. Pure.
+//! API version selection for Gateway API kinds: the newest supported version that the cluster
+//! serves. Pure.
 //!
-//! What the mesh reads of a kind has the same names in all of them. Before v1 a `TLSRoute` may name no host, and routes of connections may have several
-//! rules: what v1 would not take of that, `language` refuses, and the route's status says why.
+//! The fields that the mesh reads have the same names in all versions. Before v1, a `TLSRoute` may
+//! have no hostnames, and L4 routes may have several rules. `language` rejects whatever v1 would
+//! reject, and the route's status reports why.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,25 +11,26 @@ use super::pending::WatchedKind;
 use super::reference_grant::GATEWAY_API;
 use crate::model::Kind;
 
-/// A kind that no version has had at so many looks in a row is gone. An API server that starts, or that is taking another definition, lacks it for a moment.
+/// Consecutive polls without a kind after which it counts as removed. An API server omits a kind
+/// briefly while it starts or updates the CRD.
 const REMOVED_AFTER_POLLS: u32 = 10;
-/// Newest first. The chart's webhook asks about the same.
+/// Newest first. Must match the versions of the chart's webhook.
 const SUPPORTED: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
 
-/// What a cluster has of Gateway API: each version, with its kinds by their plural names.
+/// The Gateway API versions that a cluster serves, each with the plural names of its kinds.
 pub(super) type ServedVersions = BTreeMap<String, BTreeSet<String>>;
 
-/// What is known of the kinds' versions.
+/// The selected API version of each kind.
 #[derive(Debug, Default)]
 pub(super) struct ApiVersions {
-    /// The one that each kind is watched as. A kind that is not here is not watched yet.
+    /// The version in which each kind is watched. Kinds without an entry are not watched yet.
     chosen: BTreeMap<WatchedKind, &'static str>,
-    /// How many looks in a row have found a kind in no version.
+    /// Number of consecutive polls in which no version had the kind.
     missing: BTreeMap<Kind, u32>,
 }
 
 impl ApiVersions {
-    /// Chooses by what the cluster serves now; answers the kinds whose version is another than before.
+    /// Selects versions from those served. Returns the kinds whose version changed.
     pub(super) fn choose(&mut self, served: &ServedVersions) -> Vec<WatchedKind> {
         let routes = Kind::ALL.into_iter().filter(|kind| kind.is_route());
         let kinds = routes
@@ -41,7 +44,7 @@ impl ApiVersions {
                     .is_some_and(|kinds| kinds.contains(plural))
             };
             let newest = SUPPORTED.into_iter().find(|version| has(version));
-            // A kind that is not there, or not any more, is looked for as before.
+            // A kind that is not served keeps its previous version.
             let previous = self.chosen.get(kind).copied();
             let version = newest.or(previous).unwrap_or(SUPPORTED[0]);
             self.chosen.insert(*kind, version) != Some(version)
@@ -49,7 +52,8 @@ impl ApiVersions {
         changed.collect()
     }
 
-    /// Counts a look; answers the kinds of routes that are gone. With a definition Kubernetes deletes all of its objects, and tells only those who watch.
+    /// Counts a poll and returns the route kinds that were removed. Deleting a CRD deletes all its
+    /// objects, which only a running watch reports.
     pub(super) fn removed_kinds(&mut self, served: &ServedVersions) -> Vec<Kind> {
         let routes = Kind::ALL.into_iter().filter(|kind| kind.is_route());
         let removed = routes.filter(|kind| {
@@ -61,7 +65,7 @@ impl ApiVersions {
         removed.collect()
     }
 
-    /// The `apiVersion` by which the API server is asked for a kind.
+    /// Returns the `apiVersion` in which to request a kind.
     pub(super) fn api_version(&self, kind: WatchedKind) -> String {
         match (self.chosen.get(&kind), kind) {
             (None, WatchedKind::Objects(kind)) => kind.api_version().to_owned(),
@@ -70,7 +74,7 @@ impl ApiVersions {
     }
 }
 
-/// The `kind` and the plural name of what the mesh's own language describes, or of what stands beside it.
+/// Returns the `kind` and the plural name of a mesh kind or of ReferenceGrant.
 pub(super) const fn kind_and_plural(watched: WatchedKind) -> (&'static str, &'static str) {
     let kind = match watched {
         WatchedKind::Objects(kind) => kind.name(),
@@ -79,7 +83,7 @@ pub(super) const fn kind_and_plural(watched: WatchedKind) -> (&'static str, &'st
     (kind, watched.name())
 }
 
-/// Whether an object with this `apiVersion` can be read as one of the kind.
+/// Whether this `apiVersion` of the kind is supported.
 pub(super) fn is_supported(kind: Kind, api_version: &str) -> bool {
     match api_version.split_once('/') {
         Some((GATEWAY_API, version)) => kind.is_route() && SUPPORTED.contains(&version),
@@ -115,7 +119,7 @@ mod tests {
             ("v1alpha2", &["tcproutes", "tlsroutes", "grpcroutes"]),
             ("v1alpha3", &["tlsroutes"]),
         ]);
-        assert_eq!(versions.choose(&old).len(), 5, "all of them are new");
+        assert_eq!(versions.choose(&old).len(), 5, "all kinds are new");
         let check = |versions: &ApiVersions, kind: WatchedKind, expected: &str| {
             assert_eq!(
                 versions.api_version(kind),

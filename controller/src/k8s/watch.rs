@@ -1,4 +1,4 @@
-//! The conversation with the API server: one list and one watch for each kind, begun again by kube's own watcher where they break off.
+//! List and watch: one stream of events per kind. kube's watcher restarts a watch that breaks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -25,49 +25,49 @@ use super::versions::{ServedVersions, kind_and_plural};
 use crate::model::{Instance, Kind, Name, ObjectKey};
 use crate::telemetry::error_chain;
 
-/// Objects in one page of a list.
 const PAGE_SIZE: u32 = 500;
-/// Seconds that a watch lasts; the next one goes on where it has ended. A server whose host has died is as silent as one that has nothing to say, and nobody
-/// hears of pods until the next watch.
+/// Duration of one watch request; the next resumes where it ended. Bounds how long a dead API
+/// server, which looks like an idle one, can hide changes.
 const WATCH_TIMEOUT_SECS: u32 = 30;
-/// Between two looks at which versions there are. Definitions are upgraded under a controller that watches.
+/// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
-/// After a look that saw nothing.
+/// Delay after a failed discovery.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
-/// Between two complaints about one kind.
+/// Minimum interval between error logs for one kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What a watch says.
+/// An event from a watch.
 #[derive(Debug)]
 pub(super) enum WatchEvent {
     /// A complete list.
     List(WatchedKind, Vec<ObservedItem>),
-    /// One that is new or has changed.
+    /// A new or changed object.
     Upserted(ObservedItem),
-    /// One that is gone, or is nothing to the mesh any more.
+    /// An object that was deleted or has stopped being relevant to the mesh.
     Deleted(ItemKey),
-    /// Where a pod runs; none: it is gone.
+    /// A pod's node, or `None` if the pod was deleted.
     PodNode(Name, Option<String>),
-    /// Where a node stands.
+    /// A node's locality.
     NodeLocality(String, String),
-    /// What there is in each zone.
+    /// The capacity of each zone.
     Zones(ZoneCapacity),
-    /// Of a kind that `catalogue` reads: a complete list.
+    /// A complete list of a custom resource kind, for `catalogue`.
     ResourceList(WatchedKind, Vec<DynamicObject>),
-    /// One that is new or has changed.
+    /// A new or changed custom resource.
     ResourceUpserted(WatchedKind, Box<DynamicObject>),
-    /// One that is gone.
+    /// A deleted custom resource.
     ResourceDeleted(WatchedKind, Box<DynamicObject>),
-    /// Kubernetes has no such kind.
+    /// The cluster does not serve this kind.
     KindNotServed(WatchedKind),
-    /// The versions of Gateway API's kinds that there are.
+    /// The Gateway API versions that the cluster serves.
     ServedVersions(ServedVersions),
 }
 
-/// Where nodes stand, `<region>/<zone>` by name: pods are translated by it.
+/// Each node's `<region>/<zone>`, for translating pods.
 pub(super) type Localities = Arc<Mutex<BTreeMap<String, String>>>;
 
-/// Nodes. Pods may be listed before them: those that are known stay where they were, others get their locality later.
+/// Watches nodes. If pods are listed first, known ones keep their locality and new ones get it
+/// later.
 pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static, Vec<WatchEvent>> {
     let api = Api::<core::Node>::all(client);
     let mut nodes = topology::NodeCapacities::default();
@@ -79,7 +79,7 @@ pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static
         match &event {
             Event::Init => listed.clear(),
             Event::InitApply(node) => listed.extend([node.name_any()]),
-            // Some may have gone while nobody watched.
+            // Nodes may have been deleted while no watch was running.
             Event::InitDone => by_node.retain(|name, _| listed.contains(name)),
             Event::Delete(node) => drop(by_node.remove(&node.name_any())),
             Event::Apply(_) => {}
@@ -98,7 +98,7 @@ pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static
     })
 }
 
-/// Namespaces.
+/// Watches namespaces.
 pub(super) fn namespaces(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     watch_builtin::<core::Namespace>(client, WatchedKind::Namespaces, |namespace| {
         let name = namespace.metadata.name.clone()?;
@@ -109,7 +109,7 @@ pub(super) fn namespaces(client: Client) -> BoxStream<'static, Vec<WatchEvent>> 
     })
 }
 
-/// Services.
+/// Watches Services.
 pub(super) fn services(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     let watched = WatchedKind::Objects(Kind::Service);
     watch_builtin::<core::Service>(client, watched, |service| {
@@ -126,7 +126,7 @@ pub(super) fn services(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     })
 }
 
-/// Pods.
+/// Watches pods.
 pub(super) fn pods(
     client: Client,
     trust_domain: String,
@@ -154,7 +154,7 @@ pub(super) fn pods(
             Event::Delete(pod) => {
                 translate::name(&pod.metadata).map(|name| WatchEvent::PodNode(name, None))
             }
-            // The list says it.
+            // The complete list carries this.
             Event::Init | Event::InitApply(_) | Event::InitDone => None,
         };
         let mut out = collector.handle_event(event);
@@ -163,7 +163,7 @@ pub(super) fn pods(
     })
 }
 
-/// Endpoints that are written down, not made of pods.
+/// Watches manually managed EndpointSlices.
 pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     let mut index = SliceIndex::default();
     let mut list = None;
@@ -215,7 +215,7 @@ where
     watch_all(api, kind, move |event| collector.handle_event(event))
 }
 
-/// The versions of Gateway API's kinds, again and again.
+/// Polls the Gateway API versions that the cluster serves.
 pub(super) fn poll_versions(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     let mut error_log = WatchErrorLog::default();
     let polls = stream::unfold((client, Duration::ZERO), |(client, delay)| async move {
@@ -256,7 +256,7 @@ async fn discover_versions(client: &Client) -> Result<ServedVersions, kube::Erro
     Ok(served)
 }
 
-/// Objects of a kind that the cluster may have or not: what the mesh's own language describes, and what stands beside it.
+/// Watches a custom resource kind, whose CRD may not be installed.
 pub(super) fn custom_resources(
     client: Client,
     watched: WatchedKind,
@@ -280,14 +280,14 @@ pub(super) fn custom_resources(
     watch_all(objects, watched, convert)
 }
 
-/// How the API server is asked for a kind.
+/// Returns the API resource of a kind.
 pub(super) fn api_resource(watched: WatchedKind, api_version: &str) -> ApiResource {
     let (kind, plural) = kind_and_plural(watched);
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
 }
 
-/// Every event of one kind, in all namespaces, as sights. Errors are told, and tried over.
+/// Watches a kind in all namespaces and converts its events. Errors are logged and retried.
 fn watch_all<K>(
     api: Api<K>,
     watched: WatchedKind,
@@ -299,7 +299,7 @@ where
     watch_with(api, watcher::Config::default(), watched, convert)
 }
 
-/// The same of those that the configuration chooses.
+/// Like [`watch_all`], with a watcher config that selects objects.
 fn watch_with<K>(
     api: Api<K>,
     config: watcher::Config,
@@ -317,7 +317,7 @@ where
             error_log.on_success(plural);
             convert(event)
         }
-        // Its definition is not installed, or not any more.
+        // The CRD is not installed.
         Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
             error_log.on_missing(plural);
             vec![WatchEvent::KindNotServed(watched)]
@@ -330,8 +330,9 @@ where
     out.boxed()
 }
 
-/// Lists and watches without an end, and pauses after errors. The API server may have forgotten what a watch is to go on from: where an event says so,
-/// kube's own watcher lists anew; where the answer's status does, it would ask for the same for ever, and is begun again.
+/// Lists and watches forever, with backoff after errors. When the resource version has expired,
+/// kube's watcher lists again only if the 410 arrives as an event. On an HTTP 410 it would retry
+/// forever, so it is restarted.
 pub(super) fn list_and_watch<K>(
     api: Api<K>,
     config: watcher::Config,
@@ -351,7 +352,8 @@ where
             Some((event, (!must_restart).then_some(events)))
         }
     });
-    // kube says that a list begins before it has asked for one. Here it begins with the first answer: a refused one is no sign that all is well again.
+    // kube emits `Init` before it sends the list request. Defer it until the first response, so
+    // that a rejected list is not mistaken for a recovery.
     let mut init_pending = false;
     events.default_backoff().flat_map(move |event| {
         let is_first = std::mem::replace(&mut init_pending, matches!(event, Ok(Event::Init)));
@@ -361,7 +363,7 @@ where
     })
 }
 
-/// Whether the API server has answered with this status.
+/// Whether the error is an API response with this status.
 fn has_status(error: &watcher::Error, code: StatusCode) -> bool {
     use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
     let (InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) = error else {
@@ -370,7 +372,7 @@ fn has_status(error: &watcher::Error, code: StatusCode) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == code.as_u16())
 }
 
-/// Gathers a list until it is complete.
+/// Collects the pages of a list until it is complete.
 struct ListCollector<F> {
     kind: WatchedKind,
     convert: F,
@@ -420,7 +422,7 @@ impl<F> ListCollector<F> {
     }
 }
 
-/// Says that a kind cannot be watched: once at first, then seldom; and that it can again.
+/// Rate-limited logging of a watch's errors and its recovery.
 #[derive(Default)]
 struct WatchErrorLog {
     last: Option<Instant>,
@@ -466,7 +468,8 @@ mod tests {
     use super::*;
     use crate::k8s::stub;
 
-    /// How many services are in each of the first two lists, where the first watch is answered like this. Each list has one more.
+    /// Returns the sizes of the first two Service lists, given the response to the first watch.
+    /// Each list has one more Service.
     async fn first_two_lists(status: StatusCode, response: Value) -> [usize; 2] {
         let lists = AtomicU32::new(0);
         let client = stub::stalling_client(move |path, _| match path {
@@ -498,7 +501,7 @@ mod tests {
         counts.await.unwrap().try_into().unwrap()
     }
 
-    /// What the API server says of a watch that it cannot go on with.
+    /// Returns the API server's response to a watch from an expired resource version.
     fn expired_status() -> Value {
         json!({
             "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": "Expired", "code": 410,
@@ -534,7 +537,7 @@ mod tests {
         });
         let watching = services(client).for_each(|_| std::future::ready(()));
         let seconds = tokio::select! {
-            () = watching => panic!("it is watched no longer"),
+            () = watching => panic!("the watch ended"),
             seconds = requests.recv() => seconds.unwrap(),
         };
         assert_eq!(seconds, "30");

@@ -1,4 +1,5 @@
-//! Statuses are written by the controller that leads: only what differs, and not more often than people can read.
+//! Status writer. The leader writes the `.status` of custom resources, debounced and only when it
+//! differs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,38 +26,39 @@ use crate::capabilities::Audience;
 use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
 use crate::telemetry::error_chain;
 
-/// Under which name the API server notes who wrote a status.
+/// The field manager for server-side apply.
 const FIELD_MANAGER: &str = "maille-status";
-/// Between two looks at what differs: what a deployment changes is told once.
+/// Minimum interval between rounds, so that one deployment causes one status update.
 const DEBOUNCE: Duration = Duration::from_millis(500);
-/// While something is not live yet, it is asked again so often.
+/// Interval for polling ACKs while a resource has not converged.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Statuses that are written at a time.
+/// Limit on concurrent status writes.
 const MAX_CONCURRENT: usize = 8;
 
-/// Who knows what clients have acknowledged.
+/// Source of the clients' ACK state.
 pub trait AckSource: Send + Sync {
-    /// Everybody who is there, or should be.
+    /// Returns all connected and expected proxies.
     fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>>;
 }
 
-/// An object and the status that it shall have.
+/// A resource and its desired status.
 type StatusUpdate = (ObjectKey, Arc<ResourceEntry>, Value);
 
-/// Writes that change nothing, by the version of the object that they were about: others have conditions there that are not ours to take away, or the API
-/// server refuses the status (`None`). To repeat them before the object is another would be for ever.
+/// Writes that had no effect, by resource version: another controller owns conditions in the
+/// status, or the API server rejected it (`None`). Retrying before the object changes would loop
+/// forever.
 type NoOpWrites = BTreeMap<ObjectKey, (Option<String>, Option<Value>)>;
 
-/// What became of a write.
+/// The outcome of a status write.
 enum PatchResult {
-    /// The object has its status, or is another by now.
+    /// The status was written, or the object has changed since.
     Done,
     NoOp(ObjectKey, Option<String>, Option<Value>),
-    /// It is tried again.
+    /// The write is retried.
     Failed,
 }
 
-/// Writes the statuses of one term.
+/// Status writer for one term.
 pub(super) struct StatusWriter {
     pub(super) client: Client,
     pub(super) acks: Arc<dyn AckSource>,
@@ -65,7 +67,7 @@ pub(super) struct StatusWriter {
 }
 
 impl StatusWriter {
-    /// Writes for as long as it is polled.
+    /// Writes statuses until the future is dropped.
     pub(super) async fn run(mut self) {
         self.client = with_request_timeout(&self.client);
         let mut no_ops = NoOpWrites::new();
@@ -91,8 +93,8 @@ impl StatusWriter {
         }
     }
 
-    /// Until something has changed that a status may speak of, or it is time to ask again. A large cluster's pods change all the time: that puts nothing off,
-    /// and each change is looked at once.
+    /// Waits for a change that may affect a status, or until `poll_at`. Constant pod churn does not
+    /// postpone the deadline, and each change is examined once.
     async fn wait(
         &mut self,
         mut previous: Arc<State>,
@@ -116,7 +118,7 @@ impl StatusWriter {
         }
     }
 
-    /// Whether all that differs could be written.
+    /// Writes all outdated statuses. Returns whether none failed.
     async fn write_all(
         &self,
         entries: ResourceEntries,
@@ -128,7 +130,7 @@ impl StatusWriter {
             let entry = entries.get(key);
             entry.is_some_and(|entry| entry.metadata.resource_version == *version)
         });
-        // How long it takes is up to whoever writes routes, and this task is the one that watches Kubernetes.
+        // The cost depends on user-written routes, and this task also runs the Kubernetes watches.
         let task = tokio::task::spawn_blocking(move || {
             status_updates(&entries, &state, clients.as_deref())
         });
@@ -156,7 +158,8 @@ impl StatusWriter {
         all_written
     }
 
-    /// By the version that was looked at: a route's list of parents is one value to the API server, and others write there too.
+    /// Writes a status, conditional on the resource version that was read: the API server treats a
+    /// route's list of parents as atomic, and other controllers write to it too.
     async fn write(&self, (key, entry, status): StatusUpdate) -> PatchResult {
         let kind = key.kind();
         let types = entry.types.as_ref();
@@ -187,7 +190,7 @@ impl StatusWriter {
                 debug!(%key, "status updated");
                 PatchResult::Done
             }
-            // Gone or changed since: the watch says how.
+            // Deleted or modified since. The watch will report it.
             Err(kube::Error::Api(response)) if matches!(response.code, 404 | 409) => {
                 PatchResult::Done
             }
@@ -205,7 +208,7 @@ impl StatusWriter {
     }
 }
 
-/// The objects whose status is not what it shall be.
+/// Returns the resources whose status differs from the desired one.
 fn status_updates(
     entries: &ResourceEntries,
     state: &State,
@@ -225,7 +228,8 @@ fn status_updates(
     updates.collect()
 }
 
-/// Whether a status may speak of what has changed: of an object, or of an Envoy or a gRPC program that came or went, for they do not keep everything.
+/// Whether a change may affect a status: an object changed, or an Envoy or a proxyless gRPC app,
+/// which do not support every feature, was added or removed.
 fn affects_status(change: &MeshChange, meshes: [&Mesh; 2]) -> bool {
     match change {
         MeshChange::Object(_) => true,
@@ -263,7 +267,7 @@ mod tests {
         }
     }
 
-    /// A policy that is refused, with a condition of somebody else's beside the one that it shall have.
+    /// Returns a rejected policy that also has a condition from another controller.
     fn entries(version: &str) -> ResourceEntries {
         let conditions = json!([
             {"type": "Reviewed", "status": "True"},
@@ -280,7 +284,8 @@ mod tests {
         catalogue.entries().clone()
     }
 
-    /// How often a status is written in two rounds for each of these versions of an object, where the API server answers so.
+    /// Counts the writes in two rounds per resource version, given the API server's response
+    /// status.
     async fn count_writes(versions: [&str; 2], status: StatusCode) -> usize {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&count);
@@ -317,7 +322,7 @@ mod tests {
         assert_eq!(count_writes(["5", "5"], failing).await, 4);
     }
 
-    /// One that has nothing to write.
+    /// Creates a writer that has nothing to write.
     fn idle_writer(
         entries: &watch::Sender<ResourceEntries>,
         states: &watch::Sender<Arc<State>>,
@@ -347,7 +352,7 @@ mod tests {
         };
         tokio::select! {
             result = writer.wait(Arc::clone(&state), Some(start)) => result.unwrap(),
-            () = changing => panic!("nobody is asked again"),
+            () = changing => panic!("the poll deadline never fired"),
         }
     }
 

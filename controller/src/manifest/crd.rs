@@ -1,4 +1,4 @@
-//! How Kubernetes is told of our own kinds: `CustomResourceDefinition`s, made from the tables that check documents.
+//! CRD generation: builds `CustomResourceDefinition`s from the schemas that validate manifests.
 
 use serde_json::{Map, Value, json};
 
@@ -8,7 +8,7 @@ use super::schemas;
 use crate::model::Kind;
 use crate::model::kinds::mesh_settings::SETTINGS_NAME;
 
-/// The kinds that are ours, and not Kubernetes' or Gateway API's.
+/// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
 pub const CUSTOM_KINDS: [Kind; 4] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
@@ -18,15 +18,15 @@ pub const CUSTOM_KINDS: [Kind; 4] = [
 
 /// A column of `kubectl get`: name, type, path.
 type Column = (&'static str, &'static str, &'static str);
-/// A rule in CEL and what is said where it does not hold.
+/// A CEL validation rule and its error message.
 type CelRule = (String, String);
 
 const HEADER: &str = "# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
 
-/// The file `charts/maille-crds/templates/<plural>.yaml`.
+/// Generates `charts/maille-crds/templates/<plural>.yaml`.
 ///
 /// # Errors
-/// Never: a definition has no value that YAML cannot say.
+/// None in practice: every value in a CRD can be serialized as YAML.
 pub fn to_yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
     Ok(format!(
         "{HEADER}{}",
@@ -34,7 +34,7 @@ pub fn to_yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
     ))
 }
 
-/// The definition of one kind.
+/// Builds the CRD of one kind.
 pub fn definition(kind: Kind) -> Value {
     let (group, version) = kind.api_version().split_once('/').unwrap_or_default();
     let (name, plural) = (kind.name(), kind.plural());
@@ -50,7 +50,7 @@ pub fn definition(kind: Kind) -> Value {
         "kind": "CustomResourceDefinition",
         "metadata": {
             "name": format!("{plural}.{group}"),
-            // With the definition all of its objects would go.
+            // Deleting a CRD would delete all of its objects.
             "annotations": {"helm.sh/resource-policy": "keep"},
             "labels": {"app.kubernetes.io/name": "maille-crds", "app.kubernetes.io/part-of": "maille"},
         },
@@ -104,7 +104,7 @@ fn columns(kind: Kind) -> &'static [Column] {
     }
 }
 
-/// What may be checked before anything of the mesh is asked.
+/// Returns the cross-field rules that the API server can check without the controller.
 fn cel_rules(kind: Kind) -> Vec<CelRule> {
     let (rule, message) = match kind {
         Kind::AuthorizationPolicy => (
@@ -151,7 +151,7 @@ fn add_cel_rules(schema: &mut Value, rules: Vec<CelRule>) {
 fn object_schema(fields: &[Field]) -> Value {
     let properties = fields.iter().flat_map(|field| {
         let mut schema = schema_of(&field.shape);
-        // What no definition knows is dropped without a word.
+        // The API server silently prunes unknown fields, so the alias must be declared.
         let alias = field.yaml_1_1_alias().map(|name| {
             let mut schema = schema.clone();
             schema["description"] = format!(
@@ -221,7 +221,7 @@ fn schema_of(shape: &Shape) -> Value {
     }
 }
 
-/// What a pattern can say of a text; the rest is for the mesh itself.
+/// Approximates a format with a pattern and a length limit. The controller checks the rest.
 fn string_schema(format: StringFormat) -> Value {
     let (pattern, max) = match format {
         StringFormat::Label => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 63),

@@ -1,66 +1,66 @@
-//! What text may be: names, paths, headers, addresses, expressions. Each says what is wrong and what to do.
+//! String format validation for names, paths, headers and addresses. Each error suggests a fix.
 
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 
-/// What text may be.
+/// The format of a string field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StringFormat {
-    /// Anything.
+    /// Any string.
     Any,
-    /// An RFC 1123 label: `[a-z0-9]([-a-z0-9]*[a-z0-9])?`, up to 63.
+    /// An RFC 1123 label: `[a-z0-9]([-a-z0-9]*[a-z0-9])?`, up to 63 characters.
     Label,
-    /// Labels with dots between, up to 253.
+    /// Dot-separated labels, up to 253 characters.
     Subdomain,
-    /// A label's key: an optional DNS prefix with `/`, and a name up to 63.
+    /// A label key: an optional DNS prefix with `/`, and a name of up to 63 characters.
     LabelKey,
-    /// An annotation's key: like a label's, but the prefix may have upper-case letters.
+    /// An annotation key: like a label key, but the prefix may have upper-case letters.
     AnnotationKey,
-    /// A label's value: up to 63, may be empty.
+    /// A label value: up to 63 characters, possibly empty.
     LabelValue,
-    /// A port's name: an RFC 1123 label with at least one letter, up to 15.
+    /// A port name: an RFC 1123 label of up to 15 characters, with at least one letter.
     PortName,
-    /// `v1` and the like: anything; checked where the kind is chosen.
+    /// An API group or version. Any string passes, because it is checked along with the kind.
     ApiGroup,
     /// A path that starts with `/`.
     Path,
     /// The replacement for a whole path. In a redirect it may include a query.
     FullPath,
-    /// What takes the place of a path's beginning: a path, or nothing.
+    /// The replacement for a path prefix: a path or an empty string.
     PathPrefix,
-    /// A path's value: a path, or a regular expression; checked with its type.
+    /// A path or a regular expression. It is checked later, according to its match type.
     PathValue,
     /// A path, exact or with one `*` at the end.
     PathPattern,
-    /// A header's name (RFC 9110 token).
+    /// A header name (RFC 9110 token).
     HeaderName,
-    /// A header's value.
+    /// A header value.
     HeaderValue,
     /// An HTTP method in upper case.
     Method,
-    /// A host's name, without a port.
+    /// A host name without a port.
     Hostname,
-    /// A host's name, or `*.` and the end of one.
+    /// A host name, optionally starting with `*.`.
     ServerName,
-    /// `<scheme>://<host>` with or without a port, the host with or without a `*`; or `*`.
+    /// `*`, or `<scheme>://<host>` with an optional port. The host may have a wildcard.
     Origin,
-    /// A v4 or v6 address.
+    /// An IPv4 or IPv6 address.
     Address,
-    /// An address with a port; v6 in brackets.
+    /// An IP address and a port, with IPv6 in brackets.
     SocketAddress,
-    /// A v4 range.
+    /// An IPv4 CIDR.
     Cidr4,
-    /// A v6 range.
+    /// An IPv6 CIDR.
     Cidr6,
-    /// A SPIFFE id, exact or with one `*` at the end.
+    /// A SPIFFE ID, exact or with one `*` at the end.
     IdentityPattern,
     /// `<region>` or `<region>/<zone>`.
     Locality,
 }
 
 impl StringFormat {
-    /// For the reference.
+    /// Returns the format's name in the reference documentation.
     pub const fn describe(self) -> &'static str {
         match self {
             Self::Any | Self::ApiGroup => "string",
@@ -89,7 +89,7 @@ impl StringFormat {
         }
     }
 
-    /// Why the text is not of this format, and what to do.
+    /// Validates `text`. The error says what is wrong and how to fix it.
     pub(crate) fn check(self, text: &str) -> Result<(), String> {
         match self {
             Self::Any | Self::PathValue | Self::ApiGroup => Ok(()),
@@ -223,7 +223,7 @@ fn is_token(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }
 
-/// Of the web, with a wildcard for the host or for the labels before the rest of it.
+/// Checks a web origin. A wildcard may replace the host or its leading labels.
 fn is_origin(text: &str) -> bool {
     let scheme = ["https://", "http://"];
     let mut rest = scheme.iter().filter_map(|scheme| text.strip_prefix(scheme));

@@ -1,4 +1,4 @@
-//! Which kind a document is of, and the names by which people call kinds.
+//! Kind detection for documents, and the aliases by which users name kinds.
 
 use super::{
     foreign,
@@ -80,7 +80,7 @@ fn unknown_kind(api_version: &str, name: &str) -> String {
     }
 }
 
-/// A kind by any usual form of its name: `Service`, `services`, `svc`.
+/// Looks up a kind by any of its aliases, such as `Service`, `services` or `svc`.
 pub fn from_alias(name: &str) -> Option<Kind> {
     let lower = name.to_lowercase();
     let lower = lower.split('.').next().unwrap_or(&lower);
@@ -89,7 +89,7 @@ pub fn from_alias(name: &str) -> Option<Kind> {
         .find(|kind| aliases(*kind).contains(&lower))
 }
 
-/// What a person may type for a kind, in lower case.
+/// Returns the lower-case names that users may type for a kind.
 pub const fn aliases(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Service => &["service", "services", "svc"],
@@ -109,7 +109,7 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// The message for a kind's name that nobody knows.
+/// Returns the error message for an unknown alias.
 pub fn unknown_alias(name: &str) -> String {
     let all: Vec<&str> = Kind::ALL
         .into_iter()

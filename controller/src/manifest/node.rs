@@ -1,4 +1,4 @@
-//! Helpers on the tree of a document, for validation and its messages.
+//! Helpers on a document's YAML tree, for validation and its messages.
 
 pub use xds_api::yaml::Position;
 pub(super) use xds_api::yaml::{Key, Node, Value};
@@ -89,7 +89,7 @@ impl NodeExt for Node {
     }
 }
 
-/// Builds the tree of a value that has no text, and so no positions.
+/// Builds a tree from a JSON value. Its nodes have no source positions.
 pub(super) fn from_json(value: &serde_json::Value) -> Node {
     let value = match value {
         serde_json::Value::Null => Value::Null,
@@ -111,7 +111,7 @@ pub(super) fn from_json(value: &serde_json::Value) -> Node {
     }
 }
 
-/// Builds an entry of a map that has no text.
+/// Builds a map entry without a source position.
 pub(super) fn entry(name: &str, value: &serde_json::Value) -> (Key, Node) {
     let key = Key {
         name: name.to_owned(),

@@ -1,4 +1,4 @@
-//! Rewrites a manifest that `kubectl` accepts into the form that the tables describe.
+//! Manifest normalization: rewrites what `kubectl` accepts into the form that the schemas describe.
 //!
 //! The result is the object that the mesh would observe if Kubernetes had stored the manifest.
 //! Unknown fields are left in place, so that validation reports them.

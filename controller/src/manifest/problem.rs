@@ -1,12 +1,12 @@
-//! What is wrong, where, and what to do.
+//! Validation errors and warnings, with their source positions.
 
 use std::fmt;
 
 use super::node::Position;
 
-/// The errors, or the warnings, of one input. More would not help, and each takes memory.
+/// The limit on errors, and on warnings, per input. More would not help, and each takes memory.
 pub(super) const MAX_PROBLEMS: usize = 1_000;
-/// The length of a message, a path or a file name. All three can repeat input of any length.
+/// The length limit of a message, a path or a file name. All three can quote input of any length.
 const MAX_TEXT_BYTES: usize = 1_024;
 
 /// Cuts the middle out of an overlong text, which keeps the advice at the end of a message.
@@ -19,16 +19,16 @@ pub(super) fn truncate_middle(text: String) -> String {
     format!("{}…{}", &text[..head], &text[tail..])
 }
 
-/// Something that is wrong, or (as a warning) probably not meant.
+/// A validation error, or a warning about input that is probably unintended.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ManifestProblem {
     /// The file's name as the user gave it.
     pub file: String,
-    /// Where in it; line 0: nowhere in particular.
+    /// The position in the file. Line 0 means that there is none.
     pub position: Position,
     /// The field's path, for example `spec.rules[0].backendRefs[1].weight`; may be empty.
     pub path: String,
-    /// What is wrong and what to do.
+    /// A description of the problem and its fix.
     pub message: String,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for ManifestProblem {
     }
 }
 
-/// Finds in one document, before they are given the file's name.
+/// The errors and warnings of one document, without a file name yet.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) errors: Vec<Finding>,

@@ -1,4 +1,4 @@
-//! The resource reference, generated from the tables that validate documents.
+//! The resource reference, generated from the schemas that validate manifests.
 
 use std::fmt::Write;
 
@@ -176,5 +176,5 @@ fn wrap(paragraph: &str) -> String {
 
 fn append(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     text.write_fmt(arguments)
-        .expect("writing to a String cannot fail, it only grows");
+        .expect("writing to a String cannot fail");
 }

@@ -1,6 +1,7 @@
-//! What fields there are and what may stand in them: one table checks documents and makes the reference.
+//! Schema validation. The same schemas validate manifests and generate the reference.
 //!
-//! A walk over a document reports everything that is wrong with it. What passes always reads as its kind.
+//! Validation reports every error in a document. A document that passes always deserializes as its
+//! kind.
 
 use std::collections::BTreeSet;
 
@@ -12,69 +13,70 @@ use super::{
 };
 use crate::model::references::edit_distance;
 
-/// What may stand in a place.
+/// The schema of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Named fields.
+    /// An object with named fields.
     Object(&'static [Field]),
-    /// Named fields, of which `type` names the one that must be there beside it.
+    /// An object whose `type` selects the one variant field that must be set, as (tag, field)
+    /// pairs.
     Tagged(&'static [Field], &'static [(&'static str, &'static str)]),
-    /// A list of at least so many.
+    /// A list with a minimum length.
     List(&'static Shape, usize),
-    /// Free keys of one format with values of another.
+    /// A map, with the formats of its keys and values.
     Map(StringFormat, StringFormat),
-    /// Text of a format.
+    /// A string with a format.
     Text(StringFormat),
     /// `true` or `false`.
     Bool,
-    /// A whole number within bounds.
+    /// An integer within inclusive bounds.
     Integer(i128, i128),
-    /// One of these words.
+    /// One of these strings.
     Enum(&'static [&'static str]),
-    /// `10s`, `1h30m`, `250ms`.
+    /// A duration, such as `10s`, `1h30m` or `250ms`.
     Duration,
-    /// A port's number or name.
+    /// A port number or name.
     PortRef,
-    /// A condition for a retry: one of these words, or a status code.
+    /// A retry condition: one of these strings, or a status code.
     RetryOn(&'static [&'static str]),
 }
 
 /// A field of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// As documents write it.
+    /// The field's name in manifests.
     pub name: &'static str,
-    /// What may stand in it.
+    /// The schema of its value.
     pub shape: Shape,
-    /// What holds where it is absent.
+    /// Whether it is required, or else its default.
     pub presence: Presence,
     /// One sentence for the reference.
     pub doc: &'static str,
 }
 
 impl Field {
-    /// What its name is where it had no quotes and was read as YAML 1.1: `on` is a truth value there.
+    /// Returns the key that YAML 1.1 produces for this name if it is unquoted: `on` becomes `true`.
     pub(super) fn yaml_1_1_alias(&self) -> Option<&'static str> {
         (self.name == "on").then_some("true")
     }
 }
 
-/// What an absent field means.
+/// Whether a field is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It must be there.
+    /// The field must be set.
     Required,
-    /// This holds.
+    /// The field is optional, with this description of its default.
     Optional(&'static str),
 }
 
-/// What is longer is no misspelt name of ours. Each letter is compared with each of theirs.
+/// A longer word cannot be a misspelling of a known name. This bounds the quadratic edit distance.
 pub(super) const MAX_WORD_LEN: usize = 64;
 
-/// A port's number.
+/// A port number.
 pub const PORT: Shape = Shape::Integer(1, 65_535);
 
-/// Reports everything in `node` that is not of this shape.
+/// Validates `node` against `shape` and records every error.
 pub(super) fn walk(node: &Node, shape: &Shape, path: &str, findings: &mut Findings) {
     if matches!(node.value, Value::Null) {
         findings.error(
@@ -325,7 +327,7 @@ fn walk_duration(node: &Node, path: &str, findings: &mut Findings) {
     }
 }
 
-/// The known word that is nearest, where one is near enough to be meant.
+/// Returns the closest known word, if it is close enough to be the intended one.
 pub(super) fn suggest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     if word.len() > MAX_WORD_LEN {
         return None;

@@ -1,4 +1,5 @@
-//! The fields of every kind, in the order in which the reference shows them. A test holds them against the serde types.
+//! The schema of every kind, with fields in reference order. A test compares them with the serde
+//! types.
 
 mod grpc_route;
 mod http_route;
@@ -17,7 +18,7 @@ use super::{
 use crate::model::Kind;
 pub(super) use service::SERVICE_PORT;
 
-/// What a kind's `spec` looks like.
+/// Returns the fields of a kind's `spec`.
 pub const fn spec(kind: Kind) -> &'static [Field] {
     match kind {
         Kind::Service => service::SPEC,
@@ -32,7 +33,7 @@ pub const fn spec(kind: Kind) -> &'static [Field] {
     }
 }
 
-/// What a kind is for, in a sentence or two.
+/// Returns a short description of a kind.
 pub const fn description(kind: Kind) -> &'static str {
     match kind {
         Kind::Service => {
@@ -86,7 +87,7 @@ pub(super) const SHARED: &[(&str, Shape)] = &[
     ("Limits", Shape::Object(traffic_policy::LIMITS)),
 ];
 
-/// What every object has in `metadata`.
+/// The fields of every object's `metadata`.
 pub const METADATA: &[Field] = &[
     required(
         "name",
@@ -113,7 +114,7 @@ pub const METADATA: &[Field] = &[
     ),
 ];
 
-/// A reference to a Service of the own namespace.
+/// A reference to a Service in the same namespace.
 const TARGET_REF: &[Field] = &[
     optional(
         "group",

@@ -1,4 +1,4 @@
-//! What is refused, with which words, and what passes.
+//! Tests of manifest validation: what is accepted, what is rejected, and with which messages.
 #![allow(clippy::unwrap_used)]
 
 mod consistency;
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{ParsedManifests, crd, read, reference, value};
 use crate::model::{Kind, kinds::Metadata};
 
-/// One line for every problem and warning.
+/// Parses `text` and returns one line for each error, warning and object.
 fn report(text: &str) -> String {
     let parsed = read([("mesh.yaml", text)]);
     lines(&parsed)
@@ -342,7 +342,7 @@ fn no_text_makes_reading_panic() {
     });
 }
 
-/// `kubectl` and Helm make `true` of an `on` without quotes.
+/// `kubectl` and Helm parse an unquoted `on` as `true`.
 #[test]
 fn the_key_true_is_accepted_as_an_alias_of_on() {
     let metadata = Metadata {

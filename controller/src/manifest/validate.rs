@@ -1,4 +1,4 @@
-//! What a document says as a whole: fields that contradict each other, and what is legal and probably not meant.
+//! Cross-field validation: errors for contradictory fields, and warnings for likely mistakes.
 
 mod l4_route;
 mod cors;
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::model::AnyObject;
 
-/// One object, as it is being looked at.
+/// Records errors and warnings at the fields of one object.
 struct ObjectValidator<'a> {
     node: &'a Node,
     findings: &'a mut Findings,
@@ -34,7 +34,7 @@ impl ObjectValidator<'_> {
             .warning(self.node.position_of(path), path, message);
     }
 
-    /// Everything after the first of its kind.
+    /// Reports each item that repeats an earlier one.
     fn reject_duplicates<T: Ord>(
         &mut self,
         items: impl IntoIterator<Item = (String, T)>,
@@ -49,7 +49,7 @@ impl ObjectValidator<'_> {
     }
 }
 
-/// Reports what contradicts itself in one object.
+/// Runs the cross-field checks for an object's kind.
 pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
     let mut validator = ObjectValidator { node, findings };
     regexes::check(object, &mut validator);

@@ -1,4 +1,5 @@
-//! An object that comes as a value, not as a text: what Kubernetes has. Its metadata was checked there.
+//! Validation of objects that arrive from Kubernetes as JSON values. The API server has checked
+//! their metadata.
 
 use serde_json::json;
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::model::{Kind, kinds::Metadata};
 
-/// Reads what an object wants, as strictly as a text is read. Problems name fields and no places.
+/// Validates a `spec` as strictly as a manifest's. Problems have field paths but no positions.
 pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> ParsedManifests {
     let document = json!({
         "apiVersion": kind.api_version(),

@@ -1,4 +1,5 @@
-//! Applying a proposal: the one place where the state changes. Pure; every branch depends on the log alone.
+//! Applies proposals: the only place where the state changes. Pure; every branch depends only on
+//! the log.
 
 mod cluster;
 mod instances;
@@ -19,15 +20,15 @@ use super::{
 };
 
 impl State {
-    /// Applies one proposal of the log entry `log_index`; an entry may hold several.
+    /// Applies one proposal of the log entry `log_index`, which may hold several.
     ///
-    /// A refused proposal changes nothing but the clock and the memory of its answer.
+    /// A rejected proposal changes only the clock and the response cache.
     pub fn apply(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
         self.log_index = log_index;
         self.time_millis = self.time_millis.max(proposal.time_millis);
         self.expire();
         if let Some(result) = self.cached_response(proposal) {
-            // Something may have ended all the same.
+            // Something may still have expired.
             self.rebase_rollout();
             return result;
         }
@@ -43,7 +44,7 @@ impl State {
         applied
     }
 
-    /// The state that a command would lead to, and its answer. Nobody has proposed it.
+    /// Returns the state and the result that a command would produce, without proposing it.
     pub fn dry_run(&self, author: &str, command: Command) -> (Self, ApplyResult) {
         let proposal = Proposal {
             author: author.to_owned(),
@@ -89,7 +90,7 @@ impl State {
         }
     }
 
-    /// Configuration has changed in this entry.
+    /// Advances the mesh index, because this entry changed the configuration.
     const fn touch_mesh(&mut self) {
         self.mesh.index = self.log_index;
     }
@@ -116,7 +117,8 @@ impl State {
         if proposal.client.is_empty() {
             return;
         }
-        // Who writes a whole mesh again and again mostly changes nothing: that would be remembered ten thousand times.
+        // Omit unchanged objects. Reapplying a whole mesh would otherwise cache ten thousand of
+        // them.
         let mut applied = applied.clone();
         let unchanged = |object: &ObjectOutcome| object.outcome() == WriteOutcome::Unchanged;
         applied.objects.retain(|object| !unchanged(object));
@@ -146,7 +148,7 @@ impl State {
         }
     }
 
-    /// Whoever went without a virtual address gets one that has rested.
+    /// Assigns virtual IPs whose quarantine has ended to Services that have none.
     fn expire_addresses(&mut self) {
         let unaddressed = self.mesh.unaddressed_count();
         if !self.vip_pool.expire(self.log_index) || unaddressed == 0 {
@@ -160,7 +162,7 @@ impl State {
         }
     }
 
-    /// Forgets what time or the log has passed by, a bounded number of each.
+    /// Removes items that have expired by time or by log index, a bounded number of each kind.
     fn expire(&mut self) {
         let now = self.time_seconds();
         self.expire_addresses();

@@ -1,4 +1,4 @@
-//! Which routes are attached to which service.
+//! Route attachment: which routes apply to which Service.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +17,10 @@ use super::{
     mesh::ObjectTable,
 };
 
-/// A service → the routes that name it as a parent. Derived, never stored.
+/// Maps a Service to the routes that name it as a parent. Derived, never stored.
 pub(super) type AttachmentIndex = OrdMap<Name, OrdSet<ObjectKey>>;
 
-/// Which kind of route holds for a port that has several.
+/// Precedence of route kinds on a port that has several.
 const PRECEDENCE: [Kind; 4] = [
     Kind::GrpcRoute,
     Kind::HttpRoute,
@@ -28,11 +28,11 @@ const PRECEDENCE: [Kind; 4] = [
     Kind::TcpRoute,
 ];
 
-/// A backend of a route, with the number of its rule and its place in it.
+/// A route's backend, with the index of its rule and its position in that rule.
 pub type PositionedBackend<'a> = (usize, BackendPosition, &'a BackendRef);
 
 impl Mesh {
-    /// A route of any kind; none where there is no such route.
+    /// Looks up a route of any kind.
     fn route(&self, route: &ObjectKey) -> Option<(&Metadata, &dyn RouteSpec)> {
         fn in_table<'a, S: RouteSpec>(
             table: &'a ObjectTable<S>,
@@ -50,19 +50,19 @@ impl Mesh {
         }
     }
 
-    /// The parents that a route names; none where there is no such route.
+    /// Returns a route's parents, or nothing if the route does not exist.
     pub fn parents_of(&self, route: &ObjectKey) -> &[ParentRef] {
         let found = self.route(route).map(|(_, spec)| spec.parents());
         found.unwrap_or_default()
     }
 
-    /// The rules of a route; none where there is no such route.
+    /// Returns a route's rules, or nothing if the route does not exist.
     pub fn rules_of(&self, route: &ObjectKey) -> Vec<AnyRule<'_>> {
         let found = self.route(route).map(|(_, spec)| spec.rules());
         found.unwrap_or_default()
     }
 
-    /// The backends that a route names: for requests or connections, and for copies.
+    /// Returns a route's backends, including mirror targets.
     pub fn backends_of(&self, route: &ObjectKey) -> Vec<PositionedBackend<'_>> {
         let rules = self.rules_of(route).into_iter().enumerate();
         let placed = rules.flat_map(|(index, rule)| {
@@ -72,7 +72,7 @@ impl Mesh {
         placed.collect()
     }
 
-    /// Every route, in the order of kinds and names.
+    /// Returns all routes, ordered by kind and name.
     pub fn routes(&self) -> impl Iterator<Item = ObjectKey> + '_ {
         fn in_table<S: Spec>(table: &ObjectTable<S>) -> impl Iterator<Item = ObjectKey> + '_ {
             let names = table.keys().cloned();
@@ -84,13 +84,14 @@ impl Mesh {
             .chain(in_table(&self.tcp_routes))
     }
 
-    /// The routes that name this service, or one of its ports, as a parent.
+    /// Returns the routes that name this Service, or one of its ports, as a parent.
     pub fn attached_routes(&self, service: &Name) -> impl Iterator<Item = &ObjectKey> {
         self.attachments.get(service).into_iter().flatten()
     }
 
-    /// The routes of one namespace that hold for a port, the oldest first, then by name. They are of one kind, the first of `PRECEDENCE` that is there
-    /// (GEP-1294); and there is but one `TCPRoute`, for every connection fits it.
+    /// Returns a namespace's routes for a port, oldest first and then by name. Only the first kind
+    /// in `PRECEDENCE` that is present applies (GEP-1294), and only one `TCPRoute`, because it
+    /// matches every connection.
     pub fn routes_at(&self, service: &Name, port: u16, namespace: &str) -> Vec<&ObjectKey> {
         let spec = self.services.get(service).map(|entry| &entry.object.spec);
         let Some(port) = spec.and_then(|spec| spec.port(port)) else {
@@ -113,7 +114,8 @@ impl Mesh {
         found
     }
 
-    /// The routes that hold for what a client sends to a port: those of the client's namespace, where it has any, else those of the service's.
+    /// Returns the routes that apply to a client's traffic to a port: those of the client's
+    /// namespace if it has any, or else those of the Service's.
     pub fn effective_routes(
         &self,
         service: &Name,
@@ -127,7 +129,7 @@ impl Mesh {
         consumer.unwrap_or_else(|| routes_in(&service.namespace))
     }
 
-    /// Whether a route names this port of a service among its parents, and can be about what the port carries.
+    /// Whether a route has this Service port as a parent and suits the port's protocol.
     pub fn is_attached_to(&self, route: &ObjectKey, service: &Name, port: &ServicePort) -> bool {
         let mut parents = self.parents_of(route).iter();
         supports_route_kind(port, route.kind())
@@ -135,18 +137,20 @@ impl Mesh {
                 .any(|parent| parent.matches_port(port) && parent.service(&route.name) == *service)
     }
 
-    /// When Kubernetes took a route; what people wrote has no time, and comes first.
+    /// Returns a route's Kubernetes creation time. Routes from `maille apply` have none and sort
+    /// first.
     fn created_at(&self, route: &ObjectKey) -> Option<&str> {
         self.route(route)?.0.creation_timestamp.as_deref()
     }
 
-    /// Whether a namespace has routes of its own to a service of another: for its clients they stand in place of that one's.
+    /// Whether a namespace has consumer routes for another namespace's Service. For its clients,
+    /// they replace the producer routes.
     pub fn has_consumer_routes(&self, namespace: &str, service: &Name) -> bool {
         let mut routes = self.attached_routes(service);
         namespace != service.namespace && routes.any(|route| route.name.namespace == namespace)
     }
 
-    /// The namespaces whose routes of a service tell browsers of other sites.
+    /// Returns the namespaces that have a route with a CORS filter attached to this Service.
     pub fn namespaces_with_cors(&self, service: &Name) -> BTreeSet<&str> {
         let has_cors = |route: &&ObjectKey| {
             let entry = match route.kind() {
@@ -162,13 +166,13 @@ impl Mesh {
         routes.map(|route| route.name.namespace.as_str()).collect()
     }
 
-    /// Whether any route of a service is about connections.
+    /// Whether a Service has a `TCPRoute` or `TLSRoute`.
     pub fn has_l4_routes(&self, service: &Name) -> bool {
         let mut routes = self.attached_routes(service);
         routes.any(|route| route.kind().routes_connections())
     }
 
-    /// Notes a route's parents; what is no route has none.
+    /// Adds a route to the index. Does nothing for other kinds.
     pub(super) fn attach(&mut self, route: &ObjectKey) {
         for service in self.services_routed_by(route) {
             let routes = self.attachments.entry(service).or_default();
@@ -176,7 +180,7 @@ impl Mesh {
         }
     }
 
-    /// Forgets a route's parents: before it changes or goes.
+    /// Removes a route from the index. Call it before the route is changed or deleted.
     pub(super) fn detach(&mut self, route: &ObjectKey) {
         for service in self.services_routed_by(route) {
             let mut routes = self.attachments.remove(&service).unwrap_or_default();
@@ -187,14 +191,14 @@ impl Mesh {
         }
     }
 
-    /// The services that a route names as parents.
+    /// Returns the Services that a route names as parents.
     pub fn services_routed_by(&self, route: &ObjectKey) -> Vec<Name> {
         let parents = self.parents_of(route).iter();
         parents.map(|parent| parent.service(&route.name)).collect()
     }
 }
 
-/// Whether a port can carry what routes of a kind are about. Where nothing is declared it may be anything.
+/// Whether a port's protocol suits a route kind. A port without `appProtocol` suits all.
 pub fn supports_route_kind(port: &ServicePort, kind: Kind) -> bool {
     port.app_protocol.is_none_or(|protocol| match kind {
         Kind::TcpRoute => !protocol.is_http(),

@@ -1,49 +1,47 @@
-//! Versioned bytes: every command, answer and snapshot row carries the version of its format.
+//! Versioned encoding: every command, response and snapshot row carries its format version.
 
 use bytes::Bytes;
 use prost::Message;
 
-/// Bytes that this binary cannot read. A log entry or a snapshot that gives it must stop the process: to skip it would
-/// split the cluster.
+/// Bytes that this binary cannot decode. In a log entry or snapshot this is fatal, because skipping
+/// them would make the replicas diverge.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end too early.
+    /// The input is truncated.
     #[error("{what} is truncated: found {have} of {need} bytes")]
     Truncated {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// Bytes that are there.
+        /// Bytes available.
         have: usize,
-        /// Bytes that are needed.
+        /// Bytes required.
         need: usize,
     },
-    /// A number that this binary does not know.
+    /// A version or enum value that this binary does not know.
     #[error(
         "{what} {number} is unknown to this version of maille-controller; upgrade to the newest version running in the cluster, or later"
     )]
     Unknown {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// The number.
         number: u64,
     },
-    /// Fields that this binary does not know. Without them it would agree on something else than the others.
+    /// Fields that this binary does not know. Ignoring them would make this replica diverge.
     #[error(
         "{0} has fields that are unknown to this version of maille-controller; upgrade to the newest version running in the cluster, or later"
     )]
     UnknownFields(&'static str),
-    /// Bytes that are not what they should be.
+    /// The input is malformed.
     #[error("{what} cannot be read")]
     Malformed {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// Why.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A snapshot whose parts do not fit together.
+    /// A snapshot whose parts are inconsistent.
     #[error("the snapshot is inconsistent: {0}")]
     Inconsistent(String),
-    /// The source of the bytes failed.
+    /// Reading the input failed.
     #[error("the data cannot be read")]
     Read(#[from] std::io::Error),
 }
@@ -60,7 +58,7 @@ impl DecodeError {
     }
 }
 
-/// SHA-256.
+/// Returns the SHA-256 digest.
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
     digest
@@ -69,19 +67,19 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
         .expect("SHA-256 is 32 bytes long by definition")
 }
 
-/// Takes a big-endian number off the front.
+/// Consumes a big-endian `u16`.
 pub(super) fn take_u16(bytes: &mut Bytes, what: &'static str) -> Result<u16, DecodeError> {
     let head = take(bytes, 2, what)?;
     Ok(u16::from_be_bytes([head[0], head[1]]))
 }
 
-/// Takes a big-endian number off the front.
+/// Consumes a big-endian `u32`.
 pub(super) fn take_u32(bytes: &mut Bytes, what: &'static str) -> Result<u32, DecodeError> {
     let head = take(bytes, 4, what)?;
     Ok(u32::from_be_bytes([head[0], head[1], head[2], head[3]]))
 }
 
-/// Takes so many bytes off the front.
+/// Consumes `count` bytes.
 pub(super) fn take(
     bytes: &mut Bytes,
     count: usize,
@@ -97,7 +95,7 @@ pub(super) fn take(
     Ok(bytes.split_to(count))
 }
 
-/// Refuses versions other than this one.
+/// Rejects any version other than the expected one.
 pub(super) fn expect_version(
     version: u16,
     expected: u16,
@@ -113,7 +111,7 @@ pub(super) fn expect_version(
     }
 }
 
-/// Reads a message that holds nothing which this binary does not know: it would write as many bytes.
+/// Decodes a message and rejects unknown fields, which make it re-encode to fewer bytes.
 pub(super) fn decode_strict<M: Message + Default>(
     bytes: Bytes,
     what: &'static str,
@@ -126,7 +124,7 @@ pub(super) fn decode_strict<M: Message + Default>(
     Ok(message)
 }
 
-/// Refuses a number that the enumeration does not have.
+/// Rejects a value that the enum does not have.
 pub(super) fn check_enum<E: TryFrom<i32>>(
     number: i32,
     what: &'static str,

@@ -1,7 +1,7 @@
-//! What can be agreed on, and its bytes in the log.
+//! Raft commands and their encoding in the log.
 //!
-//! `Proposal` = `[u16 format][u32 length][header][u16 command][u16 version][payload]`, big-endian; header and payload are
-//! protobuf. A command, version or field that is unknown is an error that must stop the process.
+//! `Proposal` = `[u16 format][u32 length][header][u16 command][u16 version][payload]`, big-endian.
+//! The header and payload are protobuf. An unknown command, version or field is fatal.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -13,87 +13,86 @@ use super::{
     kinds::AccessLog,
 };
 
-/// A command with who wants it.
+/// A command with its author and deduplication data.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
-    /// Recorded with what it writes: a SPIFFE id, or `controller <name>`.
+    /// Recorded with the write: a SPIFFE id, or `controller <name>`.
     pub author: String,
-    /// With `sequence`: applied once, however often it is proposed. Empty: not remembered.
+    /// Client id. With `sequence`, it makes retries idempotent. Empty disables deduplication.
     pub client: String,
-    /// Grows with every new write of the client.
+    /// Increases with each new write of the client.
     pub sequence: u64,
-    /// Unix milliseconds, stamped by the leader. `apply` takes the highest that it has seen.
+    /// Unix milliseconds, set by the leader. `apply` uses the highest value that it has seen.
     pub time_millis: u64,
-    /// What is wanted.
     pub command: Command,
 }
 
-/// What can be agreed on. The numbers are part of the log's format.
+/// A command of the replicated state machine. The command numbers are part of the log format.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Names the cluster; the first command of its log.
+    /// Initializes the cluster. The first command in the log.
     Initialize(Initialize),
-    /// Puts and deletes objects, all or none.
+    /// Puts and deletes objects atomically.
     WriteObjects(WriteObjects),
-    /// Puts a sidecar's instance.
+    /// Registers a proxy's instance.
     Register(Instance),
-    /// Changes the health of instances' ports.
+    /// Updates the health of instances' ports.
     ReportHealth(ReportHealth),
-    /// Takes instances out.
+    /// Removes instances.
     RemoveInstances(RemoveInstances),
     /// Adds a join token.
     CreateToken(TokenRecord),
-    /// Uses a token up that stands for no certificate.
+    /// Consumes a token that yields no certificate.
     UseToken(UseToken),
-    /// Takes a token back.
+    /// Revokes a token.
     RevokeToken(RevokeToken),
-    /// Records certificates, and uses up the tokens that paid for them.
+    /// Records certificates and consumes their tokens.
     Issue(Issue),
     /// Replaces the roots and the sealed secrets.
     SetTrust(SetTrust),
     /// Records a controller's issuing certificate.
     PutIssuer(Issuer),
-    /// Adds a member or changes what is known of it.
+    /// Adds or updates a member.
     PutMember(Member),
-    /// Forgets a member.
+    /// Removes a member.
     RemoveMember(RemoveMember),
     /// Raises the feature level.
     SetLevel(SetLevel),
-    /// Moves the clock, so that what has expired goes.
+    /// Advances the clock, so that expired items are removed.
     Tick,
-    /// Puts and deletes objects for a part of the clients.
+    /// Starts a rollout: puts and deletes objects for a share of the clients.
     StageObjects(StageObjects),
-    /// Brings what is staged to more clients, to all, or to none.
+    /// Widens, finishes or aborts a rollout.
     MoveRollout(MoveRollout),
-    /// Takes over what Kubernetes has.
+    /// Applies a batch of changes from Kubernetes.
     Observe(Observe),
-    /// Refuses a certificate or an identity.
+    /// Revokes a certificate or an identity.
     Revoke(Revocation),
-    /// Takes a revocation back.
+    /// Removes a revocation.
     Unrevoke(Unrevoke),
 }
 
-/// Names the cluster.
+/// Initializes the cluster.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Initialize {
-    /// Drawn at bootstrap.
+    /// Generated at bootstrap.
     #[prost(string, tag = "1")]
     pub cluster_id: String,
-    /// In every SPIFFE id; never changes.
+    /// Part of every SPIFFE id. Immutable.
     #[prost(string, tag = "2")]
     pub trust_domain: String,
-    /// Drawn at bootstrap and higher after every restore: native clients start afresh when it changes.
+    /// Generated at bootstrap and increased by every restore. Native clients reset when it changes.
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
 }
 
-/// Puts and deletes objects, all or none.
+/// Puts and deletes objects atomically.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct WriteObjects {
-    /// Put first.
+    /// Applied first.
     #[prost(message, repeated, tag = "1")]
     pub puts: Vec<PutObject>,
-    /// Deleted after.
+    /// Applied after the puts.
     #[prost(message, repeated, tag = "2")]
     pub deletes: Vec<DeleteObject>,
 }
@@ -101,13 +100,12 @@ pub struct WriteObjects {
 /// Puts an object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct PutObject {
-    /// Which.
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
-    /// Its canonical JSON.
+    /// The object's canonical JSON.
     #[prost(string, tag = "2")]
     pub json: String,
-    /// Refused unless the object's `changed_at` is this; 0: unless it does not exist.
+    /// Precondition on the object's `changed_at`. 0 requires that the object does not exist.
     #[prost(uint64, optional, tag = "3")]
     pub expected: Option<u64>,
 }
@@ -115,64 +113,61 @@ pub struct PutObject {
 /// Deletes an object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct DeleteObject {
-    /// Which.
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
-    /// Refused unless the object's `changed_at` is this.
+    /// Precondition on the object's `changed_at`.
     #[prost(uint64, optional, tag = "2")]
     pub expected: Option<u64>,
 }
 
-/// Puts and deletes objects, all or none, for a part of the clients.
+/// Puts and deletes objects atomically, for a share of the clients.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct StageObjects {
-    /// What.
     #[prost(message, required, tag = "1")]
     pub write: WriteObjects,
-    /// What makes the places of the clients, see [`super::rollout::place`].
+    /// Salt for hashing clients into buckets. See [`super::rollout::bucket`].
     #[prost(uint64, tag = "2")]
     pub salt: u64,
-    /// The last place that sees it.
+    /// The last bucket that gets the change.
     #[prost(uint32, tag = "3")]
     pub max_bucket: u32,
-    /// Percent of the clients that it concerns, as people are told.
+    /// Percentage of the affected clients, for display.
     #[prost(uint32, tag = "4")]
     pub percent: u32,
 }
 
-/// Moves a rollout on.
+/// Widens, finishes or aborts a rollout.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MoveRollout {
-    /// Which: the mesh index at which it began.
+    /// The rollout's id: the mesh index at which it started.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Where to.
     #[prost(enumeration = "RolloutStep", tag = "2")]
     pub step: i32,
-    /// To widen it: the last place that sees it.
+    /// For `Widen`: the last bucket that gets the change.
     #[prost(uint32, tag = "3")]
     pub max_bucket: u32,
-    /// To widen it: percent of the clients that it concerns.
+    /// For `Widen`: percentage of the affected clients.
     #[prost(uint32, tag = "4")]
     pub percent: u32,
 }
 
-/// Where a rollout goes.
+/// The next step of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum RolloutStep {
-    /// To more clients.
+    /// Extends the change to more clients.
     Widen = 0,
-    /// To all of them: what was staged is written.
+    /// Writes the staged objects for all clients.
     Finish = 1,
-    /// To none: it never was.
+    /// Discards the change.
     Abort = 2,
 }
 
-/// Changes the health of instances' ports. What is not there any more is skipped and counted.
+/// Updates the health of instances' ports. Unknown instances and ports are skipped and counted.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ReportHealth {
-    /// In order.
+    /// Applied in order.
     #[prost(message, repeated, tag = "1")]
     pub changes: Vec<HealthChange>,
 }
@@ -183,59 +178,56 @@ pub struct HealthChange {
     /// The instance.
     #[prost(message, required, tag = "1")]
     pub name: Name,
-    /// Of this generation only.
+    /// The change applies only to this generation.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// The port.
     #[prost(uint32, tag = "3")]
     pub port: u32,
-    /// What it is now.
+    /// The new health.
     #[prost(enumeration = "Health", tag = "4")]
     pub health: i32,
 }
 
-/// Takes instances out. What is not there any more is skipped and counted.
+/// Removes instances. Unknown instances are skipped and counted.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RemoveInstances {
-    /// In order.
+    /// Applied in order.
     #[prost(message, repeated, tag = "1")]
     pub removals: Vec<InstanceRemoval>,
 }
 
-/// The end of one instance.
+/// The removal of one instance.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct InstanceRemoval {
     /// The instance.
     #[prost(message, required, tag = "1")]
     pub name: Name,
-    /// Of this generation only.
+    /// The removal applies only to this generation.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
 }
 
-/// Uses a token up.
+/// Consumes a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct UseToken {
-    /// Which.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// What for: the joining controller's name.
+    /// The joining controller's name.
     #[prost(string, tag = "2")]
     pub used_by: String,
 }
 
-/// Takes a token back.
+/// Revokes a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RevokeToken {
-    /// Which.
     #[prost(string, tag = "1")]
     pub id: String,
 }
 
-/// Records certificates, all or none.
+/// Records certificates atomically.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Issue {
-    /// In order.
+    /// Recorded in order.
     #[prost(message, repeated, tag = "1")]
     pub certificates: Vec<IssueCertificate>,
 }
@@ -243,21 +235,21 @@ pub struct Issue {
 /// One certificate to record.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct IssueCertificate {
-    /// An encoded `maille.v1.IssuanceRecord`; `number`, `previous` and `hash` are given by `apply`.
+    /// An encoded `maille.v1.IssuanceRecord`. `apply` sets `number`, `previous` and `hash`.
     #[prost(bytes = "bytes", tag = "1")]
     pub record: Bytes,
-    /// The token that pays for it; empty: a renewal.
+    /// Id of the join token to consume. Empty for a renewal.
     #[prost(string, tag = "2")]
     pub token: String,
-    /// SHA-256 of the certificate that it takes the place of; empty where it is no renewal.
+    /// SHA-256 of the certificate being replaced. Empty unless this is a renewal.
     #[prost(bytes = "bytes", tag = "3")]
     pub renewed_sha256: Bytes,
 }
 
-/// Takes a revocation back.
+/// Removes a revocation.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Unrevoke {
-    /// As it stands in the entry.
+    /// The revocation's `subject`.
     #[prost(string, tag = "1")]
     pub subject: String,
 }
@@ -265,21 +257,21 @@ pub struct Unrevoke {
 /// Replaces the roots and the sealed secrets.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct SetTrust {
-    /// Refused unless trust is at this revision; 0: there is none yet.
+    /// Precondition on the trust revision. 0 requires that there is no root yet.
     #[prost(uint64, tag = "1")]
     pub expected_revision: u64,
-    /// The oldest first; one of them is active.
+    /// Oldest first. Exactly one is active.
     #[prost(message, repeated, tag = "2")]
     pub roots: Vec<Root>,
-    /// All of them.
+    /// The complete set of sealed secrets.
     #[prost(message, repeated, tag = "3")]
     pub sealed: Vec<SealedSecret>,
 }
 
-/// Forgets a member.
+/// Removes a member.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RemoveMember {
-    /// Its node id.
+    /// The member's node id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
@@ -287,7 +279,6 @@ pub struct RemoveMember {
 /// Raises the feature level.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct SetLevel {
-    /// The new one.
     #[prost(uint32, tag = "1")]
     pub level: u32,
 }
@@ -304,13 +295,13 @@ struct CommandHeader {
     time_millis: u64,
 }
 
-/// The format of proposals.
+/// Version of the proposal format.
 const PROPOSAL_FORMAT: u16 = 1;
-/// The version of every command's payload so far.
+/// Version of every command's payload.
 const COMMAND_VERSION: u16 = 1;
 
 impl Proposal {
-    /// Its bytes in the log.
+    /// Encodes the proposal for the log.
     pub fn encode(&self) -> Bytes {
         let header = CommandHeader {
             author: self.author.clone(),
@@ -322,17 +313,14 @@ impl Proposal {
         bytes.put_u16(PROPOSAL_FORMAT);
         bytes.put_u32(
             u32::try_from(header.encoded_len())
-                .expect("a header is far below 4 GiB, its texts are bounded"),
+                .expect("a header's strings are bounded far below 4 GiB"),
         );
         bytes.put_slice(&header.encode_to_vec());
         bytes.put_slice(&self.command.encode());
         bytes.freeze()
     }
 
-    /// Reads a log entry's proposal.
-    ///
-    /// # Errors
-    /// The bytes are not of a format, a command and a version that this binary knows.
+    /// Decodes a proposal. Fails on an unknown format, command or version.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         expect_version(
             take_u16(&mut bytes, "a proposal")?,
@@ -386,10 +374,7 @@ impl Command {
         bytes.freeze()
     }
 
-    /// Reads a command.
-    ///
-    /// # Errors
-    /// The command or its version is unknown, or the payload is not one.
+    /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
         if !(1..=20).contains(&number) {
@@ -429,7 +414,7 @@ impl Command {
         Ok(command)
     }
 
-    /// Refuses enumerations with numbers that this binary does not know: they would read as defaults.
+    /// Rejects unknown enum values, which would otherwise be read as defaults.
     fn check_enums(&self) -> Result<(), DecodeError> {
         match self {
             Self::WriteObjects(write) => check_write(write),
@@ -465,7 +450,8 @@ fn check_write(write: &WriteObjects) -> Result<(), DecodeError> {
     keys.try_for_each(|key| check_enum::<Kind>(key.kind, "kind"))
 }
 
-/// Refuses a record that says more than this binary knows: its hash would be another here. `apply` refuses what is none at all.
+/// Rejects a record with unknown fields, because its hash would differ on this replica. `apply`
+/// rejects malformed records.
 fn check_record(record: &Bytes) -> Result<(), DecodeError> {
     match decode_strict::<IssuanceRecord>(record.clone(), "an issuance record") {
         Err(error @ DecodeError::UnknownFields(_)) => Err(error),
@@ -480,7 +466,7 @@ fn check_observe(observe: &Observe) -> Result<(), DecodeError> {
     observe.pods.iter().try_for_each(check_instance_enums)
 }
 
-/// Refuses enumerations of an instance that this binary does not know.
+/// Rejects unknown enum values in an instance.
 pub(super) fn check_instance_enums(instance: &Instance) -> Result<(), DecodeError> {
     check_enum::<MeshMode>(instance.mesh, "mesh mode")?;
     check_enum::<Health>(instance.other_ports.unwrap_or(0), "health")?;

@@ -1,4 +1,4 @@
-//! What a service's selector finds: registered instances, and workloads that have an address and no sidecar.
+//! Service endpoints: the registered instances and sidecar-less workloads that a selector matches.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -9,34 +9,34 @@ use super::{
     kinds::{PortRef, ServicePort, WorkloadSpec, metadata::selects},
 };
 
-/// One place that serves a port of a service.
+/// One endpoint of a Service port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceEndpoint {
     /// The workload.
     pub name: Name,
-    /// At least one.
+    /// Never empty.
     pub addresses: Vec<IpAddr>,
-    /// What the application listens on.
+    /// The port on which the application listens.
     pub port: u16,
-    /// Without a sidecar: healthy.
+    /// Always healthy for a workload without a sidecar.
     pub health: Health,
     /// Whether it is terminating but still serving.
     pub draining: bool,
-    /// How it is reached.
+    /// How the endpoint is reached.
     pub mesh: MeshMode,
     /// 0 without a sidecar.
     pub mesh_port: u16,
     /// Empty without a sidecar.
     pub identity: String,
-    /// `<region>/<zone>`, may be empty.
+    /// `<region>/<zone>`, or empty.
     pub locality: String,
-    /// The node of a pod, else empty.
+    /// A pod's node, or empty.
     pub node: String,
-    /// The mesh index of the last change to what it was made from.
+    /// The mesh index of the last change to the endpoint's instance or workload.
     pub changed_at: u64,
 }
 
-/// Which workloads carry a label: (namespace, key, value) → names. Derived, never stored.
+/// Maps (namespace, key, value) to the workloads with that label. Derived, never stored.
 pub(super) type LabelIndex = OrdMap<(String, String, String), OrdSet<String>>;
 
 impl Mesh {
@@ -56,7 +56,7 @@ impl Mesh {
         let mut endpoints: Vec<ServiceEndpoint> = selected
             .filter_map(|name| self.endpoint(name, service_port))
             .collect();
-        // kube-proxy takes the conditions in an EndpointSlice as they are written.
+        // kube-proxy uses the conditions in an EndpointSlice unchanged.
         if spec.publish_not_ready_addresses {
             for endpoint in &mut endpoints {
                 endpoint.health = Health::Healthy;
@@ -70,8 +70,9 @@ impl Mesh {
         endpoints.into_iter().filter_map(prefer_family).collect()
     }
 
-    /// Where Kubernetes gave a service addresses of one family alone, its endpoints' addresses of that family come first, by which they are called: a program
-    /// may listen for no other. None where somebody has written the endpoint down for the other family: kube-proxy leaves it out, too.
+    /// For a single-stack Service, moves an endpoint's addresses of that IP family first, because
+    /// the application may listen on no other. Returns `None` for an EndpointSlice endpoint of the
+    /// other family, which kube-proxy also omits.
     fn prefer_ip_family(
         &self,
         mut endpoint: ServiceEndpoint,
@@ -91,9 +92,10 @@ impl Mesh {
         (!is_excluded).then_some(endpoint)
     }
 
-    /// The names of workloads and instances of a namespace that a selector finds, in order.
+    /// Returns the sorted names of the workloads and instances in a namespace that a selector
+    /// matches.
     pub fn select(&self, namespace: &str, selector: &BTreeMap<String, String>) -> Vec<Name> {
-        // The rarest label first: the others are compared only where it is there.
+        // Start with the rarest label, to compare the others on few candidates.
         let sets: Option<Vec<&OrdSet<String>>> = selector
             .iter()
             .map(|(key, value)| {
@@ -113,7 +115,7 @@ impl Mesh {
             .collect()
     }
 
-    /// The services of a namespace whose selector finds these labels.
+    /// Returns the Services of a namespace whose selector matches these labels.
     pub fn services_selecting(
         &self,
         namespace: &str,
@@ -127,8 +129,8 @@ impl Mesh {
             .collect()
     }
 
-    /// The labels of an instance and of the workload of the same name. The workload's win: an operator wrote them, the
-    /// instance only claims its own.
+    /// Merges the labels of the instance and the workload with this name. The workload's win,
+    /// because an operator set them, while an instance reports its own.
     pub fn merged_labels(&self, name: &Name) -> BTreeMap<String, String> {
         let mut labels = self
             .instances
@@ -141,7 +143,7 @@ impl Mesh {
         labels
     }
 
-    /// Brings the index in step after a change to the labels of `name`.
+    /// Updates the label index after the labels of `name` have changed.
     pub(super) fn reindex_labels(&mut self, name: &Name, before: BTreeMap<String, String>) {
         let after = self.merged_labels(name);
         for (key, value) in before
@@ -167,7 +169,7 @@ impl Mesh {
         }
     }
 
-    /// Where a workload serves a port of a service that selects it.
+    /// Returns a selected workload's endpoint for a Service port.
     pub(super) fn endpoint(
         &self,
         name: &Name,
@@ -193,8 +195,9 @@ impl Mesh {
             }
             None => workload_endpoint(name, spec?, service_port, workload_changed)?,
         };
-        // Whoever may write in a namespace of Kubernetes' must not lead callers to what listens for them alone. The API server does not see to that: to it
-        // `127.0.0.1` is a good name in an EndpointSlice of names, and a node says itself which addresses its pods have.
+        // Users of a Kubernetes namespace must not be able to route clients to the clients' own
+        // host-local listeners. The API server does not prevent it: `127.0.0.1` is a valid name in
+        // an FQDN EndpointSlice, and nodes report their pods' addresses themselves.
         let is_authenticated = endpoint.mesh != MeshMode::None;
         let targets_localhost = !is_authenticated
             && self.is_k8s_namespace(&name.namespace)
@@ -214,7 +217,7 @@ pub(crate) fn is_host_local(address: &IpAddr) -> bool {
     is_link_local || address.is_loopback() || address.is_unspecified()
 }
 
-/// A port that the instance does not have is not served by it, and none is while nobody knows where it is.
+/// Returns `None` if the instance does not serve the port or has no address yet.
 fn instance_endpoint(
     instance: &Instance,
     workload: Option<&WorkloadSpec>,
@@ -250,7 +253,7 @@ fn instance_endpoint(
     })
 }
 
-/// A workload that lists no ports serves whatever number is asked for.
+/// A workload that lists no ports serves any port number.
 fn workload_endpoint(
     name: &Name,
     spec: &WorkloadSpec,

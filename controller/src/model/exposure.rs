@@ -85,7 +85,7 @@ impl Instance {
 }
 
 impl Mesh {
-    /// Returns the Service and its port that a connection to `at` is meant for.
+    /// Returns the Service and its port that a connection to `address` is meant for.
     ///
     /// Any namespace can claim any external IP, so virtual IPs, cluster IPs, node ports and the
     /// addresses of meshed pods take precedence.

@@ -1,4 +1,5 @@
-//! The record of every certificate issued: numbered and chained in `apply`, so that no controller can leave one out.
+//! The issuance log. `apply` numbers and hash-chains the records, so that no controller can omit
+//! one.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -7,13 +8,12 @@ use std::sync::Arc;
 
 use super::{Root, codec::sha256};
 
-/// One certificate. The fields and their numbers are those of `maille.v1.IssuanceRecord`.
+/// The record of one certificate. Fields and tags match `maille.v1.IssuanceRecord`.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct IssuanceRecord {
-    /// From 1, without gaps; given by `apply`.
+    /// Consecutive from 1. Set by `apply`.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// Whose it is.
     #[prost(string, tag = "2")]
     pub spiffe_id: String,
     /// Hex.
@@ -31,7 +31,7 @@ pub struct IssuanceRecord {
     /// SHA-256 of the leaf's public key.
     #[prost(bytes = "bytes", tag = "7")]
     pub key_sha256: Bytes,
-    /// Who issued it.
+    /// The issuing controller.
     #[prost(string, tag = "8")]
     pub controller: String,
     /// `token <id>` or `renewal of <serial>`.
@@ -40,24 +40,25 @@ pub struct IssuanceRecord {
     /// `<namespace>/<workload>`.
     #[prost(string, tag = "10")]
     pub workload: String,
-    /// The hash of the record before; given by `apply`.
+    /// Hash of the previous record. Set by `apply`.
     #[prost(bytes = "bytes", tag = "11")]
     pub previous: Bytes,
-    /// SHA-256(previous ‖ this record's encoding with `hash` unset); given by `apply`.
+    /// SHA-256(previous ‖ this record's encoding with `hash` unset). Set by `apply`.
     #[prost(bytes = "bytes", tag = "12")]
     pub hash: Bytes,
-    /// SHA-256 of the root that its chain leads to; empty in records from before a root could change.
+    /// SHA-256 of the root that the certificate chains to. Empty in records of versions without
+    /// root rotation.
     #[prost(bytes = "bytes", tag = "13")]
     pub root_sha256: Bytes,
 }
 
 impl IssuanceRecord {
-    /// Whether its chain leads to this root, as far as it says.
+    /// Whether the certificate chains to `root`. True if the record names no root.
     pub fn chains_to(&self, root: &Root) -> bool {
         self.root_sha256.is_empty() || self.root_sha256[..] == root.sha256()
     }
 
-    /// What `hash` must be.
+    /// Computes the correct value of `hash`.
     pub fn expected_hash(&self) -> Bytes {
         let unhashed = Self {
             hash: Bytes::new(),
@@ -69,7 +70,8 @@ impl IssuanceRecord {
     }
 }
 
-/// The part of the issuance log that is still of use: the head of the chain and the records from the first unexpired on.
+/// The live part of the issuance log: the head of the chain, and all records from the first
+/// unexpired one.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IssuanceLog {
     pub(super) count: u64,
@@ -78,22 +80,22 @@ pub struct IssuanceLog {
 }
 
 impl IssuanceLog {
-    /// How many certificates were ever issued; the last record's number.
+    /// Returns the number of certificates ever issued, which is the last record's number.
     pub const fn count(&self) -> u64 {
         self.count
     }
 
-    /// The last record's hash; empty before the first.
+    /// Returns the last record's hash, which is empty before the first record.
     pub const fn head(&self) -> &Bytes {
         &self.head
     }
 
-    /// The kept records from this number on, in order.
+    /// Returns the retained records from this number on, in order.
     pub fn records_from(&self, number: u64) -> impl Iterator<Item = &Arc<IssuanceRecord>> {
         self.records.range(number..).map(|(_, record)| record)
     }
 
-    /// Numbers and chains a record; gives back its number.
+    /// Numbers, chains and appends a record. Returns its number.
     pub(super) fn append(&mut self, mut record: IssuanceRecord) -> u64 {
         record.number = self.count + 1;
         record.previous = self.head.clone();
@@ -104,7 +106,7 @@ impl IssuanceLog {
         self.count
     }
 
-    /// Drops expired records from the front only, so that what is kept is one unbroken piece of the chain.
+    /// Drops expired records from the front only, so that the retained chain has no gaps.
     pub(super) fn expire(&mut self, now_seconds: i64, max: usize) {
         for _ in 0..max {
             match self.records.get_min() {

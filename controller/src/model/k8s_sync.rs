@@ -1,87 +1,90 @@
-//! What the leader has seen in Kubernetes, as it is agreed on.
+//! The Raft command that syncs Kubernetes state, and the ownership of synced objects.
 //!
-//! A namespace of Kubernetes' belongs to it: what the controllers that lead have observed there is the only source of its services and pods, and a
-//! person's write of them is refused; every other kind has one [`Writer`] in it. A leader that was deposed must not write last, so every observation carries the term in which it was made.
+//! In a Kubernetes namespace, Services and pods come only from the leader's sync, and users' writes
+//! to them are rejected. Every other kind has one [`ManagedBy`] per namespace. Each batch carries
+//! its Raft term, so that a deposed leader cannot overwrite newer state.
 
 use super::{Instance, Kind, Name, ObjectKey, State};
 
-/// An object of Kubernetes', as one of its versions.
+/// The identity and version of a Kubernetes object.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct K8sSource {
-    /// `metadata.uid`: an object that is made anew under its name has another.
+    /// `metadata.uid`, which differs if an object is recreated under the same name.
     #[prost(string, tag = "1")]
     pub uid: String,
-    /// `metadata.resourceVersion`; grows with every change.
+    /// `metadata.resourceVersion`, which increases with every change.
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
 
-/// Differences between what is agreed on and what Kubernetes has. Every part is taken or skipped by itself.
+/// A batch of differences between Kubernetes and the committed state. Each item is applied or
+/// skipped independently.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Observe {
-    /// In which the observer leads. Refused once something was observed in a later one.
+    /// The proposer's Raft term. The batch is rejected if one from a later term has been applied.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Namespaces that are Kubernetes' from now on.
+    /// Namespaces that Kubernetes starts to manage.
     #[prost(string, repeated, tag = "2")]
     pub namespaces: Vec<String>,
-    /// Namespaces that are gone, with all that is left in them.
+    /// Deleted namespaces. Their remaining contents are deleted too.
     #[prost(string, repeated, tag = "3")]
     pub deleted_namespaces: Vec<String>,
-    /// Objects that are new or have changed.
+    /// New or changed objects.
     #[prost(message, repeated, tag = "4")]
     pub objects: Vec<ObservedObject>,
-    /// Objects that are gone.
     #[prost(message, repeated, tag = "5")]
     pub deleted_objects: Vec<ObjectKey>,
-    /// Pods that are new or have changed; each has a `source`.
+    /// New or changed pods. Each has a `source`.
     #[prost(message, repeated, tag = "6")]
     pub pods: Vec<Instance>,
-    /// Pods that are gone, or have ended.
+    /// Deleted or terminated pods.
     #[prost(message, repeated, tag = "7")]
     pub deleted_pods: Vec<Name>,
 }
 
-/// An object as Kubernetes has it.
+/// An object translated from Kubernetes.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ObservedObject {
-    /// Which.
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
-    /// Canonical JSON of our kind.
+    /// Canonical JSON of the mesh's kind.
     #[prost(string, tag = "2")]
     pub json: String,
-    /// What it was made from.
+    /// The Kubernetes object that it was translated from.
     #[prost(message, required, tag = "3")]
     pub source: K8sSource,
 }
 
 impl Observe {
-    /// How many parts it has.
+    /// Returns the number of items.
     pub fn len(&self) -> usize {
         let namespaces = self.namespaces.len() + self.deleted_namespaces.len();
         let objects = self.objects.len() + self.deleted_objects.len();
         namespaces + objects + self.pods.len() + self.deleted_pods.len()
     }
 
-    /// Whether it says nothing.
+    /// Whether the batch has no items.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Who writes the objects of one kind in one namespace.
+/// The manager of one kind's objects in one namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ManagedBy {
-    /// People, with `maille apply`.
+    /// Users, with `maille apply`.
     Cli,
-    /// Kubernetes: people write there.
+    /// The Kubernetes sync. Users write with kubectl.
     Kubernetes,
 }
 
 impl State {
-    /// Who writes a kind in a namespace; none: whoever comes first. Services of a namespace of Kubernetes' are its own; of every other kind there, and of
-    /// the mesh's settings, the one writes who has written one that is still there. So neither overwrites the other, and nobody has to look in two places.
+    /// Returns the manager of a kind in a namespace, or `None` if the first writer will become it.
+    ///
+    /// Kubernetes always manages the Services of its namespaces. For other kinds there, and for
+    /// `MeshSettings`, the source of the existing objects is the manager. So neither overwrites the
+    /// other, and users look in only one place.
     pub fn managed_by(&self, kind: Kind, namespace: &str) -> Option<ManagedBy> {
         let is_k8s = self.mesh.is_k8s_namespace(namespace);
         match kind {
@@ -98,7 +101,7 @@ impl State {
         })
     }
 
-    /// Whether what Kubernetes says of an object counts.
+    /// Whether Kubernetes may write this object.
     pub fn may_sync(&self, key: &ObjectKey) -> bool {
         self.managed_by(key.kind(), &key.name.namespace) != Some(ManagedBy::Cli)
     }

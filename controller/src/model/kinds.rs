@@ -1,7 +1,8 @@
-//! The mesh's objects as strict serde types: what `maille apply -f` takes and what is stored, as canonical JSON.
+//! The mesh's resource kinds as strict serde types. `maille apply -f` accepts them, and they are
+//! stored as canonical JSON.
 //!
-//! One file per kind. Unknown fields are refused everywhere. Fields that stand at their default are left out when an
-//! object is written, so that one meaning has one text.
+//! There is one file per kind. Unknown fields are always rejected. Fields with their default value
+//! are omitted on serialization, so that equal objects have equal JSON.
 
 pub mod access_log;
 pub mod authorization_policy;

@@ -1,40 +1,42 @@
-//! Every bound of the state, with its reason.
+//! The limits of the replicated state, with their reasons.
 //!
-//! `apply` decides by them: another value comes with a feature level, or controllers of two versions would agree on different states.
+//! `apply` depends on them, so changing one needs a feature level. Otherwise controllers of
+//! different versions would diverge.
 
-/// A single object's JSON: what a route of a thousand rules needs, and small beside a log entry.
+/// Size of one object's JSON. Fits a route with 1,000 rules, and is small relative to a log entry.
 pub const MAX_OBJECT_BYTES: usize = 256 * 1024;
-/// Objects that one write may touch: a whole small mesh at once, while the entry stays within a few megabytes.
+/// Objects per write. Fits a whole small mesh, while the entry stays within a few megabytes.
 pub const MAX_OBJECTS_PER_WRITE: usize = 10_000;
-/// All of one write, as the log has it: an entry of this size is half of what a segment takes, and goes to the others within a moment.
+/// Encoded size of one write. Half of a segment's capacity, and still quick to replicate.
 pub const MAX_WRITE_BYTES: usize = 8 << 20;
-/// Problems of one write that are told: more are not read.
+/// Errors reported for one write. Users do not read more.
 pub const MAX_PROBLEMS: usize = 100;
-/// Objects that one rollout may change: they are put anew with every change of the mesh while it is under way.
+/// Objects per rollout. They are reapplied on every change of the mesh during the rollout.
 pub const MAX_STAGED_OBJECTS: usize = 256;
-/// Virtual addresses are not assigned again for so many log entries: clients that cached one must have forgotten it.
+/// Log entries before a released virtual IP is reused, so that clients' caches have dropped it.
 pub const VIP_QUARANTINE_ENTRIES: u64 = 10_000;
-/// Writers whose last answer is remembered: far more than write at once.
+/// Clients whose last response is cached. Far more than write concurrently.
 pub const MAX_CACHED_RESPONSES: usize = 10_000;
-/// Log entries after which a writer's last answer is forgotten: no writer retries for that long.
+/// Log entries after which a cached response is evicted. No client retries for that long.
 pub const RESPONSE_TTL_ENTRIES: u64 = 100_000;
-/// How long a token is remembered after it expired, so that "expired" and "used" are told from "unknown".
+/// How long an expired token is retained, to distinguish "expired" and "used" from "unknown".
 pub const TOKEN_RETENTION_SECONDS: i64 = 24 * 3600;
-/// Tokens at a time: one per host of the largest mesh that is foreseen.
+/// One token per host of the largest expected mesh.
 pub const MAX_TOKENS: usize = 100_000;
-/// What one log entry may forget of each kind: keeps `apply` short when a clock jumps.
+/// Items of each kind that one log entry may expire. Keeps `apply` fast when the clock jumps.
 pub const MAX_EXPIRIES_PER_ENTRY: usize = 256;
-/// Addresses of an instance: a host has a handful.
+/// A host has only a few addresses.
 pub const MAX_INSTANCE_ADDRESSES: usize = 16;
-/// Ports of an instance.
+/// Ports per instance.
 pub const MAX_INSTANCE_PORTS: usize = 256;
-/// Labels of an instance.
+/// Labels per instance.
 pub const MAX_INSTANCE_LABELS: usize = 64;
-/// Members: five voters and learners for fan-out.
+/// Five voters, plus learners for fan-out.
 pub const MAX_MEMBERS: usize = 64;
-/// Entries of the deny list: every handshake of the mesh and every request at an Envoy is held against them (1,001 digests cost an Envoy up to 0.1 ms a request).
+/// Size of the deny list, which is checked on every mesh handshake and on every request at an
+/// Envoy. 1,001 digests cost Envoy up to 0.1 ms per request.
 pub const MAX_REVOCATIONS: usize = 1_000;
-/// A revocation's reason: a sentence.
+/// A revocation's reason is one sentence.
 pub const MAX_REASON_BYTES: usize = 256;
-/// Roots: one, and two during a rotation; more would only grow every handshake.
+/// A mesh needs one root, or two during a rotation. More would only enlarge every handshake.
 pub const MAX_ROOTS: usize = 4;

@@ -1,4 +1,4 @@
-//! The mesh: configuration, and nothing that differs between controllers. Cheap to clone, never locked.
+//! The mesh configuration, which is identical on all controllers. Cheap to clone and never locked.
 
 mod diff;
 
@@ -25,13 +25,13 @@ pub use diff::MeshChange;
 /// A stored object.
 #[derive(Clone, Debug)]
 pub struct ObjectEntry<S> {
-    /// Parsed.
+    /// The parsed object.
     pub object: Object<S>,
-    /// As it is stored: canonical JSON.
+    /// The stored form: canonical JSON.
     pub json: Arc<str>,
     /// The mesh index of its last change.
     pub changed_at: u64,
-    /// Who wrote it last.
+    /// The author of its last change.
     pub author: Arc<str>,
 }
 
@@ -57,7 +57,7 @@ pub struct InstanceEntry {
     pub changed_at: u64,
 }
 
-/// Configuration at one mesh index.
+/// The configuration at one mesh index.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Mesh {
     pub(super) index: u64,
@@ -81,40 +81,42 @@ pub struct Mesh {
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
     pub(super) vip_owners: OrdMap<IpAddr, Name>,
-    /// Derived from `services`: those that Kubernetes gave an address, by the mesh index of their last change. One that is gone there may still be here when
-    /// another has its address.
+    /// Derived from `services`: the Services with each cluster IP, by the mesh index of their last
+    /// change. Kubernetes can reassign an address before the mesh has seen its last owner deleted.
     pub(super) cluster_ips: OrdMap<IpAddr, OrdSet<(u64, Name)>>,
-    /// Derived from `instances`: pods by their addresses. One that has ended may still be there when another has its address.
+    /// Derived from `instances`: the pods with each address. A terminated pod may still be present
+    /// when its address is reassigned.
     pub(super) pod_ips: OrdMap<IpAddr, OrdSet<Name>>,
     /// Derived from `services` and `instances`.
     pub(super) exposure: ExposureIndex,
-    /// The namespaces that belong to Kubernetes.
+    /// The namespaces that Kubernetes manages.
     pub(super) k8s_namespaces: OrdSet<String>,
     /// Derived from the routes.
     pub(super) attachments: AttachmentIndex,
     /// Derived from `instances` and `workloads`.
     pub(super) labels: LabelIndex,
-    /// What a part of the clients sees on top.
+    /// The staged change that a share of the clients sees.
     pub(super) rollout: Option<Arc<Rollout>>,
 }
 
 impl Mesh {
-    /// The log index of the last change to configuration. Versions, `--wait` and xDS count by it.
+    /// Returns the log index of the last configuration change. Versions, `--wait` and xDS use it.
     pub const fn index(&self) -> u64 {
         self.index
     }
 
-    /// Which history the index counts in; changes when a snapshot is restored.
+    /// Returns the id of the history that the index belongs to. It changes when a snapshot is
+    /// restored.
     pub const fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// The feature level.
+    /// Returns the feature level.
     pub const fn level(&self) -> u32 {
         self.level
     }
 
-    /// The same mesh for whoever knows only the words of another feature level.
+    /// Returns this mesh with another feature level, for a client that supports only that level.
     pub fn at_level(&self, level: u32) -> Self {
         Self {
             level,
@@ -122,93 +124,95 @@ impl Mesh {
         }
     }
 
-    /// The trust domain; empty before the cluster is initialized.
+    /// Returns the trust domain, which is empty until the cluster is initialized.
     pub fn trust_domain(&self) -> &str {
         &self.trust_domain
     }
 
-    /// The trust roots, the oldest first: whichever signs, the bundle has the same bytes.
+    /// Returns the trust roots, oldest first, so that the bundle does not depend on which one is
+    /// active.
     pub fn roots(&self) -> &[Root] {
         &self.roots
     }
 
-    /// The root that signs.
+    /// Returns the root that signs.
     pub fn active_root(&self) -> Option<&Root> {
         let mut roots = self.roots.iter();
         roots.find(|root| root.phase() == RootPhase::Active)
     }
 
-    /// The mesh index of the roots' last change.
+    /// Returns the mesh index of the roots' last change.
     pub const fn roots_changed_at(&self) -> u64 {
         self.roots_changed_at
     }
 
-    /// Services.
+    /// Returns all Services.
     pub const fn services(&self) -> &ObjectTable<ServiceSpec> {
         &self.services
     }
 
-    /// HTTP routes.
+    /// Returns all HTTP routes.
     pub const fn http_routes(&self) -> &ObjectTable<HttpRouteSpec> {
         &self.http_routes
     }
 
-    /// gRPC routes.
+    /// Returns all gRPC routes.
     pub const fn grpc_routes(&self) -> &ObjectTable<GrpcRouteSpec> {
         &self.grpc_routes
     }
 
-    /// TLS routes.
+    /// Returns all TLS routes.
     pub const fn tls_routes(&self) -> &ObjectTable<TlsRouteSpec> {
         &self.tls_routes
     }
 
-    /// TCP routes.
+    /// Returns all TCP routes.
     pub const fn tcp_routes(&self) -> &ObjectTable<TcpRouteSpec> {
         &self.tcp_routes
     }
 
-    /// Workloads as operators describe them.
+    /// Returns all `Workload` objects.
     pub const fn workloads(&self) -> &ObjectTable<WorkloadSpec> {
         &self.workloads
     }
 
-    /// Authorization policies.
+    /// Returns all authorization policies.
     pub const fn authorization_policies(&self) -> &ObjectTable<AuthorizationPolicySpec> {
         &self.authorization_policies
     }
 
-    /// Traffic policies.
+    /// Returns all traffic policies.
     pub const fn traffic_policies(&self) -> &ObjectTable<TrafficPolicySpec> {
         &self.traffic_policies
     }
 
-    /// The one `MeshSettings`, where it was written.
+    /// Returns the `MeshSettings`, if they exist.
     pub fn settings(&self) -> Option<&Arc<ObjectEntry<MeshSettingsSpec>>> {
         self.settings.get(&settings_name())
     }
 
-    /// Registered sidecars.
+    /// Returns all registered instances.
     pub const fn instances(&self) -> &OrdMap<Name, Arc<InstanceEntry>> {
         &self.instances
     }
 
-    /// The virtual addresses of every service.
+    /// Returns the virtual IPs of all Services.
     pub const fn vips(&self) -> &OrdMap<Name, Vip> {
         &self.vips
     }
 
-    /// How many services have no virtual addresses, since none were left for them.
+    /// Returns the number of Services without a virtual IP because the range is exhausted.
     pub fn unaddressed_count(&self) -> usize {
         self.services.len().saturating_sub(self.vips.len())
     }
 
-    /// The change that a part of the clients sees already.
+    /// Returns the rollout in progress, if any.
     pub fn rollout(&self) -> Option<&Rollout> {
         self.rollout.as_deref()
     }
 
-    /// Which service has this virtual address, of the mesh's or of Kubernetes'. Of several that Kubernetes gave it, the one that changed last.
+    /// Returns the Service with this virtual IP or cluster IP. If several have the cluster IP,
+    /// returns the one that changed last.
     pub fn vip_owner(&self, address: &IpAddr) -> Option<&Name> {
         let owner = self.vip_owners.get(address);
         owner.or_else(|| {
@@ -217,7 +221,7 @@ impl Mesh {
         })
     }
 
-    /// All virtual addresses of a service: the mesh's, then those that Kubernetes gave it.
+    /// Returns a Service's virtual IPs, followed by its cluster IPs.
     pub fn addresses_of(&self, service: &Name) -> Vec<IpAddr> {
         let mesh_vips = self.vips.get(service).map(Vip::addresses);
         let spec = self.services.get(service).map(|entry| &entry.object.spec);
@@ -229,24 +233,25 @@ impl Mesh {
             .collect()
     }
 
-    /// Whether a namespace belongs to Kubernetes.
+    /// Whether Kubernetes manages a namespace.
     pub fn is_k8s_namespace(&self, namespace: &str) -> bool {
         self.k8s_namespaces.contains(namespace)
     }
 
-    /// Whether a host may have this name. In a namespace of Kubernetes' a `Workload` with its service account has to say so.
+    /// Whether a host may register this name. In a Kubernetes namespace, that needs a `Workload`
+    /// with a service account.
     pub fn accepts_host(&self, name: &Name) -> bool {
         let workload = self.workloads.get(name);
         !self.is_k8s_namespace(&name.namespace)
             || workload.is_some_and(|entry| entry.object.spec.service_account.is_some())
     }
 
-    /// The namespaces that belong to Kubernetes.
+    /// Returns the namespaces that Kubernetes manages.
     pub const fn k8s_namespaces(&self) -> &OrdSet<String> {
         &self.k8s_namespaces
     }
 
-    /// The stored text of an object with its `changed_at` and author.
+    /// Returns an object's stored JSON, with its `changed_at` and author.
     pub fn stored(&self, key: &ObjectKey) -> Option<StoredObject<'_>> {
         fn in_table<'a, S>(table: &'a ObjectTable<S>, name: &Name) -> Option<StoredObject<'a>> {
             table.get(name).map(|entry| stored(entry))
@@ -264,7 +269,7 @@ impl Mesh {
         }
     }
 
-    /// Every object of a kind, by name.
+    /// Returns all objects of a kind, sorted by name.
     pub fn list_stored(&self, kind: Kind) -> Vec<(&Name, StoredObject<'_>)> {
         fn in_table<S>(table: &ObjectTable<S>) -> Vec<(&Name, StoredObject<'_>)> {
             table
@@ -285,7 +290,7 @@ impl Mesh {
         }
     }
 
-    /// The first object of a kind in a namespace, by name.
+    /// Returns the first name of a kind in a namespace.
     pub fn first_in_namespace(&self, kind: Kind, namespace: &str) -> Option<&Name> {
         fn in_table<'a, S>(table: &'a ObjectTable<S>, namespace: &str) -> Option<&'a Name> {
             let (first, _) = table.range(Name::new(namespace, "")..).next()?;
@@ -304,7 +309,7 @@ impl Mesh {
         }
     }
 
-    /// How many objects of a kind there are.
+    /// Returns the number of objects of a kind.
     pub fn count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Service => self.services.len(),
@@ -319,7 +324,7 @@ impl Mesh {
         }
     }
 
-    /// Puts a parsed object; gives back whether it was there.
+    /// Stores a parsed object. Returns whether it already existed.
     pub(super) fn put(
         &mut self,
         object: AnyObject,
@@ -368,7 +373,7 @@ impl Mesh {
         existed
     }
 
-    /// Takes an object out; gives back whether it was there.
+    /// Removes an object. Returns whether it existed.
     pub(super) fn remove(&mut self, key: &ObjectKey) -> bool {
         self.detach(key);
         match key.kind() {
@@ -392,7 +397,7 @@ impl Mesh {
         }
     }
 
-    /// Takes the addresses of Kubernetes' from a service.
+    /// Removes a Service's Kubernetes addresses from the indexes.
     fn unindex_addresses(&mut self, service: &Name) {
         let Some(entry) = self.services.get(service) else {
             return;
@@ -408,7 +413,7 @@ impl Mesh {
         }
     }
 
-    /// Puts an instance.
+    /// Stores an instance and updates the indexes.
     pub(super) fn put_instance(&mut self, instance: Instance, changed_at: u64) {
         let name = instance.name.clone();
         let before = self.merged_labels(&name);
@@ -424,7 +429,7 @@ impl Mesh {
         self.reindex_labels(&name, before);
     }
 
-    /// Takes an instance out.
+    /// Removes an instance and updates the indexes.
     pub(super) fn remove_instance(&mut self, name: &Name) {
         let before = self.merged_labels(name);
         self.unindex_pod(name);
@@ -433,14 +438,14 @@ impl Mesh {
     }
 }
 
-/// An object as it is stored.
+/// The stored form of an object.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredObject<'a> {
     /// Canonical JSON.
     pub json: &'a Arc<str>,
     /// The mesh index of its last change.
     pub changed_at: u64,
-    /// Who wrote it last.
+    /// The author of its last change.
     pub author: &'a Arc<str>,
 }
 
@@ -471,7 +476,7 @@ impl EntryMeta<'_> {
     }
 }
 
-/// Where the one `MeshSettings` is kept.
+/// Returns the name of the single `MeshSettings`.
 pub fn settings_name() -> Name {
     Name::new(SETTINGS_NAMESPACE, SETTINGS_NAME)
 }

@@ -1,22 +1,22 @@
-//! What objects and instances are called.
+//! Names of objects and instances.
 
 use std::fmt;
 
 use super::Kind;
 
-/// A name within a namespace. Ordered by namespace first, so that a namespace is one range of a table.
+/// A namespaced name. Ordered by namespace first, so that a namespace is one range of a table.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct Name {
     /// The namespace.
     #[prost(string, tag = "1")]
     pub namespace: String,
-    /// Unique in it.
+    /// Unique within the namespace.
     #[prost(string, tag = "2")]
     pub name: String,
 }
 
 impl Name {
-    /// `<namespace>/<name>`.
+    /// Creates the name `<namespace>/<name>`.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -31,19 +31,18 @@ impl fmt::Display for Name {
     }
 }
 
-/// An object of one of the kinds.
+/// The kind and name of an object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct ObjectKey {
-    /// A [`Kind`]; decoding refuses any other number.
+    /// A [`Kind`]. Decoding rejects other values.
     #[prost(enumeration = "Kind", tag = "1")]
     pub kind: i32,
-    /// Its name.
     #[prost(message, required, tag = "2")]
     pub name: Name,
 }
 
 impl ObjectKey {
-    /// The object of this kind and name.
+    /// Creates a key.
     pub fn new(kind: Kind, name: Name) -> Self {
         Self {
             kind: kind as i32,

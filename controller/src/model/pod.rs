@@ -1,4 +1,4 @@
-//! Kubernetes' pods by their own addresses: whose one is now, and which headless service leads there.
+//! Lookup of pods by IP address, and of the headless Services that lead to them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -9,10 +9,13 @@ use super::{
 };
 
 impl Mesh {
-    /// The pod that has an address now. Kubernetes gives an address away again while the pod that had it is still seen to end: a pod that serves
-    /// has it for certain, and among others a sidecar is believed rather than that there is none. Where several serve with it, it is their node's, in whose
-    /// network nobody has a sidecar; or the node of all but the newest has vanished, and nobody has said so yet. Whoever has written an address down does
-    /// not have it: else one namespace would decide how everybody calls any host.
+    /// Returns the pod that currently has an address.
+    ///
+    /// Kubernetes can reuse an address while its previous pod is still terminating. A serving pod
+    /// wins, then one with a sidecar. If several serving pods share the address, it is a node's
+    /// (`hostNetwork`, so no sidecars), or all but the newest are on a lost node that is not
+    /// reported yet. EndpointSlice endpoints never own an address: one namespace could otherwise
+    /// control how all clients reach any host.
     pub fn pod_at(&self, address: &IpAddr) -> Option<&Arc<InstanceEntry>> {
         let is_serving = |entry: &&Arc<InstanceEntry>| {
             entry.instance.other_ports == Some(Health::Healthy as i32)
@@ -38,7 +41,7 @@ impl Mesh {
         })
     }
 
-    /// Every pod that was last seen with an address, and every endpoint that was written down with it.
+    /// Returns all pods and EndpointSlice endpoints that were last seen with an address.
     pub fn pods_at(&self, address: &IpAddr) -> impl Iterator<Item = &Name> {
         self.pod_ips.get(address).into_iter().flatten()
     }
@@ -56,7 +59,8 @@ impl Mesh {
         (is_reachable && pod.instance.mesh() != MeshMode::None).then_some(pod)
     }
 
-    /// The pods behind a headless service of Kubernetes': DNS answers their addresses, and so they are called. Empty where it is none.
+    /// Returns the pods of a headless Kubernetes Service, whose addresses clients get from DNS and
+    /// call directly. Empty for other Services.
     pub fn headless_pods(&self, service: &Name) -> Vec<Name> {
         let spec = self.services.get(service).map(|entry| &entry.object.spec);
         let Some(spec) = spec.filter(|spec| self.is_headless(&service.namespace, spec)) else {
@@ -124,12 +128,12 @@ impl Mesh {
         })
     }
 
-    /// Whether a service of a namespace is a headless one of Kubernetes'.
+    /// Whether a Service is a headless Kubernetes Service.
     pub(crate) fn is_headless(&self, namespace: &str, spec: &ServiceSpec) -> bool {
         spec.cluster_ips.is_empty() && self.is_k8s_namespace(namespace)
     }
 
-    /// Only pods: a host's address is called through its services.
+    /// Indexes a pod's addresses. Hosts are not indexed, because they are reached through Services.
     pub(super) fn index_pod(&mut self, instance: &Instance) {
         if instance.source.is_none() {
             return;
@@ -141,7 +145,7 @@ impl Mesh {
         }
     }
 
-    /// Takes the addresses of the instance as it was.
+    /// Removes the addresses of the stored instance from the indexes.
     pub(super) fn unindex_pod(&mut self, name: &Name) {
         let Some(entry) = self.instances.get(name).cloned() else {
             return;

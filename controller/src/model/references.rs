@@ -1,4 +1,4 @@
-//! Whether objects fit together: what a reference names must exist, what is referred to may not go.
+//! Referential integrity: every reference must resolve, and a referenced object cannot be deleted.
 
 pub mod conditions;
 pub mod routes;
@@ -10,7 +10,7 @@ use super::{
     kinds::{Object, ServicePort, ServiceSpec, authorization_policy::TargetRef},
 };
 
-/// Everything that is wrong in `after` because of the objects that were touched.
+/// Returns the errors that the `changed` objects cause in `after`.
 pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectProblem> {
     let mut checker = ReferenceChecker {
         mesh: after,
@@ -31,7 +31,7 @@ pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectPr
     checker.problems
 }
 
-/// A reference to a port of a service, and the field that it stands in.
+/// A reference to a Service port, with its field path.
 struct ServiceReference {
     service: Name,
     port: Option<u16>,
@@ -39,7 +39,7 @@ struct ServiceReference {
 }
 
 impl ServiceReference {
-    /// The ports that are meant.
+    /// Returns the referenced ports.
     fn ports<'a>(&self, service: &'a Object<ServiceSpec>) -> impl Iterator<Item = &'a ServicePort> {
         let required = self.port;
         let ports = service.spec.ports.iter();
@@ -116,14 +116,15 @@ impl ReferenceChecker<'_> {
         }
     }
 
-    /// Reports a reference that does not hold.
+    /// Reports a reference that does not resolve.
     fn check_reference(&mut self, key: &ObjectKey, reference: &ServiceReference) {
         if let Err((path, message)) = lookup(self.mesh, reference, &mut true) {
             self.add(key, path, message);
         }
     }
 
-    /// Services that lost ports, or went: who still refers to them? The mesh is looked through once for all of them.
+    /// Reports references to Services that were deleted or lost ports. Scans the mesh once for all
+    /// of them.
     fn check_services(&mut self, changed: &[ObjectKey], before: &Mesh) {
         let services = changed.iter().filter(|key| key.kind() == Kind::Service);
         let reduced = services.filter(|key| self.lost_ports(&key.name, before));
@@ -138,7 +139,7 @@ impl ReferenceChecker<'_> {
         }
     }
 
-    /// Whether a service is gone, or has not all of its ports any more.
+    /// Whether a Service was deleted or lost a port.
     fn lost_ports(&self, service: &Name, before: &Mesh) -> bool {
         let Some(old) = before.services.get(service) else {
             return false;
@@ -149,7 +150,8 @@ impl ReferenceChecker<'_> {
         })
     }
 
-    /// Reports a reference to what a service has lost. A route of Kubernetes' may ask for a port that never was: that holds nobody up.
+    /// Reports a reference to a Service or port that was removed. A Kubernetes route may reference
+    /// a port that never existed, which blocks nothing.
     fn check_referrer(
         &mut self,
         key: &ObjectKey,
@@ -183,8 +185,8 @@ impl ReferenceChecker<'_> {
     }
 }
 
-/// The service that is referred to; else the field that is wrong, and why. `hints`: whether another is to be named that may be meant. That is done
-/// once: to find it takes time by the size of the mesh.
+/// Resolves a reference, or returns the invalid field and a message. If `suggest` is set, suggests
+/// a similar name and clears the flag, because that search scans the mesh.
 fn lookup<'a>(
     mesh: &'a Mesh,
     reference: &ServiceReference,
@@ -205,7 +207,7 @@ fn lookup<'a>(
     let spec = &entry.object.spec;
     if let Some(port) = reference.port.filter(|port| spec.port(*port).is_none()) {
         let (field, missing, ports) = match port {
-            // The port was referred to by its name.
+            // The port was referenced by name.
             0 => ("sectionName", "such port".to_owned(), named_port_list(spec)),
             port => ("port", format!("port {port}"), port_list(spec)),
         };
@@ -253,7 +255,8 @@ fn target_reference(policy: &Name, target: &TargetRef) -> ServiceReference {
     }
 }
 
-/// Every reference to any service. Takes time by the size of the mesh: only asked where services lose something.
+/// Returns all references to Services. Scans the mesh, so it is used only when a Service or port is
+/// removed.
 fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceReference)> {
     let routes = mesh.routes().flat_map(move |route| {
         let references = routes::references(mesh, &route);
@@ -308,7 +311,7 @@ fn named_port_list(spec: &ServiceSpec) -> String {
     ports.join(", ")
 }
 
-/// A service whose name is this one's in another namespace, or within two letters of it.
+/// Returns a Service with the same name in another namespace, or within an edit distance of two.
 fn nearest_service(mesh: &Mesh, missing: &Name) -> Option<Name> {
     let same_name = mesh.services.keys().find(|name| name.name == missing.name);
     let similar = || {
@@ -321,7 +324,7 @@ fn nearest_service(mesh: &Mesh, missing: &Name) -> Option<Name> {
     same_name.or_else(similar).cloned()
 }
 
-/// How many letters must be changed, added or left out to come from one word to the other (Levenshtein).
+/// Returns the Levenshtein distance between two strings.
 pub fn edit_distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
@@ -337,7 +340,7 @@ pub fn edit_distance(from: &str, to: &str) -> usize {
     row[to.len()]
 }
 
-/// The service account of a workload's SPIFFE id.
+/// Returns the service account in a workload's SPIFFE id.
 pub(super) fn service_account(identity: &str) -> Option<&str> {
     identity.rsplit_once("/sa/").map(|(_, account)| account)
 }

@@ -1,4 +1,4 @@
-//! What a command did, or why it was refused. Remembered, so that a repeated write gets the same answer.
+//! The result of applying a command. It is cached, so that a retried write gets the same response.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -8,41 +8,39 @@ use super::{
     codec::{DecodeError, check_enum, decode_strict, expect_version, take_u16},
 };
 
-/// What a command did.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ApplyResult {
-    /// The mesh index after it.
+    /// The mesh index after the command.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// For objects: what became of each, in the order of the command.
+    /// For object writes: the outcome of each object, in command order.
     #[prost(message, repeated, tag = "2")]
     pub objects: Vec<ObjectOutcome>,
-    /// For certificates: the number of the first record.
+    /// For issuance: the number of the first record.
     #[prost(uint64, tag = "3")]
     pub first_record: u64,
-    /// Parts that named an instance that was not there any more.
+    /// Number of items that were skipped, for example because their instance does not exist.
     #[prost(uint32, tag = "4")]
     pub skipped: u32,
-    /// Set: nothing was done.
+    /// Set if the command was rejected and changed nothing.
     #[prost(message, optional, tag = "5")]
     pub rejection: Option<Rejection>,
 }
 
-/// What became of one object.
+/// The outcome of writing one object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ObjectOutcome {
-    /// Which.
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
-    /// What became of it.
     #[prost(enumeration = "WriteOutcome", tag = "2")]
     pub outcome: i32,
 }
 
-/// What became of an object.
+/// The effect of a write on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-#[expect(missing_docs, reason = "said by their names")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum WriteOutcome {
     Unchanged = 0,
     Created = 1,
@@ -50,22 +48,22 @@ pub enum WriteOutcome {
     Deleted = 3,
 }
 
-/// Why nothing was done.
+/// Why a command was rejected.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Rejection {
-    /// For programs.
+    /// Machine-readable reason.
     #[prost(enumeration = "RejectionCode", tag = "1")]
     pub code: i32,
-    /// What is wrong and what to do.
+    /// The problem and how to fix it.
     #[prost(string, tag = "2")]
     pub message: String,
-    /// For objects: everything that is wrong with each.
+    /// For object writes: all errors of each object.
     #[prost(message, repeated, tag = "3")]
     pub problems: Vec<ObjectProblem>,
 }
 
 impl Rejection {
-    /// A refusal.
+    /// Creates a rejection without per-object errors.
     pub fn new(code: RejectionCode, message: impl Into<String>) -> Self {
         Self {
             code: code as i32,
@@ -75,51 +73,50 @@ impl Rejection {
     }
 }
 
-/// Why nothing was done, for programs.
+/// Machine-readable reason for a rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum RejectionCode {
-    /// The input is wrong whatever the state.
+    /// The input is invalid in any state.
     Invalid = 0,
-    /// What it names does not exist.
+    /// The named item does not exist.
     NotFound = 1,
-    /// What it expected has changed, or the name is taken.
+    /// A precondition failed, or the name is taken.
     Conflict = 2,
-    /// The objects do not fit together, see `problems`.
+    /// The objects are inconsistent with each other. See `problems`.
     BrokenReferences = 3,
     /// A limit is reached.
     Exhausted = 4,
-    /// The token was used.
+    /// The token was already used.
     TokenUsed = 5,
     /// The token has expired.
     TokenExpired = 6,
-    /// A newer process has taken the instance's name over.
+    /// A newer process has registered under the instance's name.
     Superseded = 7,
-    /// The client has written with a higher sequence since.
+    /// The client has since written with a higher sequence number.
     OutOfSequence = 8,
     /// The certificate or the identity is revoked.
     Revoked = 9,
 }
 
-/// What is wrong with an object beside the others.
+/// An error in one object of a write, in the context of the others.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct ObjectProblem {
-    /// The object.
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     /// The field's path, for example `spec.rules[0].backendRefs[1].name`.
     #[prost(string, tag = "2")]
     pub path: String,
-    /// What is wrong and what to do.
+    /// The problem and how to fix it.
     #[prost(string, tag = "3")]
     pub message: String,
 }
 
-/// The format of answers.
+/// Version of the encoding.
 const RESPONSE_FORMAT: u16 = 1;
 
 impl ApplyResult {
-    /// Nothing but the index.
+    /// Creates a successful result with only the index.
     pub fn at_index(index: u64) -> Self {
         Self {
             index,
@@ -127,7 +124,7 @@ impl ApplyResult {
         }
     }
 
-    /// A refusal.
+    /// Creates a rejected result.
     pub fn rejected(index: u64, rejection: Rejection) -> Self {
         Self {
             index,
@@ -136,10 +133,7 @@ impl ApplyResult {
         }
     }
 
-    /// Itself, or why nothing was done.
-    ///
-    /// # Errors
-    /// The refusal, where there is one.
+    /// Returns `self`, or the rejection as the error.
     pub fn into_result(mut self) -> Result<Self, Rejection> {
         match self.rejection.take() {
             Some(rejection) => Err(rejection),
@@ -147,7 +141,7 @@ impl ApplyResult {
         }
     }
 
-    /// Its bytes between controllers and in snapshots.
+    /// Encodes the result for peers and snapshots.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.encoded_len() + 2);
         bytes.put_u16(RESPONSE_FORMAT);
@@ -155,10 +149,7 @@ impl ApplyResult {
         bytes.freeze()
     }
 
-    /// Reads what another controller answered.
-    ///
-    /// # Errors
-    /// The bytes are not of a format that this binary knows.
+    /// Decodes another controller's response. Fails if this binary does not know the format.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         expect_version(
             take_u16(&mut bytes, "an answer")?,

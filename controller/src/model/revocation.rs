@@ -1,4 +1,4 @@
-//! The deny list: certificates and identities that are refused though their chains are good.
+//! The deny list: certificates and identities that are rejected despite a valid chain.
 
 use std::sync::Arc;
 
@@ -9,25 +9,25 @@ use super::Mesh;
 /// An entry of the deny list.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Revocation {
-    /// What is refused: a leaf's SHA-256 in lower-case hex, or a SPIFFE id with all its certificates.
+    /// A leaf's SHA-256 in lower-case hex, or a SPIFFE id, which covers all its certificates.
     #[prost(string, tag = "1")]
     pub subject: String,
-    /// Whose the certificate is; the same as `subject` for an identity.
+    /// The certificate's identity. Equals `subject` if an identity is revoked.
     #[prost(string, tag = "2")]
     pub spiffe_id: String,
-    /// The certificate's, hex; empty for an identity.
+    /// The certificate's serial number in hex. Empty for an identity.
     #[prost(string, tag = "3")]
     pub serial: String,
-    /// As the author gave it.
+    /// The author's reason.
     #[prost(string, tag = "4")]
     pub reason: String,
-    /// Unix seconds; forgotten after it. 0, for an identity: never.
+    /// When the entry is removed, in Unix seconds. 0, allowed for an identity, means never.
     #[prost(int64, tag = "5")]
     pub expires_at: i64,
-    /// Who revoked it; given by `apply`.
+    /// Set by `apply`.
     #[prost(string, tag = "6")]
     pub author: String,
-    /// Unix seconds; given by `apply`.
+    /// Unix seconds. Set by `apply`.
     #[prost(int64, tag = "7")]
     pub revoked_at: i64,
 }
@@ -36,18 +36,19 @@ pub struct Revocation {
 pub type Revocations = OrdMap<String, Arc<Revocation>>;
 
 impl Revocation {
-    /// Whether it is about one certificate; otherwise about an identity.
+    /// Whether this revokes one certificate rather than an identity.
     pub fn is_certificate(&self) -> bool {
         self.subject != self.spiffe_id
     }
 
-    /// Whether it is about an administrator. No client of the mesh has such an identity, and none is told of it.
+    /// Whether this revokes an administrator. No xDS client has such an identity, so none receives
+    /// the entry.
     pub fn is_administrator(&self) -> bool {
         // spiffe://<trust domain>/admin/<name>
         self.spiffe_id.split('/').nth(3) == Some("admin")
     }
 
-    /// What whoever is refused by it is told.
+    /// Returns the error message for a caller that this entry rejects.
     pub fn rejection_message(&self) -> String {
         let subject = match self.is_certificate() {
             true => format!("this certificate of {}", self.spiffe_id),
@@ -65,17 +66,17 @@ impl Revocation {
 }
 
 impl Mesh {
-    /// What is refused.
+    /// Returns the deny list.
     pub const fn revocations(&self) -> &Revocations {
         &self.revocations
     }
 
-    /// The mesh index at which something was revoked last; 0 before the first time. It stays when entries go.
+    /// Returns the mesh index of the last revocation, or 0. Removing entries does not change it.
     pub const fn revoked_at(&self) -> u64 {
         self.revoked_at
     }
 
-    /// Why a certificate is refused, by its SHA-256 or by whose it is.
+    /// Returns the revocation that covers a certificate, by its SHA-256 or its identity.
     pub fn revocation(&self, leaf_sha256: &[u8], spiffe_id: &str) -> Option<&Revocation> {
         if self.revocations.is_empty() {
             return None;
@@ -85,7 +86,9 @@ impl Mesh {
         found.map(|revocation| &**revocation)
     }
 
-    /// Why an administrator's certificate of this time (Unix seconds) is refused. One that was made after the revocation is not: nobody else can make it.
+    /// Returns the revocation that covers an administrator's certificate issued at `issued_at`
+    /// (Unix seconds). Later certificates are not covered, because an unauthorized party cannot
+    /// issue them.
     pub fn administrator_revocation(&self, spiffe_id: &str, issued_at: i64) -> Option<&Revocation> {
         let found = self.revocations.get(spiffe_id);
         let found = found.filter(|revocation| issued_at <= revocation.revoked_at);

@@ -1,4 +1,5 @@
-//! A change that only a part of the clients see yet: what it writes, how far it has come, and the mesh with it.
+//! Staged rollout: a change that only a share of the clients see, its progress, and the resulting
+//! mesh.
 
 use std::sync::Arc;
 
@@ -6,29 +7,29 @@ use aws_lc_rs::digest::{SHA256, digest};
 
 use super::{AnyObject, DecodeError, Kind, Mesh, Name, ObjectKey, codec::check_enum, command};
 
-/// A change on its way to everybody. At most one is under way.
+/// A change that is being rolled out. At most one is in progress.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rollout {
     pub(super) row: RolloutRow,
-    /// What is put, parsed once: the mesh is made anew with every change of the base.
+    /// The objects to put. Parsed once, because the mesh is rebuilt on every change of the base.
     puts: Vec<(AnyObject, Arc<str>)>,
     author: Arc<str>,
     pub(super) mesh: Mesh,
 }
 
-/// What of it is kept in snapshots; the rest is made from it.
+/// The persistent part of a rollout, from which the rest is derived.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct RolloutRow {
-    /// The mesh index at which it began.
+    /// The mesh index at which it started.
     #[prost(uint64, tag = "1")]
     pub(super) id: u64,
-    /// Drawn by the proposer, so that every rollout begins with other clients.
+    /// Chosen at random by the proposer, so that each rollout starts with different clients.
     #[prost(uint64, tag = "2")]
     pub(super) salt: u64,
-    /// Who sees it: the clients whose place is at most this.
+    /// Clients whose bucket is at most this see the change.
     #[prost(uint32, tag = "3")]
     pub(super) max_bucket: u32,
-    /// The same for people: percent of the clients that it concerns.
+    /// The same as a percentage of the affected clients, for display.
     #[prost(uint32, tag = "4")]
     pub(super) percent: u32,
     #[prost(string, tag = "5")]
@@ -38,7 +39,8 @@ pub(super) struct RolloutRow {
 }
 
 impl Rollout {
-    /// Over a base that it fits to. `apply` has checked that; a snapshot holds only what was applied.
+    /// Builds a rollout over `base`. `apply` has checked their consistency, and a snapshot contains
+    /// only applied state.
     pub(super) fn new(row: RolloutRow, base: &Mesh) -> Result<Self, DecodeError> {
         let mut puts = Vec::new();
         for put in &row.write.puts {
@@ -60,7 +62,7 @@ impl Rollout {
         Ok(rollout)
     }
 
-    /// Makes its mesh from another base.
+    /// Rebuilds the rollout's mesh on a new base.
     pub(super) fn rebase(&mut self, base: &Mesh) {
         let mut mesh = base.clone();
         mesh.rollout = None;
@@ -73,49 +75,49 @@ impl Rollout {
         self.mesh = mesh;
     }
 
-    /// The mesh index at which it began, and its name.
+    /// Returns the id: the mesh index at which the rollout started.
     pub const fn id(&self) -> u64 {
         self.row.id
     }
 
-    /// What makes the places of its clients.
+    /// Returns the salt for hashing clients into buckets.
     pub const fn salt(&self) -> u64 {
         self.row.salt
     }
 
-    /// The last place that sees it.
+    /// Returns the last bucket that sees the change.
     pub const fn max_bucket(&self) -> u32 {
         self.row.max_bucket
     }
 
-    /// Percent of the clients that it concerned as its stage began.
+    /// Returns the percentage of affected clients at the start of this stage.
     pub const fn percent(&self) -> u32 {
         self.row.percent
     }
 
-    /// Who began it.
+    /// Returns the user who started the rollout.
     pub fn author(&self) -> &str {
         &self.author
     }
 
-    /// The mesh as those see it that it has reached.
+    /// Returns the mesh as the included clients see it.
     pub const fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
-    /// Whether a client sees it.
+    /// Whether a client sees the change.
     pub fn includes(&self, client: &Name) -> bool {
         bucket(self.row.salt, client) <= self.row.max_bucket
     }
 
-    /// What it writes.
+    /// Returns the keys of the objects that it puts or deletes.
     pub fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
         let puts = self.row.write.puts.iter().map(|put| &put.key);
         puts.chain(self.row.write.deletes.iter().map(|delete| &delete.key))
     }
 }
 
-/// A client's place in the order in which a rollout reaches all: the first four bytes of SHA-256 over salt and name.
+/// Returns a client's position in the rollout order: the first four bytes of SHA-256(salt, name).
 pub fn bucket(salt: u64, client: &Name) -> u32 {
     let text = format!("{salt:016x}{client}");
     let hash = digest(&SHA256, text.as_bytes());

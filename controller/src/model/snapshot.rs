@@ -1,6 +1,7 @@
-//! The state as bytes: rows `[u16 table][u16 version][u32 length][payload]`, tables in a fixed order, sorted by key.
+//! Snapshot encoding of the state: rows of `[u16 table][u16 version][u32 length][payload]`, with
+//! tables in a fixed order and rows sorted by key.
 //!
-//! The last row counts the others, so that a cut is seen. Storage adds its own checksums around it.
+//! The last row counts the others, to detect truncation. The storage layer adds checksums.
 
 mod rows;
 
@@ -29,14 +30,14 @@ use rows::{
     VipRow,
 };
 
-/// The version of every table's rows so far.
+/// Version of every table's rows.
 const ROW_VERSION: u16 = 1;
-/// A row's payload; an object, the largest, is far below it. What is above is damage.
+/// Far above the largest row, an object. A longer row means corruption.
 const MAX_ROW_BYTES: u32 = 16 * 1024 * 1024;
-/// What one chunk holds, about: one write of a file, one message between peers.
+/// Approximate size of a chunk: one file write, or one message to a peer.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The tables, by the numbers that they have in snapshots.
+/// Table numbers in snapshots.
 mod table {
     pub(super) const MESH: u16 = 1;
     pub(super) const OBJECT: u16 = 2;
@@ -68,12 +69,12 @@ fn row(table: u16, payload: &impl Message) -> EncodedRow {
     }
 }
 
-/// SHA-256 over the mesh's rows.
+/// Returns the SHA-256 of the mesh's rows.
 pub(super) fn mesh_hash(mesh: &Mesh) -> [u8; 32] {
     hash(mesh_rows(mesh))
 }
 
-/// SHA-256 over all rows but the answers that writers were given.
+/// Returns the SHA-256 of all rows except the cached responses.
 pub(super) fn digest(state: &State) -> [u8; 32] {
     hash(state_rows(state).filter(|row| row.table != table::CLIENT))
 }
@@ -94,7 +95,7 @@ fn hash(rows: impl Iterator<Item = EncodedRow>) -> [u8; 32] {
 }
 
 impl State {
-    /// The body of a snapshot, in chunks of about 64 KiB.
+    /// Encodes the body of a snapshot, in chunks of about 64 KiB.
     pub fn encode(&self) -> impl Iterator<Item = Bytes> + '_ {
         let mut rows = state_rows(self);
         let mut count = 0u64;
@@ -112,10 +113,9 @@ impl State {
         })
     }
 
-    /// Reads the body of a snapshot.
+    /// Decodes the body of a snapshot.
     ///
-    /// # Errors
-    /// It is cut short, has tables or versions that this binary does not know, or its parts do not fit together.
+    /// Fails if it is truncated or inconsistent, or has an unknown table or version.
     pub fn decode(mut reader: impl Read) -> Result<Self, DecodeError> {
         let mut state = Self::default();
         let mut rows = 0;
@@ -296,7 +296,7 @@ fn put_row(bytes: &mut Vec<u8>, row: &EncodedRow) {
     bytes.put_u16(ROW_VERSION);
     bytes.put_u32(
         u32::try_from(row.payload.len())
-            .expect("a row is an object or less, which has a limit far below 4 GiB"),
+            .expect("a row is at most one object, which is far below 4 GiB"),
     );
     bytes.put_slice(&row.payload);
 }
@@ -322,7 +322,7 @@ fn read_row(reader: &mut impl Read) -> Result<(u16, Bytes), DecodeError> {
     Ok((table, payload.into()))
 }
 
-/// The rows that the hash covers.
+/// Returns the rows that the mesh hash covers.
 fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
     let header = MeshRow {
         index: mesh.index,
@@ -377,7 +377,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
     });
     let revocations = mesh.revocations.values();
     let revocations = revocations.map(|revocation| row(table::REVOCATION, &**revocation));
-    // The last: it is read over all the others.
+    // Must come last, because it is decoded on top of the other rows.
     let rollout = mesh.rollout.iter();
     let rollout = rollout.map(|rollout| row(table::ROLLOUT, &rollout.row));
     std::iter::once(row(table::MESH, &header))

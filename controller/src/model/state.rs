@@ -1,4 +1,4 @@
-//! All that the log agrees on: the mesh, and beside it what moves no mesh index.
+//! The replicated state: the mesh, and the data that does not advance the mesh index.
 
 use std::sync::Arc;
 
@@ -18,34 +18,34 @@ pub struct State {
     pub(super) mesh: Mesh,
     pub(super) vip_pool: VipPool,
     pub(super) tokens: OrdMap<String, Arc<TokenRecord>>,
-    /// Derived from `tokens`: the first to be forgotten first.
+    /// Derived from `tokens`, in order of removal.
     pub(super) tokens_by_expiry: OrdSet<(i64, String)>,
-    /// Derived from the mesh's deny list: the first to end first.
+    /// Derived from the mesh's deny list, in order of expiry.
     pub(super) revocations_by_expiry: OrdSet<(i64, String)>,
     pub(super) trust_revision: u64,
     pub(super) sealed: OrdMap<String, Arc<SealedSecret>>,
     pub(super) issuers: OrdMap<String, Arc<Issuer>>,
     pub(super) issuance: IssuanceLog,
     pub(super) members: OrdMap<u64, Arc<Member>>,
-    /// The latest term in which Kubernetes was observed.
+    /// The latest term in which Kubernetes was synced.
     pub(super) observed_term: u64,
-    /// What the objects of Kubernetes' namespaces were made from.
+    /// The Kubernetes source of each synced object.
     pub(super) observed: OrdMap<ObjectKey, K8sSource>,
     pub(super) clients: OrdMap<String, Arc<ClientSession>>,
-    /// Derived from `clients`: the first to be forgotten first.
+    /// Derived from `clients`, in order of eviction.
     pub(super) clients_by_index: OrdSet<(u64, String)>,
 }
 
-/// A controller of the cluster, as it described itself.
+/// A controller of the cluster, as self-reported.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Member {
-    /// Its node id; never used twice.
+    /// The Raft node id. Never reused.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// Unique among members.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// The id of its data directory: a node with another is somebody else.
+    /// The id of its data directory. A node with another directory is a different member.
     #[prost(string, tag = "3")]
     pub directory: String,
     /// `host:port`.
@@ -68,7 +68,7 @@ pub struct Member {
     pub max_level: u32,
 }
 
-/// A writer's last answer.
+/// A client's last write and its cached response.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ClientSession {
     pub(super) sequence: u64,
@@ -104,57 +104,57 @@ impl Default for State {
 }
 
 impl State {
-    /// The log index of the last entry that was applied.
+    /// Returns the index of the last applied log entry.
     pub const fn log_index(&self) -> u64 {
         self.log_index
     }
 
-    /// The highest time that any entry was stamped with, in Unix milliseconds.
+    /// Returns the highest timestamp of any entry, in Unix milliseconds.
     pub const fn time_millis(&self) -> u64 {
         self.time_millis
     }
 
-    /// The same in Unix seconds.
+    /// Returns that time in Unix seconds.
     pub fn time_seconds(&self) -> i64 {
         i64::try_from(self.time_millis / 1000).unwrap_or(i64::MAX)
     }
 
-    /// Empty before the cluster is initialized.
+    /// Returns the cluster id, which is empty until the cluster is initialized.
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
-    /// Configuration.
+    /// Returns the mesh configuration.
     pub const fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
-    /// Join tokens by id.
+    /// Returns the join tokens by id.
     pub const fn tokens(&self) -> &OrdMap<String, Arc<TokenRecord>> {
         &self.tokens
     }
 
-    /// Grows with every change of roots or sealed secrets; 0 before the first.
+    /// Returns a counter of the changes to the roots and sealed secrets, starting at 0.
     pub const fn trust_revision(&self) -> u64 {
         self.trust_revision
     }
 
-    /// Sealed secrets by name.
+    /// Returns the sealed secrets by name.
     pub const fn sealed(&self) -> &OrdMap<String, Arc<SealedSecret>> {
         &self.sealed
     }
 
-    /// Issuing certificates by serial.
+    /// Returns the issuing certificates by serial number.
     pub const fn issuers(&self) -> &OrdMap<String, Arc<Issuer>> {
         &self.issuers
     }
 
-    /// The record of certificates.
+    /// Returns the issuance log.
     pub const fn issuance(&self) -> &IssuanceLog {
         &self.issuance
     }
 
-    /// The certificates that are good at this time, in Unix seconds: neither ended nor revoked.
+    /// Returns the certificates that are neither expired nor revoked at `now`, in Unix seconds.
     pub fn valid_certificates(&self, now: i64) -> impl Iterator<Item = &IssuanceRecord> {
         let records = self.issuance.records_from(0).map(|record| &**record);
         records.filter(move |record| {
@@ -163,37 +163,39 @@ impl State {
         })
     }
 
-    /// Members by node id.
+    /// Returns the members by node id.
     pub const fn members(&self) -> &OrdMap<u64, Arc<Member>> {
         &self.members
     }
 
-    /// Where clients reach each controller, as it says itself.
+    /// Returns each controller's advertised xDS address.
     pub fn xds_addresses(&self) -> Vec<String> {
         let members = self.members.values();
         members.map(|member| member.xds_address.clone()).collect()
     }
 
-    /// The latest term in which Kubernetes was observed; 0 before the first.
+    /// Returns the latest term in which Kubernetes was synced, or 0.
     pub const fn observed_term(&self) -> u64 {
         self.observed_term
     }
 
-    /// What the objects of Kubernetes' namespaces were made from.
+    /// Returns the Kubernetes source of each synced object.
     pub const fn observed(&self) -> &OrdMap<ObjectKey, K8sSource> {
         &self.observed
     }
 
-    /// The answer to a write that was applied before, for whoever wants to know before proposing it again.
+    /// Returns the cached result of an applied write, so that a retry need not be proposed.
     pub fn cached_result(&self, client: &str, sequence: u64) -> Option<&ApplyResult> {
         let session = self.clients.get(client)?;
         (session.sequence == sequence).then_some(&session.applied)
     }
 
-    /// What a new cluster starts from when this state is restored: another cluster and a higher incarnation, without
-    /// members, remembered writers, issuing certificates and what was being rolled out. Instances stay: their leases begin anew. Its first entry says
-    /// what time it is, for the old cluster may have been wrong. The new log must go on from this state's log index, or an object could be changed
-    /// twice at one index.
+    /// Returns the initial state of a new cluster that is restored from this one.
+    ///
+    /// It has a new cluster id and a higher incarnation, and no members, client sessions, issuing
+    /// certificates or rollout. Instances remain, and their leases restart. The clock is reset,
+    /// because the old cluster's may have been wrong. The new log must continue from this state's
+    /// log index, or an object could change twice at one index.
     #[must_use]
     pub fn restored(&self, cluster_id: &str, incarnation: u64) -> Self {
         let mut state = self.clone();
@@ -205,18 +207,19 @@ impl State {
         state.clients.clear();
         state.clients_by_index.clear();
         state.issuers.clear();
-        // The new cluster's terms begin anew.
+        // Raft terms restart in the new cluster.
         state.observed_term = 0;
         state
     }
 
-    /// SHA-256 over the canonical encoding of the mesh: equal on all controllers at equal mesh index.
+    /// Returns the SHA-256 of the mesh's canonical encoding. Equal on all controllers at the same
+    /// mesh index.
     pub fn mesh_hash(&self) -> [u8; 32] {
         super::snapshot::mesh_hash(&self.mesh)
     }
 
-    /// SHA-256 over the whole: equal on all controllers after the same entry. Left out are the answers that writers were given: two versions may word a
-    /// refusal otherwise.
+    /// Returns the SHA-256 of the whole state. Equal on all controllers after the same entry.
+    /// Excludes cached responses, because two versions may word a rejection differently.
     pub fn digest(&self) -> [u8; 32] {
         super::snapshot::digest(self)
     }

@@ -1,4 +1,5 @@
-//! What must hold for every log: the same bytes everywhere, from a replay as from a snapshot.
+//! Tests of determinism: every log yields the same bytes, whether replayed or loaded from a
+//! snapshot.
 #![allow(clippy::unwrap_used)]
 
 mod apply;
@@ -17,7 +18,7 @@ use super::{
     command::{DeleteObject, HealthChange, Initialize, PutObject, ReportHealth, WriteObjects},
 };
 
-/// A state with a list of commands applied, one entry each.
+/// A state to which tests apply commands, one per log entry.
 pub(crate) struct TestLog {
     pub(crate) state: State,
     pub(crate) index: u64,
@@ -69,12 +70,13 @@ impl TestLog {
         self.run(command).into_result().unwrap();
     }
 
-    /// Brings the mesh to the level of the next release, which this binary cannot read from a log.
+    /// Sets the next release's feature level directly, because this binary cannot decode it from a
+    /// log.
     pub(crate) fn raise_level(&mut self) {
         self.state.mesh.level = LEVEL + 1;
     }
 
-    /// Has the health of port 8080 of an instance in `shop` reported, which is of generation 1.
+    /// Reports the health of port 8080 of a generation-1 instance in `shop`.
     pub(crate) fn set_health(&mut self, instance: &str, health: i32) {
         let change = HealthChange {
             name: Name::new("shop", instance),

@@ -1,11 +1,11 @@
-//! Join tokens: a hash, what it grants, until when, and whether it was used.
+//! Stored join tokens: the secret's hash, the grant, the expiry and the use.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use xds_api::join_token::JoinToken;
 
 use super::{State, codec::sha256};
 
-/// What a token is good for.
+/// What a token grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum TokenPurpose {
@@ -17,62 +17,63 @@ pub enum TokenPurpose {
     Controller = 2,
 }
 
-/// A join token. The secret is not here, only its hash.
+/// A stored join token. It holds only the hash of the secret.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct TokenRecord {
-    /// Public; stands in the token and in lists.
+    /// Public. Appears in the token and in listings.
     #[prost(string, tag = "1")]
     pub id: String,
     /// SHA-256 of the secret.
     #[prost(bytes = "bytes", tag = "2")]
     pub secret_sha256: bytes::Bytes,
-    /// What it is good for.
     #[prost(enumeration = "TokenPurpose", tag = "3")]
     pub purpose: i32,
-    /// For a workload: the exact identity that it grants.
+    /// For a workload token: the exact identity that it grants.
     #[prost(string, tag = "4")]
     pub spiffe_id: String,
     /// Unix seconds.
     #[prost(int64, tag = "5")]
     pub expires_at: i64,
-    /// Unix seconds; 0: not used yet.
+    /// Unix seconds, or 0 if unused.
     #[prost(int64, tag = "6")]
     pub used_at: i64,
-    /// What used it: a leaf's serial, or a controller's name.
+    /// The serial number of the leaf, or the name of the controller, that used the token.
     #[prost(string, tag = "7")]
     pub used_by: String,
-    /// Who made it.
+    /// The token's creator.
     #[prost(string, tag = "8")]
     pub author: String,
 }
 
 impl TokenRecord {
-    /// Whether this is its secret. The comparison takes the same time wherever they differ.
+    /// Compares a secret with the stored hash in constant time.
     fn has_secret(&self, secret: &[u8]) -> bool {
         verify_slices_are_equal(&self.secret_sha256, &sha256(secret)).is_ok()
     }
 
-    /// When it is forgotten: until then a used or expired token is told from an unknown one.
+    /// Returns when the record is removed. Until then, a used or expired token differs from an
+    /// unknown one.
     pub const fn retained_until(&self) -> i64 {
         self.expires_at
             .saturating_add(super::limits::TOKEN_RETENTION_SECONDS)
     }
 }
 
-/// Why a token that somebody shows is good for nothing here. Unknown ids and wrong secrets read alike: the id is no secret, but need not be confirmed.
+/// Why a presented token is invalid. An unknown id and a wrong secret give the same error: the id
+/// is not secret, but need not be confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// Not known, or not with this secret.
+    /// The id is unknown or the secret is wrong.
     #[error(
         "unknown join token {0}: it was revoked, expired more than a day ago, or belongs to another mesh; create a new one with `maille token create`"
     )]
     Unknown(String),
-    /// Made for something else.
+    /// A controller token was presented for a workload.
     #[error(
         "the join token {0} is for a controller, not for a workload; create one for the workload's service account with `maille token create`"
     )]
     NotWorkload(String),
-    /// Made for something else.
+    /// A workload token was presented for a controller.
     #[error(
         "the join token {0} is for a workload, not for a controller; create one with `maille token create --controller`"
     )]
@@ -80,10 +81,9 @@ pub enum InvalidToken {
 }
 
 impl State {
-    /// What is known of a token that somebody shows. It may have been used, or have expired.
+    /// Returns the record of a presented token, which may be used or expired.
     ///
-    /// # Errors
-    /// It is none of this cluster's, or for another purpose.
+    /// Fails if the token is unknown to this cluster or has another purpose.
     pub fn lookup_token(
         &self,
         token: &JoinToken,

@@ -1,40 +1,40 @@
-//! Roots, sealed secrets and issuing certificates. Nothing here is ever in clear.
+//! Trust roots, sealed secrets and issuing certificates. No secret here is ever in plaintext.
 
 use bytes::Bytes;
 
 use super::codec::sha256;
 
-/// Where a root stands in its rotation.
+/// A root's phase in a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum RootPhase {
     /// Signs new issuing certificates.
     Active = 0,
-    /// In every bundle, signs nothing yet.
+    /// In every trust bundle, but not signing yet.
     Prepared = 1,
-    /// In every bundle until its last leaf has ended.
+    /// In every trust bundle until its last leaf has expired.
     Retiring = 2,
 }
 
-/// A trust root; served to proxies.
+/// A trust root, which is served to proxies.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Root {
     /// DER.
     #[prost(bytes = "bytes", tag = "1")]
     pub certificate: Bytes,
-    /// Where it stands in its rotation.
     #[prost(enumeration = "RootPhase", tag = "2")]
     pub phase: i32,
-    /// Since when it stands there, Unix seconds.
+    /// When the root entered its phase, in Unix seconds.
     #[prost(int64, tag = "3")]
     pub since: i64,
-    /// Its key as the root before it certifies it, DER, for who knows only that one; empty where there is none.
+    /// This root cross-signed by the previous one (DER), for clients that know only that one. May
+    /// be empty.
     #[prost(bytes = "bytes", tag = "4")]
     pub cross_signed: Bytes,
 }
 
 impl Root {
-    /// SHA-256 of its DER.
+    /// Returns the SHA-256 of the DER certificate.
     pub fn sha256(&self) -> [u8; 32] {
         sha256(&self.certificate)
     }
@@ -43,13 +43,13 @@ impl Root {
 /// A secret that was encrypted before it was proposed.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct SealedSecret {
-    /// What it is, for example `data-key` or `root/<fingerprint>`.
+    /// For example `data-key` or `root/<fingerprint>`.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Which key opens it.
+    /// Id of the key that decrypts it.
     #[prost(string, tag = "2")]
     pub sealed_by: String,
-    /// Nonce, ciphertext and tag, as `identity` lays them out.
+    /// Nonce, ciphertext and tag, in the layout of `identity`.
     #[prost(bytes = "bytes", tag = "3")]
     pub blob: Bytes,
 }
@@ -69,7 +69,7 @@ pub struct Issuer {
     /// Unix seconds.
     #[prost(int64, tag = "4")]
     pub not_before: i64,
-    /// Unix seconds; forgotten after it.
+    /// Unix seconds. The entry is removed after this time.
     #[prost(int64, tag = "5")]
     pub not_after: i64,
 }

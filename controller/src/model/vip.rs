@@ -1,4 +1,5 @@
-//! Virtual IPs: one v4 and one v6 for every service, given out in order and not given again for a while.
+//! Virtual IP allocation: one IPv4 and one IPv6 address per Service, assigned in order and
+//! quarantined after release.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -11,28 +12,28 @@ use super::{
     limits::{MAX_EXPIRIES_PER_ENTRY, VIP_QUARANTINE_ENTRIES},
 };
 
-/// A service's virtual addresses.
+/// A Service's virtual IPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(missing_docs, reason = "said by their names")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct Vip {
     pub v4: Ipv4Addr,
     pub v6: Ipv6Addr,
 }
 
 impl Vip {
-    /// v4 before v6.
+    /// Returns both addresses, IPv4 first.
     pub const fn addresses(&self) -> [IpAddr; 2] {
         [IpAddr::V4(self.v4), IpAddr::V6(self.v6)]
     }
 }
 
-/// Where v4 addresses come from by default: reserved since 1989, routed nowhere.
+/// The default IPv4 range: reserved since 1989 and not routed.
 const DEFAULT_V4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
-/// Where v6 addresses come from by default: a ULA whose prefix spells the product's name.
+/// The default IPv6 range: a ULA whose prefix spells the product's name.
 const DEFAULT_V6: Ipv6Net =
     Ipv6Net::new_assert(Ipv6Addr::new(0xfd4d, 0x6169, 0x6c6c, 0x65, 0, 0, 0, 0), 64);
 
-/// The ranges in force.
+/// Returns the configured ranges, or the defaults.
 pub fn ranges(settings: &VipRange) -> (Ipv4Net, Ipv6Net) {
     (
         settings.v4.unwrap_or(DEFAULT_V4).trunc(),
@@ -40,14 +41,14 @@ pub fn ranges(settings: &VipRange) -> (Ipv4Net, Ipv6Net) {
     )
 }
 
-/// Which addresses come next, and which rest after they were given back.
+/// Allocator state: the next addresses, and the released ones in quarantine.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VipPool {
     pub(super) next_v4: u64,
     pub(super) next_v6: u64,
-    /// Address → the log index at which it was given back.
+    /// Maps an address to the log index at which it was released.
     pub(super) quarantined: OrdMap<IpAddr, u64>,
-    /// Derived from `resting`: the first to be free again first.
+    /// Derived from `quarantined`, in order of release.
     pub(super) by_release: OrdSet<(u64, IpAddr)>,
 }
 
@@ -56,8 +57,8 @@ pub struct VipPool {
 pub(super) struct RangeFull(pub(super) &'static str);
 
 impl VipPool {
-    /// Gives every service without addresses in the present ranges new ones, and takes back those that are not needed. Where a range is full, those that
-    /// are left get none.
+    /// Assigns addresses to Services that have none in the current ranges, and releases unneeded
+    /// ones. Once a range is full, the remaining Services get none.
     pub(super) fn reconcile(
         &mut self,
         mesh: &mut Mesh,
@@ -96,7 +97,7 @@ impl VipPool {
         result
     }
 
-    /// Lets addresses go that have rested long enough. Answers whether there were any.
+    /// Frees addresses whose quarantine has ended. Returns whether there were any.
     pub(super) fn expire(&mut self, log_index: u64) -> bool {
         let before = self.quarantined.len();
         for _ in 0..MAX_EXPIRIES_PER_ENTRY {
@@ -136,7 +137,7 @@ impl VipPool {
         };
         let occupied = mesh.vip_owners.len() + self.quarantined.len();
 
-        // Network and broadcast addresses are left out, for whoever treats the range as a subnet.
+        // Skip the network and broadcast addresses, for software that treats the range as a subnet.
         let hosts = (1u64 << (32 - v4.prefix_len())) - 2;
         let address_at = |offset: u64| {
             Ipv4Addr::from_bits(v4.addr().to_bits() + u32::try_from(offset + 1).unwrap_or(1))
@@ -173,7 +174,8 @@ impl VipPool {
     }
 }
 
-/// The first offset from `start` on, around the end, that is not taken. Gives up after more tries than can be taken.
+/// Returns the first free offset from `start`, wrapping around. Tries at most `occupied + 1`
+/// offsets.
 fn first_free(
     start: u64,
     hosts: u64,

@@ -1,4 +1,4 @@
-//! A cluster's secrets as values: made anew, taken from a directory, written to one; on their way to another controller's host, or to where Kubernetes keeps them.
+//! The cluster's secrets as a transferable bundle, for a joining controller or a Kubernetes Secret.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::names;
 use super::secrets::{ClusterSecrets, SecretsError, read, read_secret, read_text};
 use crate::pki::{self, P256Key, SubjectNames};
 
-/// The secrets of a new cluster, with this key-encryption key.
+/// Generates the secrets of a new cluster, with the given key-encryption key.
 pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse, InitError> {
     validate_trust_domain(trust_domain)?;
     let cluster_id = uuid::Uuid::new_v4().to_string();
@@ -33,9 +33,9 @@ pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse
     })
 }
 
-/// All that another controller needs of `directory`.
+/// Reads everything that another controller needs from a secrets directory.
 pub fn read_bundle(directory: &Path) -> Result<SecretsResponse, SecretsError> {
-    // Nothing damaged is passed on.
+    // Validate first, so that corrupt secrets are not passed on.
     ClusterSecrets::load(directory)?;
     let secret =
         |name: &str| read_secret(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
@@ -48,7 +48,7 @@ pub fn read_bundle(directory: &Path) -> Result<SecretsResponse, SecretsError> {
     })
 }
 
-/// The files of a secrets directory: name, mode, content.
+/// Returns the name, mode and contents of each file of a secrets directory.
 pub fn bundle_files(bundle: &SecretsResponse) -> [(&'static str, u32, Bytes); 5] {
     let line = |text: &str| Bytes::from(format!("{text}\n"));
     [
@@ -64,7 +64,8 @@ pub fn bundle_files(bundle: &SecretsResponse) -> [(&'static str, u32, Bytes); 5]
     ]
 }
 
-/// The secrets from files that are kept elsewhere than in a directory; the name of the first that is missing, or no text, where one is.
+/// Builds a bundle from files stored elsewhere. The error names the first file that is missing or
+/// not UTF-8.
 pub fn bundle_from_files(
     file: impl Fn(&str) -> Option<Bytes>,
 ) -> Result<SecretsResponse, &'static str> {
@@ -83,7 +84,7 @@ pub fn bundle_from_files(
     })
 }
 
-/// The same in place of an older copy, where there is one; nobody may be reading it.
+/// Like [`write_bundle`], but replaces an existing copy, which must have no concurrent readers.
 pub fn replace_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), InitError> {
     for (name, ..) in bundle_files(bundle) {
         let path = directory.join(name);
@@ -97,7 +98,7 @@ pub fn replace_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), 
     write_bundle(directory, bundle)
 }
 
-/// Makes `directory` from what another controller handed out; all of it, or nothing.
+/// Creates `directory` from a bundle, atomically.
 pub fn write_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), InitError> {
     check_unused(directory)?;
     let files = bundle_files(bundle);

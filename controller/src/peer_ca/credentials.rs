@@ -1,4 +1,5 @@
-//! A controller's own peer certificate: made from the peer CA, good for a day, renewed while everything runs.
+//! A controller's peer certificate: issued by the peer CA, valid for a day, and renewed at run
+//! time.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,22 +16,22 @@ use crate::supervise::Stage;
 use crate::telemetry::error_chain;
 use crate::tls::{self, ALPN_H2, RotatingCertificate};
 
-/// The DNS name in every peer certificate: what peers and the CLI expect, whatever address they dialled.
+/// The DNS name in every peer certificate. Peers and the CLI expect it, whatever address they dial.
 pub const SERVER_NAME: &str = "maille-controller";
-/// A peer certificate's life. A stolen host is out of the cluster after a day.
+/// Lifetime in seconds. A stolen host loses access to the cluster after a day.
 const LIFETIME: i64 = 24 * 3600;
-/// After so long the certificate is made anew and the secrets are read again, seconds: far below the lifetime, so that many
-/// failures in a row (a secret store that is away) hurt nobody.
+/// Seconds after which the secrets are reloaded and the certificate is renewed. Far below the
+/// lifetime, to tolerate many failures in a row, such as a secret store outage.
 const RENEW_AFTER: i64 = 3600;
-/// How often the clock is looked at: somebody may set it.
+/// Interval between checks, because the wall clock may jump.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The two TLS configurations between controllers. Cheap to clone; both renew by themselves.
+/// The TLS configs between controllers. Cheap to clone; both renew automatically.
 #[derive(Debug, Clone)]
 pub struct PeerTls {
-    /// For the peer port: demands a certificate of a controller of this cluster.
+    /// For the peer port. Requires the certificate of a controller of this cluster.
     pub server: Arc<ServerConfig>,
-    /// For calls to peers: expects `SERVER_NAME` and a controller of this cluster.
+    /// For calls to peers. Expects `SERVER_NAME` and a controller of this cluster.
     pub client: Arc<ClientConfig>,
     inner: Arc<Inner>,
 }
@@ -40,15 +41,15 @@ struct Inner {
     directory: PathBuf,
     identity: PeerIdentity,
     certificate: Arc<RotatingCertificate>,
-    /// When the certificate was made, Unix seconds by the clock of that time.
+    /// The wall clock when the certificate was issued, in Unix seconds.
     issued_at: AtomicI64,
     peers: Arc<PeerVerifier>,
     admins: Arc<PeerVerifier>,
 }
 
 impl PeerTls {
-    /// Makes this controller's first certificate. `directory` is the secrets directory, read again at each renewal;
-    /// `data_directory_id` binds the certificate to the data directory.
+    /// Issues this controller's first certificate. `directory` is the secrets directory, which each
+    /// renewal reloads. `data_directory_id` binds the certificate to the data directory.
     pub fn new(
         secrets: &ClusterSecrets,
         directory: &Path,
@@ -85,12 +86,12 @@ impl PeerTls {
         })
     }
 
-    /// Whom this controller's certificate names.
+    /// Returns the identity in this controller's certificate.
     pub fn identity(&self) -> &PeerIdentity {
         &self.inner.identity
     }
 
-    /// Keeps the certificate fresh until the stage stops.
+    /// Renews the certificate until the stage stops.
     pub fn start_renewal(&self, stage: &Stage) {
         let (peer_tls, stopping) = (self.clone(), stage.stopping());
         stage.spawn_critical("peer certificate", async move {
@@ -115,10 +116,10 @@ impl PeerTls {
         });
     }
 
-    /// Makes the certificate anew where it is due by a clock that says `now`, Unix seconds.
+    /// Renews the certificate if it is due at `now`, in Unix seconds.
     pub(super) fn renew_if_due(&self, now: i64) -> Result<(), SecretsError> {
         let issued_at = self.inner.issued_at.load(Ordering::Relaxed);
-        // A clock that was set back may stand before the certificate's first second.
+        // A clock that was set back may be before the certificate's `notBefore`.
         if (issued_at - BACKDATE_SECS..issued_at + RENEW_AFTER).contains(&now) {
             return Ok(());
         }
@@ -129,7 +130,8 @@ impl PeerTls {
     }
 }
 
-/// For the admin port: the same certificate and roots, and any client that chains to them. Who it is decides each call.
+/// Returns the admin port's config: the same certificate and roots, accepting any client that
+/// chains to them. Each call is authorized separately.
 pub fn admin_server_config(peer_tls: &PeerTls) -> Arc<ServerConfig> {
     Arc::new(peer_tls.inner.server_config(&peer_tls.inner.admins))
 }
@@ -171,11 +173,11 @@ impl Inner {
     fn server_config(&self, verifier: &Arc<PeerVerifier>) -> ServerConfig {
         let mut config = ServerConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc speaks TLS 1.3")
+            .expect("aws-lc supports TLS 1.3")
             .with_client_cert_verifier(Arc::clone(verifier) as _)
             .with_cert_resolver(Arc::clone(&self.certificate) as _);
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
-        // A resumed session would carry a certificate past its end or past a change of roots.
+        // A resumed session could outlive its certificate or a root rotation.
         config.send_tls13_tickets = 0;
         config
     }
@@ -183,7 +185,7 @@ impl Inner {
     fn client_config(&self) -> ClientConfig {
         let mut config = ClientConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc speaks TLS 1.3")
+            .expect("aws-lc supports TLS 1.3")
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&self.peers) as _)
             .with_client_cert_resolver(Arc::clone(&self.certificate) as _);

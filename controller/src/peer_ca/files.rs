@@ -1,11 +1,11 @@
-//! Writing a directory of secrets as a whole: it is there with everything synced, or not at all.
+//! Atomic creation of a secrets directory: it appears complete and synced, or not at all.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// A directory under a temporary name, removed again unless it is finished.
+/// A directory under a temporary name, which is removed on drop unless it is finished.
 pub(super) struct AtomicDirectory {
     partial: PathBuf,
     target: PathBuf,
@@ -13,7 +13,7 @@ pub(super) struct AtomicDirectory {
 }
 
 impl AtomicDirectory {
-    /// Begins `target`, whose parents are made where they are missing.
+    /// Creates the temporary directory for `target`, and any missing parents.
     pub(super) fn create(target: &Path) -> io::Result<Self> {
         let mut partial = target.as_os_str().to_owned();
         partial.push(format!(".partial-{}", uuid::Uuid::new_v4().simple()));
@@ -39,7 +39,8 @@ impl AtomicDirectory {
         file.sync_all()
     }
 
-    /// Gives the directory its name. Fails where something stands there that is not an empty directory.
+    /// Renames the directory to its target. Fails if the target exists and is not an empty
+    /// directory.
     pub(super) fn finish(mut self) -> io::Result<()> {
         File::open(&self.partial)?.sync_all()?;
         fs::rename(&self.partial, &self.target)?;
@@ -54,7 +55,7 @@ impl AtomicDirectory {
 impl Drop for AtomicDirectory {
     fn drop(&mut self) {
         if !self.finished {
-            // The failure that brought us here is the one worth telling.
+            // Ignore errors: the original failure is the one to report.
             fs::remove_dir_all(&self.partial).ok();
         }
     }
@@ -65,7 +66,7 @@ fn parent(path: &Path) -> Option<&Path> {
         .filter(|parent| !parent.as_os_str().is_empty())
 }
 
-/// Whether the path is free: absent, or an empty directory.
+/// Whether the path is absent or an empty directory.
 pub(super) fn is_absent_or_empty(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(entries.next().is_none()),

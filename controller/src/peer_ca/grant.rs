@@ -1,30 +1,31 @@
-//! What an administrator may do: a role, and the namespaces that it is for. It stands in the certificate's subject.
+//! An administrator's permissions: a role and its namespaces, stored in the certificate's subject.
 
 use std::fmt;
 
 use crate::pki::CertificateInfo;
 
-/// What stands before the role in the subject's organization: another CA's organizations mean nothing here.
+/// Prefix of the role in the subject's organization, so that another CA's organizations grant
+/// nothing.
 const ROLE_PREFIX: &str = "maille:";
-/// Between namespaces in the organization's unit; no name has one.
+/// Separates namespaces in the organizational unit. It is not valid in a namespace name.
 const SEPARATOR: char = ',';
 
-/// How much somebody may do. Each may what those before it may.
+/// An administrator's role. Each includes the permissions of the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Look at everything that is no secret.
+    /// Reads everything but secrets.
     Viewer,
-    /// Write the mesh's objects, and make join tokens of workloads.
+    /// Writes mesh objects and creates workload join tokens.
     Editor,
-    /// Everything: members, backups, tokens of controllers.
+    /// Full access, including members, backups and controller join tokens.
     Admin,
 }
 
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Role; 3] = [Role::Viewer, Role::Editor, Role::Admin];
 
-    /// As it is written.
+    /// Returns the role's name in certificates and on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -43,14 +44,13 @@ impl fmt::Display for Role {
 /// A role, in all namespaces or in some.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminGrant {
-    /// How much.
     pub role: Role,
-    /// Where; empty: everywhere.
+    /// Empty means all namespaces.
     pub namespaces: Vec<String>,
 }
 
 impl AdminGrant {
-    /// Everything, everywhere.
+    /// Returns the `admin` role in all namespaces.
     pub fn full_access() -> Self {
         Self {
             role: Role::Admin,
@@ -58,17 +58,17 @@ impl AdminGrant {
         }
     }
 
-    /// What a certificate grants; nothing where it says nothing that is known.
+    /// Reads the grant in a certificate. Returns `None` if it has no known role.
     pub fn from_certificate(info: &CertificateInfo) -> Option<Self> {
         let name = info.organization.strip_prefix(ROLE_PREFIX)?;
         let role = Role::ALL.into_iter().find(|role| role.name() == name)?;
         let namespaces = info.unit.split(SEPARATOR).filter(|name| !name.is_empty());
         let namespaces: Vec<String> = namespaces.map(str::to_owned).collect();
-        // Who may do everything is not held back by namespaces: such a certificate is a mistake.
+        // The admin role cannot be limited to namespaces, so such a certificate is invalid.
         (role != Role::Admin || namespaces.is_empty()).then_some(Self { role, namespaces })
     }
 
-    /// Whether it can be granted; if not, what to do.
+    /// Validates the grant. The error message includes the remedy.
     pub(super) fn validate(&self) -> Result<(), String> {
         if self.role == Role::Admin && !self.namespaces.is_empty() {
             return Err(
@@ -94,7 +94,7 @@ impl AdminGrant {
         self.namespaces.join(&SEPARATOR.to_string())
     }
 
-    /// Whether it reaches a namespace.
+    /// Whether the grant applies to a namespace.
     pub fn covers(&self, namespace: &str) -> bool {
         self.namespaces.is_empty() || self.namespaces.iter().any(|name| name == namespace)
     }

@@ -1,4 +1,5 @@
-//! `maille-controller init`: makes a cluster's secrets and the first administrator's certificate, once.
+//! `maille-controller init`: one-time creation of a cluster's secrets and first administrator
+//! certificate.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,91 +14,80 @@ use crate::pki::{
     self, CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
 };
 
-/// The peer CA outlives several generations of hosts; it rotates by a second certificate in its list.
+/// Outlives several generations of hosts. The CA rotates by adding a second certificate to its
+/// list.
 pub(super) const PEER_CA_LIFETIME: i64 = 10 * 365 * 86_400;
 /// An administrator renews once a year with `maille-controller admin-certificate`.
 const ADMIN_LIFETIME: i64 = 365 * 86_400;
 
-/// `init` refused, or failed half way (and took back what it had made).
+/// A failure of `init`. Files that it had already created are removed.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// Something is there already.
+    /// The target already exists.
     #[error(
         "{path} exists and is not empty; init never overwrites files. Use the existing files, or choose another directory"
     )]
-    Exists {
-        /// What exists.
-        path: PathBuf,
-    },
-    /// The disk refused.
+    Exists { path: PathBuf },
+    /// A write failed.
     #[error("cannot write {path}")]
-    Write {
-        /// What.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
-    /// The administrator's name does not fit a SPIFFE id.
+    Write { path: PathBuf, source: io::Error },
+    /// The administrator's name is not valid in a SPIFFE id.
     #[error("`{name}` is not a valid administrator name: use a–z, A–Z, 0–9, `.`, `-` and `_`")]
-    AdminName {
-        /// What was given.
-        name: String,
-    },
-    /// The trust domain does not fit a SPIFFE id.
+    AdminName { name: String },
+    /// The trust domain is not valid in a SPIFFE id.
     #[error(
         "`{domain}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"
     )]
-    TrustDomain {
-        /// What was given.
-        domain: String,
-    },
-    /// A key could not be made.
+    TrustDomain { domain: String },
+    /// A key could not be generated.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// A certificate could not be made.
+    /// A certificate could not be issued.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// What was to be granted makes no sense.
+    /// The requested grant is invalid.
     #[error("{0}")]
     Grant(String),
-    /// The secrets that are there cannot be used.
+    /// The existing secrets are unusable.
     #[error(transparent)]
     Secrets(#[from] SecretsError),
 }
 
-/// What `init` made.
+/// The result of `init`.
 #[derive(Debug, Clone)]
 pub struct InitOutput {
     /// The new cluster's id.
     pub cluster_id: String,
-    /// The first administrator.
+    /// The first administrator's SPIFFE id.
     pub admin_id: String,
 }
 
-/// Whom an administrator's certificate is for, and where it goes.
+/// The subject and destination of an administrator certificate.
 #[derive(Debug, Clone)]
 pub struct AdminCertificateSpec {
     /// The last part of `spiffe://<trust domain>/admin/<name>`.
     pub name: String,
-    /// What its holder may do.
+    /// The holder's permissions.
     pub grant: AdminGrant,
     /// The directory to write: `client.crt`, `client.key`, `ca.crt`, `endpoints`.
     pub directory: PathBuf,
-    /// `host:port` of admin ports, one a line in `endpoints`.
+    /// Admin addresses as `host:port`, written one per line to `endpoints`.
     pub endpoints: Vec<String>,
 }
 
-/// An administrator's certificate, and all else that `maille --admin` wants.
+/// An administrator's certificate and the other files that `maille --admin` needs.
 #[derive(Debug)]
 pub struct AdminFiles {
-    /// Its SPIFFE id.
+    /// The administrator's SPIFFE id.
     pub id: String,
-    /// `client.crt`, `client.key`, `ca.crt`, `endpoints`: name, mode, content.
+    /// Name, mode and contents of `client.crt`, `client.key`, `ca.crt` and `endpoints`.
     pub files: [(&'static str, u32, Zeroizing<Vec<u8>>); 4],
 }
 
-/// Makes the secrets directory and the first administrator's. `keep_kek_of` names the secrets of a cluster whose snapshot
-/// is to be restored: its key-encryption key is kept, or the root key in the snapshot could never be opened again.
+/// Creates the secrets directory and the first administrator's directory.
+///
+/// `kek_source` is the secrets directory of a cluster whose snapshot will be restored. Its
+/// key-encryption key is reused, because the root key in the snapshot cannot be unsealed otherwise.
 pub fn init(
     secrets: &Path,
     trust_domain: &str,
@@ -119,19 +109,20 @@ pub fn init(
             admin_id,
         }),
         Err(error) => {
-            // Nothing half done: without the administrator's certificate a second `init` would be refused.
+            // Roll back: the leftover secrets would make a second `init` fail.
             std::fs::remove_dir_all(secrets).ok();
             Err(error)
         }
     }
 }
 
-/// A key-encryption key that nobody has had before.
+/// Generates a random key-encryption key.
 pub fn new_kek() -> Zeroizing<[u8; 32]> {
     Zeroizing::new(rand::random())
 }
 
-/// Makes one more administrator's certificate from existing secrets and answers its SPIFFE id.
+/// Issues and writes another administrator certificate from existing secrets. Returns its SPIFFE
+/// id.
 pub fn write_admin_certificate(
     secrets: &Path,
     admin: &AdminCertificateSpec,
@@ -145,7 +136,7 @@ pub fn write_admin_certificate(
     Ok(generated.id)
 }
 
-/// The same without a directory. `endpoints` are admin ports, `host:port`.
+/// Builds an administrator's files in memory. `endpoints` are admin addresses, as `host:port`.
 pub fn admin_files(
     secrets: &ClusterSecrets,
     name: &str,

@@ -1,4 +1,5 @@
-//! Somebody whom Kubernetes knows: who that is stands in a certificate, and Kubernetes' own rules say what that one may.
+//! Kubernetes users. A certificate carries the user's identity, and Kubernetes RBAC decides the
+//! permissions.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -12,28 +13,29 @@ use super::init::{InitError, validity_for};
 use super::secrets::ClusterSecrets;
 use crate::pki::{self, CertificateInfo, CertificatePurpose, SubjectNames};
 
-/// The organization in the subject of such a certificate; its unit is the person, as JSON.
+/// The subject organization of a user certificate. The organizational unit holds the user as JSON.
 const ORGANIZATION: &str = "kubernetes";
-/// For commands that go on showing something. What its holder may do is asked at each call, but by the groups that stand in it.
+/// Long enough for commands that keep watching. Each call is authorized again, but with the groups
+/// in the certificate.
 const LIFETIME: i64 = 3600;
-/// Bytes of JSON: hundreds of groups. A TLS handshake has no room for more than 64 KiB.
+/// Bytes of JSON: enough for hundreds of groups. A TLS handshake message is limited to 64 KiB.
 const MAX_USER_BYTES: usize = 32 << 10;
 
-/// A user as the API server knows him, however he has proved it.
+/// A user as the API server authenticated it, by any method.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct K8sUser {
     /// For example `ann@example.com`.
     pub name: String,
     /// May be empty.
     pub uid: String,
-    /// All of them: rules are mostly about these.
+    /// All groups. Most RBAC rules bind to these.
     pub groups: Vec<String>,
-    /// What else the API server has found out. Some rules are about that, too, such as the scopes of a token.
+    /// Extra attributes from the API server, such as a token's scopes, which authorizers may use.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
 impl K8sUser {
-    /// Whom a certificate names; nobody where it is an administrator's or a controller's.
+    /// Reads the user in a certificate. Returns `None` for an administrator's or a controller's.
     pub fn from_certificate(info: &CertificateInfo) -> Option<Self> {
         (info.organization == ORGANIZATION)
             .then(|| serde_json::from_str(&info.unit).ok())
@@ -41,16 +43,16 @@ impl K8sUser {
     }
 }
 
-/// Makes a person's certificate for the holder of a key: PEM, with the peer CA's own behind it, by which controllers are known.
+/// Issues a user certificate for `key`. Returns PEM, followed by the peer CA's certificates for
+/// verifying controllers.
 ///
-/// # Errors
-/// The person has too many groups, or the signature fails.
+/// Fails if the user has too many groups or signing fails.
 pub fn user_certificate(
     secrets: &ClusterSecrets,
     user: &K8sUser,
     key: &impl PublicKeyData,
 ) -> Result<String, InitError> {
-    let json = serde_json::to_string(user).expect("texts, and maps of them");
+    let json = serde_json::to_string(user).expect("strings and maps of strings always serialize");
     if json.len() > MAX_USER_BYTES {
         let (bytes, name) = (json.len(), &user.name);
         return Err(InitError::Grant(format!(
@@ -75,20 +77,20 @@ pub fn user_certificate(
     Ok(pki::to_pem(&[leaf]) + &pki::to_pem(secrets.roots()))
 }
 
-/// What is asked of Kubernetes' rules, in the API group `maille.dev`.
+/// An action to authorize with RBAC, in the API group `maille.dev`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AccessRequest {
     /// `get`, `create`, `update` or `delete`.
     pub verb: &'static str,
-    /// In the plural, such as `services`.
+    /// Plural, such as `services`.
     pub resource: &'static str,
-    /// Empty: all of them at once.
+    /// Empty means all namespaces.
     pub namespace: String,
 }
 
-/// Kubernetes' rules.
+/// Kubernetes RBAC authorizer.
 pub trait K8sRbac: Debug + Send + Sync + 'static {
-    /// Whether they let a person do something; an error, in words, where nobody can tell.
+    /// Whether a user may perform an action. Returns an error message if that cannot be determined.
     fn is_allowed(
         &self,
         user: &Arc<K8sUser>,

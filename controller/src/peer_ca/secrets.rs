@@ -1,4 +1,4 @@
-//! Reading the secrets directory, and refusing one that others could read.
+//! Loads the secrets directory, and rejects keys that other users can read.
 
 use std::fmt;
 use std::fs;
@@ -12,70 +12,52 @@ use zeroize::{Zeroize, Zeroizing};
 use super::names;
 use crate::pki::{self, P256Key};
 
-/// The secrets directory cannot be used.
+/// A failure to load the secrets directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
-    /// There is none.
+    /// The directory has no secrets.
     #[error(
         "no secrets found at {path}: create them once with `maille-controller init`, then copy the \
          directory to each controller's host; a controller that joins with joinTokenFile fetches \
          them automatically"
     )]
-    Missing {
-        /// Where they were looked for.
-        path: PathBuf,
-    },
-    /// They are another user's.
+    Missing { path: PathBuf },
+    /// The secrets belong to another user.
     #[error(
         "cannot read {path} as user {user}: permission denied; make the controller's user the \
          owner of the directory (with the Debian packages: `chown -R maille: {directory}`)"
     )]
     PermissionDenied {
-        /// What cannot be read.
+        /// The unreadable file.
         path: PathBuf,
         /// The secrets directory.
         directory: PathBuf,
-        /// The user's id.
+        /// The process's effective user id.
         user: u32,
     },
     /// A file cannot be read.
     #[error("cannot read {path}")]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
-    /// Others on this host could read a secret.
+    Read { path: PathBuf, source: io::Error },
+    /// Other users on this host can read a secret.
     #[error("{path} has mode {mode:04o}, so other users can read it; run `chmod 0400 {path}`")]
-    InsecureMode {
-        /// Which.
-        path: PathBuf,
-        /// Its mode.
-        mode: u32,
-    },
-    /// A file does not hold what its name says.
+    InsecureMode { path: PathBuf, mode: u32 },
+    /// A file has invalid contents.
     #[error(
         "{path} is corrupt ({reason}); copy the secrets directory again from another controller or from your backup"
     )]
-    Corrupt {
-        /// Which.
-        path: PathBuf,
-        /// In what way.
-        reason: String,
-    },
+    Corrupt { path: PathBuf, reason: String },
 }
 
-/// The key-encryption key. Wiped from memory when it is dropped.
+/// The key-encryption key. Zeroized on drop.
 pub struct Kek(Zeroizing<[u8; 32]>);
 
 impl Kek {
-    /// Its bytes, for wrapping and unwrapping data keys.
+    /// Returns the key's bytes, for wrapping and unwrapping data keys.
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// From bytes that are wiped at the caller's.
+    /// Creates a key, and zeroizes the argument.
     pub fn new(mut bytes: [u8; 32]) -> Self {
         let kek = Self(Zeroizing::new(bytes));
         bytes.zeroize();
@@ -89,7 +71,7 @@ impl fmt::Debug for Kek {
     }
 }
 
-/// A secrets directory in memory.
+/// The contents of a secrets directory.
 #[derive(Debug)]
 pub struct ClusterSecrets {
     cluster_id: String,
@@ -100,7 +82,7 @@ pub struct ClusterSecrets {
 }
 
 impl ClusterSecrets {
-    /// Reads and checks a directory.
+    /// Reads and validates a secrets directory.
     pub fn load(directory: &Path) -> Result<Self, SecretsError> {
         let roots_path = directory.join(names::CA_CERTIFICATE);
         let exists = roots_path.try_exists();
@@ -144,27 +126,27 @@ impl ClusterSecrets {
         })
     }
 
-    /// The cluster that the secrets belong to.
+    /// Returns the id of the cluster that the secrets belong to.
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
-    /// The trust domain that was given to `init`.
+    /// Returns the trust domain that was given to `init`.
     pub fn trust_domain(&self) -> &str {
         &self.trust_domain
     }
 
-    /// The key-encryption key.
+    /// Returns the key-encryption key.
     pub fn kek(&self) -> &Kek {
         &self.kek
     }
 
-    /// The key-encryption key alone; the rest is wiped.
+    /// Returns the key-encryption key, and zeroizes the rest.
     pub fn into_kek(self) -> Kek {
         self.kek
     }
 
-    /// Every certificate that peers and administrators may chain to.
+    /// Returns the certificates that peers and administrators may chain to.
     pub fn roots(&self) -> &[CertificateDer<'static>] {
         &self.roots
     }
@@ -173,7 +155,7 @@ impl ClusterSecrets {
         self.kek.0.clone()
     }
 
-    /// The certificate and the key that sign.
+    /// Returns the signing certificate and its key.
     pub(super) fn signer(&self) -> (&CertificateDer<'static>, &P256Key) {
         (&self.roots[0], &self.key)
     }

@@ -1,4 +1,4 @@
-//! What `init` writes and refuses, and who may shake hands with whom.
+//! Tests for `init` and for mTLS handshakes on the peer and admin ports.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
@@ -32,7 +32,7 @@ fn load_tls(dir: &Path, name: &str) -> PeerTls {
     .unwrap()
 }
 
-/// What the server says of the client, or why there was no handshake.
+/// Runs a TLS handshake. Returns the client certificate that the server saw, or the error.
 async fn handshake(
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
@@ -102,14 +102,14 @@ async fn clock_jump_breaks_peer_tls_until_the_next_renewal_check() {
         one.renew_if_due(now + skew).unwrap();
         let error = handshake(one.server.clone(), two.client.clone()).await;
         error.unwrap_err();
-        // The clock is set right.
+        // The clock is corrected.
         one.renew_if_due(now).unwrap();
         let accepted = handshake(one.server.clone(), two.client.clone()).await;
         accepted.unwrap();
     }
 }
 
-/// Somebody who calls with this certificate, and trusts this authority.
+/// Builds a client config that presents `chain` and trusts `ca`.
 fn client(
     chain: Vec<CertificateDer<'static>>,
     key: pki::P256Key,
@@ -156,7 +156,7 @@ async fn k8s_user_certificate_holds_many_groups_and_grants_no_other_identity() {
     let dir = tempfile::tempdir().unwrap();
     init_cluster(dir.path());
     let secrets = ClusterSecrets::load(&dir.path().join("secrets")).unwrap();
-    // All of it is up to somebody else than this mesh.
+    // All of these values come from outside the mesh.
     let person = |groups: usize| K8sUser {
         name: "spiffe://mesh.local/admin/ada".to_owned(),
         uid: "\"7\"".to_owned(),
@@ -268,7 +268,7 @@ fn missing_exposed_or_corrupt_secrets_are_rejected_with_a_remedy() {
         assert!(error.contains(expected), "{error}");
     };
     check("create them once with `maille-controller init`");
-    // What cannot be looked at may be there: nobody is told to make a second cluster.
+    // Unreadable secrets may exist, so the error must not suggest creating a second cluster.
     std::fs::write(&secrets, []).unwrap();
     check("cannot read");
     std::fs::remove_file(&secrets).unwrap();

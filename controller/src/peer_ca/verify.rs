@@ -1,4 +1,5 @@
-//! Who is a peer: a certificate of the peer CA that names this cluster, a controller and its directory.
+//! Peer certificate verification. A peer's certificate is issued by the peer CA and names this
+//! cluster, a controller and its data directory.
 
 use std::sync::Arc;
 
@@ -18,14 +19,14 @@ use crate::{pki, tls};
 
 const SCHEME: &str = "maille-peer://";
 
-/// Whom a peer's certificate names.
+/// The identity in a peer certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster_id: String,
     /// The controller's name.
     pub name: String,
-    /// The id of its data directory.
+    /// The ID of the controller's data directory.
     pub directory: String,
 }
 
@@ -37,7 +38,7 @@ impl PeerIdentity {
         )
     }
 
-    /// Reads it from a certificate; none where the certificate is an administrator's or somebody else's.
+    /// Extracts the identity. Returns `None` for other certificates, such as an administrator's.
     pub fn from_certificate(info: &CertificateInfo) -> Option<Self> {
         let [uri] = info.uris.as_slice() else {
             return None;
@@ -52,16 +53,16 @@ impl PeerIdentity {
     }
 }
 
-/// Whom a port or a caller accepts, of those who chain to the peer CA.
+/// Which certificates to accept among those that chain to the peer CA.
 #[derive(Debug, Clone)]
 pub(super) enum AcceptPolicy {
     /// Controllers of this cluster.
     Peers(String),
-    /// Anybody; each call is judged by its identity.
+    /// Any certificate. Each RPC is authorized by the caller's identity.
     AnyIdentity,
 }
 
-/// Verifies against roots that can change while servers and clients use it.
+/// A certificate verifier whose roots can be replaced while it is in use.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     policy: AcceptPolicy,

@@ -1,4 +1,4 @@
-//! Making and reading X.509 certificates.
+//! X.509 certificate creation and parsing.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,105 +17,105 @@ use xds_api::pem;
 use super::fingerprint;
 use crate::model::Mesh;
 
-/// Certificates are good from so many seconds before they are made: clocks differ.
+/// How far `not_before` is backdated, to tolerate clock skew.
 pub const BACKDATE_SECS: i64 = 300;
 
-/// Unix seconds by this host's clock.
+/// Returns this host's time in Unix seconds.
 pub fn now() -> i64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
     elapsed.map_or(0, |elapsed| elapsed.as_secs().cast_signed())
 }
 
-/// A certificate could not be made or read.
+/// An error creating or parsing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// Making or signing failed.
+    /// Building or signing the certificate failed.
     #[error("cannot create the certificate for {subject}")]
     Create {
-        /// Whose.
+        /// The certificate's subject.
         subject: String,
-        /// Why.
+        /// The cause.
         source: rcgen::Error,
     },
-    /// The bytes are no certificate.
+    /// The input is not a DER certificate.
     #[error("not a valid X.509 certificate: {0}")]
     Parse(String),
-    /// The text is no PEM.
+    /// The input is not PEM.
     #[error("not a valid PEM certificate file: {0}")]
     Pem(String),
 }
 
-/// What a certificate is for.
+/// A certificate's role in a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CertificatePurpose {
-    /// Signs intermediates (and, for the peer CA, leaves), and the root that comes after it.
+    /// Signs intermediates and the next root. The peer CA's root also signs leaves.
     Root,
-    /// Certifies a root's key to those who know only the root before it.
+    /// Certifies a root's key for verifiers that trust only the previous root.
     CrossSigned,
     /// Signs leaves.
     Intermediate,
-    /// Proves an identity as client and server.
+    /// Authenticates a TLS client or server.
     Leaf,
 }
 
-/// The names in a certificate.
+/// The subject and subject alternative names (SANs) of a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SubjectNames {
-    /// For people; a workload leaf's is `<namespace>/<workload>`.
+    /// A human-readable name: `<namespace>/<workload>` in a workload certificate.
     pub common_name: String,
-    /// The subject's organization and its unit, where they mean something (an administrator's role; the unit in a pod's leaf is its UID); may be empty.
+    /// May be empty. With `unit`, encodes an administrator's role.
     pub organization: String,
-    /// See `organization`.
+    /// The organizational unit; may be empty. In a pod's certificate, the pod's UID.
     pub unit: String,
-    /// URI names.
+    /// URI SANs.
     pub uris: Vec<String>,
-    /// DNS names.
+    /// DNS SANs.
     pub dns: Vec<String>,
 }
 
-/// From when until when, Unix seconds.
+/// A validity period, in Unix seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Validity {
-    /// The first second.
+    /// The first valid second.
     pub not_before: i64,
-    /// The last.
+    /// The last valid second.
     pub not_after: i64,
 }
 
 impl Validity {
-    /// Whether a third of it is left, or less: time for what comes after.
+    /// Returns whether at most a third of the period remains.
     pub const fn needs_renewal(self, now: i64) -> bool {
         3 * (self.not_after - now) < self.not_after - self.not_before
     }
 }
 
-/// What others need to know of a certificate.
+/// The parsed fields of a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateInfo {
     /// The subject, as text.
     pub subject: String,
-    /// The subject's common name; empty where it has none.
+    /// The subject's common name, or empty.
     pub common_name: String,
-    /// The subject's organization; empty where it has none.
+    /// The subject's organization, or empty.
     pub organization: String,
-    /// The organization's unit; empty where there is none.
+    /// The subject's organizational unit, or empty.
     pub unit: String,
-    /// URI names.
+    /// URI SANs.
     pub uris: Vec<String>,
-    /// Hex, without leading zeroes.
+    /// The serial number in hex, without leading zeros.
     pub serial: String,
-    /// Validity.
+    /// The validity period.
     pub validity: Validity,
-    /// Whether it may sign others, issuing certificates among them.
+    /// Whether this is a CA that may sign intermediates.
     pub is_ca: bool,
-    /// SHA-256 of its SubjectPublicKeyInfo.
+    /// SHA-256 of the SubjectPublicKeyInfo.
     pub key_sha256: [u8; 32],
-    /// SHA-256 of its DER.
+    /// SHA-256 of the DER encoding.
     pub sha256: [u8; 32],
 }
 
 impl CertificateInfo {
-    /// Its SPIFFE id: exactly one URI name, and that one a SPIFFE id (X.509-SVID, section 2).
+    /// Returns the SPIFFE ID, which must be the only URI SAN (X.509-SVID, section 2).
     pub fn spiffe_id(&self) -> Option<&str> {
         match self.uris.as_slice() {
             [uri] if uri.starts_with("spiffe://") => Some(uri),
@@ -123,17 +123,18 @@ impl CertificateInfo {
         }
     }
 
-    /// Whose it is, told from others of the same identity.
+    /// Returns a key that distinguishes this holder from others with the same SPIFFE ID.
     pub fn holder(&self) -> String {
         let id = self.spiffe_id().unwrap_or_default();
         format!("{id} {}", self.common_name)
     }
 }
 
-/// A random, positive 128-bit serial number: none is ever used twice, a restore from a backup included.
+/// Returns a random, positive 128-bit serial number. Serials never repeat, even after a restore
+/// from backup.
 pub fn random_serial() -> [u8; 16] {
     let mut serial: [u8; 16] = rand::random();
-    // The highest bit would make the DER integer negative, and a zero first byte would vanish from it.
+    // A set top bit would make the DER integer negative, and DER would drop a leading zero byte.
     serial[0] = (serial[0] & 0x7f) | 0x40;
     serial
 }
@@ -167,7 +168,7 @@ fn params(
             .subject_alt_names
             .push(SanType::DnsName(name.as_str().try_into()?));
     }
-    // How many others may stand between it and a leaf.
+    // The maximum number of intermediates between this certificate and a leaf.
     let path_len = match purpose {
         CertificatePurpose::Root => Some(2),
         CertificatePurpose::CrossSigned => Some(1),
@@ -196,7 +197,7 @@ fn system_time(unix_seconds: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(unix_seconds.max(0).unsigned_abs())
 }
 
-/// A certificate that signs itself.
+/// Creates a self-signed root certificate.
 pub fn self_signed(
     names: &SubjectNames,
     validity: Validity,
@@ -209,7 +210,7 @@ pub fn self_signed(
         .map_err(|source| create_error(names, source))
 }
 
-/// A certificate for `public_key`, signed by the holder of `issuer_key`.
+/// Issues a certificate for `public_key`, signed with `issuer_key`.
 pub fn issue(
     names: &SubjectNames,
     purpose: CertificatePurpose,
@@ -227,7 +228,8 @@ pub fn issue(
         .map_err(|source| create_error(names, source))
 }
 
-/// A root's key, certified by the root before it. Whoever knows only that one trusts what the new one has signed, where this stands in the chain.
+/// Cross-signs a new root with the previous one. With the result in the chain, a verifier that
+/// trusts only the previous root accepts certificates issued under the new one.
 pub fn cross_signed(
     root: &CertificateDer<'_>,
     key: &impl PublicKeyData,
@@ -256,7 +258,7 @@ pub fn cross_signed(
     })
 }
 
-/// A certificate's subject with its texts encoded as they are there: chains are found by comparing bytes.
+/// Returns the subject with its original string encodings, because chain building compares bytes.
 fn subject(certificate: &CertificateDer<'_>) -> Result<DistinguishedName, rcgen::Error> {
     let invalid = || rcgen::Error::CouldNotParseCertificate;
     let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| invalid())?;
@@ -280,7 +282,7 @@ fn create_error(names: &SubjectNames, source: rcgen::Error) -> CertificateError 
     CertificateError::Create { subject, source }
 }
 
-/// Reads what others need to know of a certificate.
+/// Parses a DER certificate.
 pub fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
     let (rest, certificate) =
         X509Certificate::from_der(der).map_err(|e| CertificateError::Parse(e.to_string()))?;
@@ -305,7 +307,7 @@ pub fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
         text.unwrap_or_default().to_owned()
     };
     let constraints = certificate.basic_constraints().ok().flatten();
-    // With a path length of 0 it signs leaves alone.
+    // A CA with a path length of 0 can sign only leaves.
     let is_ca = constraints.is_some_and(|constraints| {
         constraints.value.ca && constraints.value.path_len_constraint != Some(0)
     });
@@ -326,7 +328,7 @@ pub fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
     })
 }
 
-/// All certificates of a PEM text, at least one.
+/// Parses all certificates in `pem`. Fails if there are none.
 pub fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match parsed {
@@ -336,14 +338,14 @@ pub fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Certificate
     }
 }
 
-/// Certificates as one PEM text.
+/// Encodes certificates as concatenated PEM.
 pub fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
     let iter = certificates.iter();
     iter.map(|certificate| pem::certificate(certificate))
         .collect()
 }
 
-/// Everybody who is trusted in the mesh, as one PEM text; empty where it has no root yet.
+/// Returns the mesh's trust roots as PEM, or an empty string if there are none yet.
 pub fn trust_bundle(mesh: &Mesh) -> String {
     let roots = mesh.roots().iter();
     roots
@@ -357,7 +359,7 @@ mod tests {
     use super::*;
     use crate::pki::P256Key;
 
-    /// Names are compared by their bytes, and other authorities encode theirs otherwise.
+    /// Names are compared bytewise, and other CAs use different string encodings.
     #[test]
     fn cross_signed_root_is_trusted_by_verifiers_of_the_old_root() {
         let keys = [(); 4].map(|()| P256Key::generate().unwrap());
@@ -449,7 +451,10 @@ mod tests {
         assert!(!info.is_ca && parse(&root).unwrap().is_ca);
         let issuing = CertificatePurpose::Intermediate;
         let issuer = issue(&root_names, issuing, validity, &leaf_key, &root, &root_key).unwrap();
-        assert!(!parse(&issuer).unwrap().is_ca, "it signs leaves alone");
+        assert!(
+            !parse(&issuer).unwrap().is_ca,
+            "an intermediate signs only leaves"
+        );
         assert_eq!(
             vec![leaf.clone(), root.clone()],
             parse_pem(to_pem(&[leaf, root]).as_bytes()).unwrap()

@@ -1,4 +1,5 @@
-//! A P-256 key that stays inside aws-lc: it signs for rcgen and for rustls without ever becoming PEM in memory.
+//! ECDSA P-256 keys. A key stays inside aws-lc and signs for rcgen and rustls without being encoded
+//! as PEM in memory.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,18 +15,18 @@ use rustls_pki_types::pem::PemObject;
 use xds_api::pem;
 use zeroize::Zeroizing;
 
-/// A key could not be made, read or used.
+/// An error generating, parsing or using a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The system gave no randomness, or no memory.
+    /// The system could not provide randomness or memory.
     #[error("cannot generate a P-256 key; the system's random number generator failed")]
     Generate,
-    /// The bytes are no such key.
+    /// The input is not a PKCS#8 P-256 key.
     #[error("not a PKCS#8 P-256 private key; convert it with `openssl pkcs8 -topk8 -nocrypt`")]
     Format,
 }
 
-/// A private key on P-256. aws-lc cleanses its memory when it is dropped.
+/// A P-256 private key. aws-lc zeroizes it on drop.
 #[derive(Clone)]
 pub struct P256Key {
     pair: Arc<EcdsaKeyPair>,
@@ -34,21 +35,21 @@ pub struct P256Key {
 }
 
 impl P256Key {
-    /// Draws a new key.
+    /// Generates a new key.
     pub fn generate() -> Result<Self, KeyError> {
         let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)
             .map_err(|_| KeyError::Generate)?;
         Self::from_pair(pair)
     }
 
-    /// Reads a PKCS#8 document.
+    /// Parses a DER-encoded PKCS#8 key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, KeyError> {
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, der)
             .map_err(|_| KeyError::Format)?;
         Self::from_pair(pair)
     }
 
-    /// Reads the PEM form of a PKCS#8 document.
+    /// Parses a PEM-encoded PKCS#8 key.
     pub fn from_pem(pem: &[u8]) -> Result<Self, KeyError> {
         let der = rustls_pki_types::PrivatePkcs8KeyDer::from_pem_slice(pem)
             .map_err(|_| KeyError::Format)?;
@@ -65,19 +66,19 @@ impl P256Key {
         })
     }
 
-    /// The key as PKCS#8, for sealing or for a file that only its owner reads.
+    /// Exports the key as PKCS#8, to be sealed or written to an owner-only file.
     pub fn to_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, KeyError> {
         let document = self.pair.to_pkcs8v1().map_err(|_| KeyError::Format)?;
         Ok(Zeroizing::new(document.as_ref().to_vec()))
     }
 
-    /// The PEM form of `to_pkcs8`.
+    /// Like `to_pkcs8`, but PEM-encoded.
     pub fn to_pem(&self) -> Result<Zeroizing<String>, KeyError> {
         let key = self.to_pkcs8()?;
         Ok(Zeroizing::new(pem::private_key(&key)))
     }
 
-    /// SubjectPublicKeyInfo, DER.
+    /// Returns the DER-encoded SubjectPublicKeyInfo.
     pub fn spki(&self) -> &[u8] {
         &self.spki
     }

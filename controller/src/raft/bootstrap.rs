@@ -1,7 +1,8 @@
-//! From a directory to a member: goes on where it was, founds a cluster with the expected others, or joins one by token.
+//! Cluster bootstrap: resumes an existing membership, founds a new cluster, or joins by token.
 //!
-//! A cluster is founded only when exactly the expected number of controllers see each other and none of them is in one. The one with the
-//! lowest directory id writes the first membership; the others wait until they find themselves in it. Never by a timeout.
+//! A cluster is founded only when exactly the expected number of controllers see each other and
+//! none is in a cluster yet, never after a timeout. The one with the lowest directory ID writes the
+//! first membership. The others wait until they appear in it.
 
 mod decide;
 
@@ -26,17 +27,16 @@ use crate::model::LEVELS;
 use crate::store::directory::{DataDirectory, DirectoryMembership};
 use crate::telemetry::error_chain;
 
-/// Between two rounds of asking.
+/// Interval between discovery rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a peer may take to answer.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a join may take: the leader writes three entries.
+/// A join makes the leader write three entries.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Rounds between two lines in the log that say the same.
+/// Rounds between repeated log messages.
 const ROUNDS_PER_LOG: u32 = 25;
 
 impl Raft {
-    /// Becomes a member and stays one until the stage stops.
+    /// Becomes a member and runs until the stage stops.
     pub(super) async fn bootstrap(self, stores: Stores) {
         let stopping = self.0.stage.stopping();
         let result = tokio::select! {
@@ -104,7 +104,7 @@ impl Raft {
         }
     }
 
-    /// Whether the directory says, or its log shows, that it is a member.
+    /// Returns the node ID if the data directory or its log records a membership.
     fn stored_node_id(&self, stores: &Stores) -> Result<Option<NodeId>, RaftError> {
         if let Some(stored) = self.0.directory.identity().membership {
             if stored.cluster != self.0.settings.cluster {
@@ -117,7 +117,7 @@ impl Raft {
             }
             return Ok(Some(stored.node));
         }
-        // A founder that was cut off between writing the first entry and its identity.
+        // A founder may have crashed after writing the first entry but before storing its identity.
         let first = stores.log.read(0..1, usize::MAX)?;
         let Some(first) = first.into_iter().next() else {
             return Ok(None);
@@ -175,7 +175,7 @@ impl Raft {
             .0
             .queue
             .lock()
-            .expect("held to take the queue only")
+            .expect("lock is only held to take the queue")
             .take();
         if let Some(queue) = queue {
             let stopping = self.0.stage.stopping();
@@ -211,14 +211,15 @@ impl Raft {
         Ok(core)
     }
 
-    /// Publishes who leads; lets this node stand for election once it may; ends when Raft does.
+    /// Publishes leadership changes and enables elections once voting is allowed. Runs until Raft
+    /// stops.
     async fn publish_status(&self, core: Arc<RaftNode>) {
         let stopping = self.0.stage.stopping();
         let may_vote_at = tokio::time::Instant::from_std(core.may_vote_at);
         let mut metrics = core.engine.metrics();
         let mut elections_enabled = false;
         loop {
-            // They change several times an entry: nothing is cloned.
+            // Avoid cloning the metrics, which change several times per entry.
             let (latest, catching_up, stopped) = {
                 let snapshot = metrics.borrow_and_update();
                 (
@@ -261,7 +262,7 @@ impl Raft {
         }
     }
 
-    /// Asks the peers until this directory is a member or may found the cluster.
+    /// Polls the peers until this directory is a member or may found the cluster.
     async fn discover_cluster(&self) -> BootstrapStep {
         let mut round = 0u32;
         loop {
@@ -280,7 +281,7 @@ impl Raft {
         }
     }
 
-    /// What the peers say of themselves, of those that answer in time.
+    /// Sends `Hello` to the configured peers and returns the responses that arrive in time.
     pub(super) async fn hello_peers(&self, timeout: Duration) -> Vec<proto::HelloResponse> {
         let inner = &self.0;
         broadcast_hello(
@@ -302,7 +303,8 @@ impl Raft {
         decide(&local, settings.bootstrap_expect, responses, round)
     }
 
-    /// Asks the peers to be taken in, until one of them does or refuses for good. Without a token it must be named by them.
+    /// Sends join requests until a peer accepts or permanently rejects one. Without a token, this
+    /// controller must be listed in the peers' configuration.
     async fn join(&self, token: &str) -> Result<NodeId, RaftError> {
         let settings = &self.0.settings;
         let request = proto::JoinRequest {
@@ -364,7 +366,8 @@ impl Raft {
     }
 }
 
-/// Says hello to every other peer that the settings name; answers what came in time. Must be called within the runtime that drives the connections.
+/// Sends `Hello` to all other configured peers and returns the responses that arrive in time. Must
+/// be called in the runtime that drives the connections.
 pub(super) async fn broadcast_hello(
     settings: &RaftSettings,
     directory: &DataDirectory,
@@ -380,7 +383,7 @@ pub(super) async fn broadcast_hello(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// What the peer at an address says of itself, if it does in time. Must be called as `greet` must.
+/// Sends `Hello` to one address. Has the same runtime requirement as `broadcast_hello`.
 pub(super) async fn send_hello(
     settings: &RaftSettings,
     directory: &DataDirectory,

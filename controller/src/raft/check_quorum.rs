@@ -1,8 +1,9 @@
-//! Whether this controller still leads, by the word of a majority that is asked for it now.
+//! Quorum check: confirms leadership with a fresh round of requests to the voters.
 //!
-//! openraft's lease and its read index both rest on when what a follower has acknowledged was sent. Where the answer to an older message comes
-//! after a newer one has left (a process that stood still, a network that did), 0.10.0-alpha.37 takes the newer one's time, and a leader that was
-//! deposed meanwhile believes in its lease. What clients are shown may not rest on that.
+//! openraft's leader lease and read index both depend on when an acknowledged message was sent. If
+//! the response to an older message arrives after a newer one was sent (after a process or network
+//! stall), 0.10.0-alpha.37 uses the newer send time, and a deposed leader still trusts its lease.
+//! Reads served to clients must not depend on that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,14 +21,14 @@ use super::propose::LeaderError;
 use super::types::{NodeId, stored_vote};
 use crate::store::log::Vote;
 
-/// How long a voter may take: it looks at its own vote.
+/// Timeout for a voter's response. The voter only reads its own vote.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// What is said where a leader is left without a majority.
+/// The error message for a leader without a quorum.
 pub(super) const NO_QUORUM: &str = "the leader cannot reach a quorum of controllers; check `maille members`. If a majority have lost their disks, see docs/guides/backup-and-restore.md";
 
 impl Raft {
-    /// Returns once a majority of the voters has said, after the call, that it has voted for nobody later than `vote`. What had been committed under
-    /// a later leader before the call would have had one of them.
+    /// Waits until a majority of voters confirm, after this call starts, that they have no vote
+    /// newer than `vote`. Any earlier commit by a newer leader would have involved one of them.
     pub(super) async fn confirm_leadership(
         &self,
         core: &RaftNode,
@@ -58,7 +59,7 @@ impl Raft {
         }
     }
 
-    /// What time it is at these voters, but for this controller and those that do not say, in Unix milliseconds.
+    /// Returns the clocks of the other `voters` that report one, in Unix milliseconds.
     pub(super) async fn voter_clocks(
         &self,
         core: &RaftNode,
@@ -69,7 +70,7 @@ impl Raft {
         clocks.filter(|time| *time != 0).collect()
     }
 
-    /// How many of these voters are there at this moment. What a leader has heard of them may be older than a death.
+    /// Counts the `voters` that respond right now. The leader's last contact may predate a crash.
     pub(super) async fn count_reachable(
         &self,
         core: &RaftNode,
@@ -79,7 +80,7 @@ impl Raft {
         others + usize::from(voters.contains(&core.node))
     }
 
-    /// The answers of these voters, but for this controller.
+    /// Returns the responses of all `voters` other than this controller.
     async fn probe_voters(
         &self,
         core: &RaftNode,
@@ -134,7 +135,7 @@ pub(super) async fn current_vote(core: &RaftNode) -> Result<Vote, LeaderError> {
         .map_err(|_| LeaderError::Unavailable("Raft has stopped on this controller".into()))
 }
 
-/// Whether a voter with this vote has gone past a leader.
+/// Returns whether a voter with the vote `local` has not moved past the given leader.
 pub(super) fn confirms(local: Vote, term: u64, leader: NodeId) -> bool {
     (local.term, local.node) <= (term, leader)
 }

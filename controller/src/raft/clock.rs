@@ -1,5 +1,5 @@
-//! The time that entries are stamped with. What is agreed on never goes back, and tokens and records end by it: so one leader whose clock is wrong
-//! does not decide it alone.
+//! Timestamps for log entries. Committed time is monotonic and drives the expiry of tokens and
+//! records, so a single leader with a skewed clock must not be able to set it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -8,13 +8,14 @@ use super::Raft;
 use super::core::RaftNode;
 use super::types::NodeId;
 
-/// So many milliseconds from the agreed time a leader is believed. That moves every minute: further off are only a new cluster, one that was away, and a
-/// clock that is wrong. By one that is behind, the agreed time would stand still.
+/// How far the leader's clock may differ from committed time before it consults the voters.
+/// Committed time advances every minute, so a larger gap means a new cluster, downtime or a wrong
+/// clock. A clock that lags would stall committed time.
 const MAX_DRIFT_MILLIS: u64 = 5 * 60 * 1000;
-/// How long the others' word holds.
+/// How long a sample of the voters' clocks remains valid.
 const QUORUM_TIME_TTL: Duration = Duration::from_secs(60);
 
-/// This host's clock, in Unix milliseconds.
+/// Returns this host's time in Unix milliseconds.
 pub fn system_clock() -> u64 {
     let elapsed = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -22,17 +23,17 @@ pub fn system_clock() -> u64 {
     elapsed.as_millis() as u64
 }
 
-/// A leader's time.
+/// The leader's source of timestamps.
 #[derive(Debug, Default)]
 pub(super) struct LeaderClock {
     last: u64,
-    /// What time it was by the voters' clocks, and when they were asked.
+    /// When the voters' clocks were last sampled, and their median.
     quorum_sample: Option<(Instant, u64)>,
 }
 
 impl LeaderClock {
-    /// The time for the next entry, in Unix milliseconds. Never goes back while this controller leads. None: nothing is agreed on yet that could
-    /// stand for it, and too few of the voters say theirs.
+    /// Returns the next entry's timestamp in Unix milliseconds, monotonic while this node leads.
+    /// Returns `None` if no time is committed yet and too few voters report theirs.
     pub(super) async fn now(&mut self, raft: &Raft, core: &RaftNode) -> Option<u64> {
         let committed = self.last.max(raft.0.state.borrow().time_millis());
         let local = (raft.0.settings.clock)();
@@ -44,7 +45,7 @@ impl LeaderClock {
         (self.last != 0).then_some(self.last)
     }
 
-    /// The time by the voters' clocks; none where too few of them say theirs.
+    /// Returns the median of the voters' clocks, or `None` without a quorum.
     async fn quorum_time(&mut self, raft: &Raft, core: &RaftNode, local: u64) -> Option<u64> {
         if let Some((sampled_at, time)) = self.quorum_sample
             && sampled_at.elapsed() < QUORUM_TIME_TTL
@@ -66,7 +67,7 @@ impl LeaderClock {
     }
 }
 
-/// The middle one of a majority's clocks; of two, the earlier.
+/// Returns the lower median of `clocks`, if they come from a majority of the voters.
 fn quorum_median(mut clocks: Vec<u64>, voters: usize) -> Option<u64> {
     clocks.sort_unstable();
     let is_majority = clocks.len() * 2 > voters;

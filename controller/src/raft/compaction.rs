@@ -1,8 +1,9 @@
-//! How much of the log stays behind the newest snapshot.
+//! Log compaction policy.
 //!
-//! Every member cuts its own log, in the rounds of its duties. openraft's own rule knows the snapshot alone, and then a peer that needs a snapshot
-//! can be chased for ever: while it takes one in, the entries after it are cut, and it needs the next. So a leader keeps, beside `keep`, what a
-//! peer that was heard of lately still needs, unless the log has grown too long.
+//! Every member purges its own log during maintenance. openraft's policy considers only the
+//! snapshot, which can starve a lagging peer: while it installs one snapshot, the following entries
+//! are purged and it needs the next. So in addition to `keep`, a leader retains the entries that
+//! recently active peers still need, unless the log is too large.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,29 +13,31 @@ use super::core::RaftNode;
 use super::status::acked_within;
 use super::types::NodeId;
 
-/// A log that takes more is snapshotted and cut, whatever the number of its entries and whoever needs them.
+/// A larger log is snapshotted and purged, regardless of its entry count and of lagging peers.
 const MAX_LOG_BYTES: u64 = 192 << 20;
-/// A peer that has been silent for longer holds nothing up. One that takes a large snapshot in, or replays what came after it, is silent for seconds.
+/// A peer that is unresponsive for longer does not delay compaction. Installing a large snapshot,
+/// or replaying the entries after it, can make a peer unresponsive for seconds.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A peer that was heard of lately, as its leader sees it.
+/// The replication progress of a recently active peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FollowerProgress {
     id: NodeId,
-    /// The last entry that it is known to hold; 0: none.
+    /// The last entry that the peer is known to have, or 0.
     match_index: u64,
 }
 
-/// What is done about a log in one round.
+/// The action for one compaction round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CompactionStep {
     Idle,
-    /// The entries up to this one go.
+    /// Purge entries up to and including this index.
     Purge(u64),
     Snapshot,
 }
 
-/// The next step of a log that has grown too long. What the snapshot covers goes first: under steady writes there is always more that it does not.
+/// Returns the next step for an oversized log. Purging comes first, because under steady writes
+/// there is always something new to snapshot.
 fn shrink_step(applied: u64, snapshot: u64, purged: u64) -> CompactionStep {
     if snapshot > purged {
         CompactionStep::Purge(snapshot)
@@ -45,7 +48,8 @@ fn shrink_step(applied: u64, snapshot: u64, purged: u64) -> CompactionStep {
     }
 }
 
-/// A snapshot that was put off is made as soon as it has room, and not tried before; `has_room` is of such a one.
+/// Takes a deferred snapshot as soon as it fits, and not before. `deferred_fits` is `None` if no
+/// snapshot is deferred.
 fn adjust_for_space(step: CompactionStep, deferred_fits: Option<bool>) -> CompactionStep {
     match (step, deferred_fits) {
         (CompactionStep::Idle, Some(true)) => CompactionStep::Snapshot,
@@ -54,15 +58,17 @@ fn adjust_for_space(step: CompactionStep, deferred_fits: Option<bool>) -> Compac
     }
 }
 
-/// What the leader has noticed of peers that need a snapshot.
+/// The leader's record of peers that need a snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
-    /// The newest snapshot when a peer was first seen to need one. The next one it is sent is no older, so it goes on from there.
+    /// The latest snapshot index when each peer was first seen to need one. The snapshot that it
+    /// receives is no older, so it needs only later entries.
     pinned: BTreeMap<NodeId, u64>,
 }
 
 impl Compaction {
-    /// The last entry that may go; `snapshot` covers up to its index, `purged` is gone already.
+    /// Returns the last index that may be purged, given the current `snapshot` and `purged`
+    /// indexes.
     fn purge_limit(
         &mut self,
         snapshot: u64,
@@ -89,7 +95,7 @@ impl Compaction {
 }
 
 impl Raft {
-    /// Cuts this member's log.
+    /// Runs one round of log compaction.
     pub(super) async fn compact_log(&self, core: &RaftNode, compaction: &mut Compaction) {
         let metrics = core.metrics();
         let index = |id: &Option<super::types::LogId>| id.as_ref().map_or(0, |id| id.index);
@@ -115,7 +121,7 @@ impl Raft {
         }
     }
 
-    /// On a leader, the other members that were heard of lately.
+    /// On the leader, returns the progress of the recently active peers.
     fn active_followers(&self) -> Vec<FollowerProgress> {
         let Some(core) = self.core() else {
             return Vec::new();
@@ -158,7 +164,7 @@ mod tests {
             match shrink_step(applied, snapshot, purged) {
                 CompactionStep::Purge(limit) => purged = limit,
                 CompactionStep::Snapshot => snapshot = applied,
-                CompactionStep::Idle => panic!("there is always something to cut"),
+                CompactionStep::Idle => panic!("there should always be something to compact"),
             }
         }
         assert_eq!((applied, purged), (2_000, 1_900));
@@ -194,14 +200,14 @@ mod tests {
     #[test]
     fn entries_are_retained_while_a_peer_installs_a_snapshot() {
         let mut compaction = Compaction::default();
-        // It has nothing; the log goes on from 390, and the snapshot of 400 is on its way.
+        // The peer has nothing. The log is purged up to 390, and snapshot 400 is in flight.
         assert_eq!(compaction.purge_limit(400, 390, 10, &follower_at(0)), 390);
         assert_eq!(compaction.purge_limit(600, 390, 10, &follower_at(0)), 400);
         assert_eq!(compaction.purge_limit(800, 400, 10, &follower_at(0)), 400);
-        // It has taken it in, and goes on by entries.
+        // The peer has installed the snapshot and resumes log replication.
         assert_eq!(compaction.purge_limit(800, 400, 10, &follower_at(400)), 400);
         assert_eq!(compaction.purge_limit(800, 400, 10, &follower_at(790)), 790);
-        // Away again for long: what it will need then is another snapshot.
+        // After another long absence, the peer needs a new snapshot.
         assert_eq!(
             compaction.purge_limit(1_000, 900, 10, &follower_at(790)),
             990

@@ -1,4 +1,4 @@
-//! Raft as the parts above it see it: behind the traits of `crate::agreement`.
+//! Implements the traits of `crate::agreement` for [`Raft`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The running member: openraft over the store, its clocks, what it publishes.
+//! The running Raft node: the openraft engine, its stores, its timers and its published status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -26,7 +26,7 @@ use crate::store::table::Tables;
 pub(super) type Engine = openraft::Raft<Types, StateMachine>;
 pub(super) type EngineMetrics = openraft::RaftMetrics<Types>;
 
-/// What stands on the disk, opened and verified.
+/// The on-disk stores, opened and validated.
 #[derive(Debug)]
 pub(super) struct Stores {
     pub(super) log: Arc<dyn LogEngine>,
@@ -34,18 +34,18 @@ pub(super) struct Stores {
     pub(super) snapshots: SnapshotStore,
 }
 
-/// Who leads, as this controller believes.
+/// This controller's view of the current leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Leadership {
-    /// The leader's node id.
+    /// The leader's node ID.
     pub leader: Option<NodeId>,
-    /// Whether it is this controller.
+    /// Whether this controller is the leader.
     pub is_leader: bool,
     /// The election term.
     pub term: u64,
 }
 
-/// A member that runs.
+/// A running member of the cluster.
 #[derive(Debug)]
 pub(super) struct RaftNode {
     pub(super) engine: Engine,
@@ -53,14 +53,15 @@ pub(super) struct RaftNode {
     pub(super) directory: String,
     pub(super) network: Network,
     pub(super) stores: Stores,
-    /// Until then votes are withheld: a vote that this node gave before it restarted may still be a leader's lease.
+    /// No votes are granted before this: a vote from before a restart may still back a leader
+    /// lease.
     pub(super) may_vote_at: Instant,
-    /// Who votes, as far as it is agreed on: losing one of them is what the others can bear.
+    /// The committed voter set, which determines the cluster's fault tolerance.
     pub(super) voters: watch::Sender<BTreeSet<NodeId>>,
     pub(super) comparison: Arc<DivergenceCheck>,
-    /// When a leader was last heard.
+    /// When a leader last contacted this node.
     leader_contact: Mutex<Instant>,
-    /// A stream of the leader's broke off in the middle.
+    /// Notified when a replication stream from the leader closes abruptly.
     pub(super) leader_stream_broken: Notify,
 }
 
@@ -92,14 +93,15 @@ impl Stores {
         Ok(stores)
     }
 
-    /// The last entry that is here: a snapshot may have come from a peer just before the end.
+    /// Returns the last stored position. A snapshot installed just before exit may be ahead of the
+    /// log.
     pub(super) fn last_position(&self) -> Position {
         let snapshot = self.snapshots.current();
         let covered = snapshot.and_then(|snapshot| snapshot.header().position);
         self.log.state().last.max(covered).unwrap_or_default()
     }
 
-    /// What was purged from the log must be in a snapshot.
+    /// Checks that a snapshot covers all purged entries.
     fn validate(&self, path: &std::path::Path) -> Result<(), StoreError> {
         let purged = self.log.state().purged.map_or(0, |purged| purged.index);
         let covered = self
@@ -171,24 +173,27 @@ impl RaftNode {
         Instant::now() >= self.may_vote_at
     }
 
-    /// A leader has called.
     pub(super) fn record_leader_contact(&self) {
-        *self.leader_contact.lock().expect("held for copies only") = Instant::now();
+        *self
+            .leader_contact
+            .lock()
+            .expect("lock is only held to copy") = Instant::now();
     }
 
-    /// A stream from `node` has broken off.
+    /// Handles an abruptly closed stream from `node`.
     pub(super) fn on_stream_broken(&self, node: NodeId) {
         if self.metrics().current_leader == Some(node) {
             self.leader_stream_broken.notify_one();
         }
     }
 
-    /// When a leader last called.
     pub(super) fn last_leader_contact(&self) -> Instant {
-        *self.leader_contact.lock().expect("held for copies only")
+        *self
+            .leader_contact
+            .lock()
+            .expect("lock is only held to copy")
     }
 
-    /// How long ago a leader has called.
     pub(super) fn since_leader_contact(&self) -> Duration {
         self.last_leader_contact().elapsed()
     }
@@ -197,12 +202,12 @@ impl RaftNode {
         self.engine.metrics().borrow_watched().clone()
     }
 
-    /// The newest membership in the log.
+    /// Returns the latest membership in the log.
     pub(super) fn membership(&self) -> Membership {
         self.metrics().membership_config.membership().clone()
     }
 
-    /// One member's address and directory. Asked at every call: nothing else is cloned.
+    /// Returns a member's address and directory. Runs for every RPC, so it clones nothing else.
     pub(super) fn peer(&self, node: NodeId) -> Option<Peer> {
         let metrics = self.engine.metrics();
         let current = metrics.borrow_watched();
@@ -220,7 +225,7 @@ impl RaftNode {
             .collect()
     }
 
-    /// On a leader: its term, and the last entry that it knows a member to hold.
+    /// On the leader, returns the current term and the match index of `node`.
     pub(super) fn match_index(&self, node: NodeId) -> Option<(u64, u64)> {
         let metrics = self.metrics();
         let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?;
@@ -228,7 +233,7 @@ impl RaftNode {
         is_leader.then_some((metrics.vote.leader_id.term, matched.index))
     }
 
-    /// A client for a member, and the envelope of a call to it.
+    /// Returns a client for `node` and the envelope for a request to it.
     pub(super) fn client_for(
         &self,
         node: NodeId,

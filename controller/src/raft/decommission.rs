@@ -1,5 +1,6 @@
-//! A member that goes for good has itself removed while it still votes: so many may go at once, and each removal has its majority. What it leaves on its disk
-//! serves nobody, for it could only vote as who it was.
+//! Decommissioning. A member that leaves permanently removes itself while it can still vote, so
+//! that several members can leave at once and each removal has a quorum. Its data is useless
+//! afterwards, because it could only vote under its old identity.
 
 use std::time::Duration;
 
@@ -18,20 +19,20 @@ use super::wire::LeaderRequest;
 use crate::consensus::ConsensusError;
 use crate::store::StoreError;
 
-/// How long leaving may take. Kubernetes kills after 30 s, and streams are still to end within them.
+/// Kubernetes kills the pod after 30 s, and streams must also drain within that time.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Before trying again: a leader may have changed, and a member may be back.
+/// Delay before a retry, during which the leader may change or a member may return.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// After so long without a leader a controller asks whether it is a member at all: no election takes as long.
+/// Time without a leader before checking for removal. No election takes this long.
 const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(5);
-/// How long a member may take to answer that.
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Raft {
-    /// Leaves the cluster for good; returns once that is agreed on. `stays` says by name which members do not go, too: one of them leads afterwards.
+    /// Leaves the cluster permanently and waits until the removal is committed. `remains` returns
+    /// whether the named member remains. One such member becomes the leader.
     ///
     /// # Errors
-    /// This controller is a member still: the others would have no quorum without it, or did not answer in time.
+    /// Fails, and stays a member, if the others would have no quorum or do not respond in time.
     pub async fn leave(&self, remains: impl Fn(&str) -> bool) -> Result<(), MembershipError> {
         if self.0.directory.identity().membership.is_none() {
             return Ok(());
@@ -77,7 +78,8 @@ impl Raft {
         }
     }
 
-    /// Ends a controller that was removed while it was away, where members need no token: started again, it joins anew.
+    /// Exits if this controller was removed while offline. Applies only if members need no token,
+    /// so that it rejoins after a restart.
     pub(super) async fn exit_if_removed(&self, core: &RaftNode) {
         let settings = &self.0.settings;
         let is_member = self.0.directory.identity().membership.is_some();
@@ -91,7 +93,7 @@ impl Raft {
         }
     }
 
-    /// Whether there is a leader, by a majority's word, that does not know this controller.
+    /// Returns whether a leader, confirmed by a quorum, does not know this controller.
     async fn is_removed(&self, core: &RaftNode) -> bool {
         let probe = async |node: NodeId| {
             let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(node)) else {

@@ -1,4 +1,5 @@
-//! A leader whose disk is nearly full refuses all writes. Where another voter has room, that one leads.
+//! Leader transfer under disk pressure. A leader with a nearly full disk rejects all writes, so it
+//! transfers leadership to a voter that has space.
 
 use std::time::Duration;
 
@@ -13,9 +14,10 @@ use super::wire::{LeaderRequest, encode_leader_request};
 use super::{MemberStatus, Raft};
 use crate::store::disk_space::DiskUsage;
 
-/// How long the leader's disk must have been nearly full: at the limit it is so again and again, as segments of the log come and go.
+/// How long the disk must stay nearly full. Usage oscillates around the limit as log segments are
+/// created and purged.
 const DISK_FULL_GRACE: Duration = Duration::from_secs(5);
-/// How long a voter may take to look at its disk.
+/// Timeout for a voter to check its disk.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Raft {
@@ -24,14 +26,14 @@ impl Raft {
         self.disk_monitor().usage().ok()
     }
 
-    /// Whether this controller's disk has room for writes.
     pub(super) fn has_disk_space(&self) -> bool {
         self.disk_monitor()
             .usage()
             .is_ok_and(|usage| usage.accepts_writes())
     }
 
-    /// Lets a voter lead that has room, where this leader has had none since the time that is kept in `crowded`.
+    /// Transfers leadership to a voter with free space if the disk stays full. `full_since` tracks
+    /// since when.
     pub(super) async fn transfer_if_disk_full(
         &self,
         core: &RaftNode,

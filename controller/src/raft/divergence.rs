@@ -1,7 +1,9 @@
-//! Whether all controllers have made the same of the log.
+//! Detects divergence between the replicas' states.
 //!
-//! Each takes a digest of its state from time to time, by the log's own clock and so after the same entry, and who follows holds it against the
-//! leader's. Two that differ would serve two meshes for ever, and nobody would see it. It is told and no more: they cannot know which of them is wrong.
+//! Each controller periodically computes a digest of its state. The schedule follows committed
+//! time, so all do so at the same entry. Followers compare their digest with the leader's, because
+//! diverged replicas would otherwise serve different configuration unnoticed. Divergence is only
+//! reported: neither side can know which one is wrong.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,34 +14,34 @@ use xds_api::maille::v1 as proto;
 use super::Raft;
 use crate::model::State;
 
-/// Between two digests. One takes about as long as a snapshot takes to encode.
+/// A digest takes about as long to compute as a snapshot takes to encode.
 const DIGEST_INTERVAL_MILLIS: u64 = 10 * 60 * 1000;
 
-/// Whether all take a digest after the entry that moved the agreed time so, in Unix milliseconds.
+/// Returns whether a digest is due when committed time (Unix ms) moves from `before` to `after`.
 pub(super) const fn is_due(before: u64, after: u64) -> bool {
     before / DIGEST_INTERVAL_MILLIS != after / DIGEST_INTERVAL_MILLIS
 }
 
-/// This controller's last digest, and what came of it.
+/// The latest local digest and the result of comparing it.
 #[derive(Debug, Default)]
 pub(super) struct DivergenceCheck {
-    /// The state whose digest is to be taken.
+    /// The state to digest next.
     pending: Mutex<Option<Arc<State>>>,
     digest: Mutex<Option<proto::Digest>>,
     diverged: AtomicBool,
 }
 
 fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().expect("held for copies only")
+    value.lock().expect("lock is only held to copy")
 }
 
 impl DivergenceCheck {
-    /// Has a digest taken of a state. One that was not taken yet is left out: a log that is replayed would bring hundreds.
+    /// Schedules a digest of `state`. Replaces a pending one, as log replay would queue hundreds.
     pub(super) fn schedule(&self, state: Arc<State>) {
         *lock(&self.pending) = Some(state);
     }
 
-    /// Takes the digest that is due, where it holds nothing up.
+    /// Computes the pending digest on a blocking thread.
     pub(super) async fn compute_digest(&self) {
         let Some(state) = lock(&self.pending).take() else {
             return;
@@ -53,12 +55,12 @@ impl DivergenceCheck {
         }
     }
 
-    /// The last digest; none before the first.
+    /// Returns the latest digest, if any.
     pub(super) fn digest(&self) -> Option<proto::Digest> {
         lock(&self.digest).clone()
     }
 
-    /// Holds the last digest against the leader's, where both are of the same entry.
+    /// Compares the latest digest with the leader's, if both are for the same entry.
     pub(super) fn compare(&self, leader: &proto::HelloResponse) {
         let (Some(local), Some(remote)) = (self.digest(), &leader.digest) else {
             return;
@@ -86,7 +88,7 @@ impl Raft {
         self.core()?.comparison.digest()
     }
 
-    /// Whether this controller follows, and has made another state of the log than the leader.
+    /// Returns whether this controller is a follower whose state differs from the leader's.
     pub fn has_diverged(&self) -> bool {
         let core = self.core();
         let diverged = core.is_some_and(|core| core.comparison.diverged.load(Ordering::Relaxed));

@@ -1,8 +1,8 @@
-//! An election at the first moment at which one can be won, where the leader is seen to have died.
+//! Fast failover: starts an election as soon as one can be won, when the leader's process dies.
 //!
-//! A process that is killed closes its connections at once. Its followers then need no random timeout on top of its lease, which is there for
-//! leaders that are merely slow: they stand as soon as the lease has run out. Where no connection broke (a dead host, a cut cable, a leader
-//! that stalls), openraft's own timers decide.
+//! A killed process closes its connections immediately. The randomized election timeout exists for
+//! slow leaders, so followers skip it and campaign as soon as the lease expires. If no connection
+//! breaks (a dead host, a partition, a stalled leader), openraft's own timers apply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 use super::core::RaftNode;
 use super::types::{NodeId, Types};
 
-/// Between two voters' turns: longer than a round of votes, so that the first is mostly the only one.
+/// Offset between the voters' campaigns. Longer than a round of votes, to avoid split votes.
 const STAGGER: Duration = Duration::from_millis(25);
-/// Before standing again: another voter's lease may have begun a little later.
+/// Delay before campaigning again. Another voter's lease may have started slightly later.
 const RETRY_INTERVAL: Duration = Duration::from_millis(40);
-/// How often to stand; after that openraft's timers have taken over.
+/// After this many campaigns, openraft's timers take over.
 const MAX_ATTEMPTS: usize = 8;
 
-/// Waits for broken connections until this controller stops. `lease` is how long a leader may be silent.
+/// Reacts to broken leader connections until the controller stops. `lease` is the leader lease.
 pub(super) async fn run(core: Arc<RaftNode>, lease: Duration, stopping: CancellationToken) {
     let failover = async {
         loop {
@@ -47,7 +47,7 @@ async fn campaign(core: &RaftNode, lease: Duration) -> Result<(), Fatal<Types>> 
     tokio::time::sleep_until(start.into()).await;
     for _ in 0..MAX_ATTEMPTS {
         let is_over = core.metrics().current_leader != Some(leader);
-        // It, or another process in its place, goes on leading.
+        // The leader, or a process that replaced it, is still in contact.
         let is_alive = core.since_leader_contact() < lease;
         if is_over || is_alive {
             return Ok(());
@@ -58,7 +58,7 @@ async fn campaign(core: &RaftNode, lease: Duration) -> Result<(), Fatal<Types>> 
     Ok(())
 }
 
-/// How long this voter lets others go first.
+/// Returns how long this voter waits for voters with lower IDs to campaign first.
 fn stagger_delay(core: &RaftNode, leader: NodeId) -> Duration {
     let membership = core.membership();
     let rank = membership

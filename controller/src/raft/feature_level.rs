@@ -1,25 +1,26 @@
-//! When the feature level rises: once nobody can be expected back with an older binary.
+//! Feature level upgrades. The level rises once no member is likely to return with an older binary.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long every member must have supported a feature level before it is raised: a rolling upgrade may still be turned back.
+/// How long all members must have supported a level, in case a rolling upgrade is rolled back.
 const SUPPORTED_FOR: Duration = Duration::from_secs(60);
-/// How long all members must have been there: who comes back with the binary that it had before says so a moment later.
+/// How long all members must have been reachable. A member that returns with its old binary needs a
+/// moment to report that.
 const REACHABLE_FOR: Duration = Duration::from_secs(5);
 
-/// What the leader has noticed of the next level.
+/// The leader's progress towards the next feature level.
 #[derive(Debug, Default)]
 pub(super) struct LevelUpgrade {
-    /// What all members support, and since when.
+    /// The level that all members support, and since when.
     supported: Option<(u32, Instant)>,
-    /// When somebody was away last.
+    /// When a member was last unreachable.
     last_unreachable: Option<Instant>,
 }
 
 impl LevelUpgrade {
-    /// Whether it is time for this level, which all members support now.
+    /// Returns whether to raise the feature level to `level`, which all members support.
     pub(super) fn is_due(&mut self, level: u32, all_reachable: bool, now: Instant) -> bool {
         if !all_reachable {
             self.last_unreachable = Some(now);

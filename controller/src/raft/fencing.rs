@@ -1,7 +1,9 @@
-//! The lives of a cluster. One that is recovered from a single disk begins another: its log goes on at the next multiple of a number that no log reaches, so that
-//! every node id and index tells which life it is of. Whoever was left behind is told by a peer of a later life, and ends: it would be a second mesh.
+//! Fencing by recovery epoch. A cluster recovered from a single disk starts a new epoch: its log
+//! continues at the next multiple of a number that no log reaches, so every node ID and index
+//! identifies its epoch. A node that sees a peer from a later epoch exits, to prevent split brain.
 //!
-//! So does whoever comes with an older copy of its own disk. It has forgotten votes and entries that the others count on.
+//! A node that starts from a rolled-back disk also exits: it has lost votes and entries that the
+//! others rely on.
 
 use std::time::Duration;
 
@@ -17,25 +19,23 @@ use super::{Raft, RaftError};
 use crate::store::StoreError;
 use crate::store::log::Vote;
 
-/// Entries of one life, at most: at a thousand a second they last for thirty years.
+/// Log entries per epoch: 30 years at 1,000 a second.
 const ENTRIES_PER_EPOCH: u64 = 1_000_000_000_000;
-/// How long a peer may take to say who it is.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// After so long without a leader, or without a member, a controller asks; and again after as long.
+/// How long a leader or member must be absent before probing, and the interval between probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// An outage of so long is one that nobody mends by waiting.
+/// An outage this long is unlikely to end without an operator.
 const OUTAGE_WARN_AFTER: Duration = Duration::from_secs(30);
-/// Between two lines in the log that say so.
 const OUTAGE_WARN_INTERVAL: Duration = Duration::from_secs(300);
 
-/// When a member that misses others last did something about it.
+/// When a member that has lost contact last probed its peers and last logged a warning.
 #[derive(Debug, Default)]
 pub(super) struct PeerProbeTimers {
     last_probe: Option<Instant>,
     last_warning: Option<Instant>,
 }
 
-/// The first index of the life after that of `index`.
+/// Returns the first index of the epoch after that of `index`.
 pub(super) const fn next_epoch_start(index: u64) -> u64 {
     (index / ENTRIES_PER_EPOCH + 1) * ENTRIES_PER_EPOCH
 }
@@ -45,7 +45,7 @@ const fn epoch(index: u64) -> u64 {
 }
 
 impl Raft {
-    /// Refuses to go on where a peer is of a later life. `last` is the last entry in this controller's log.
+    /// Fails if a peer is from a later epoch. `last` is the last index in the local log.
     pub(super) fn check_epoch(
         &self,
         node: NodeId,
@@ -69,7 +69,8 @@ impl Raft {
         )))
     }
 
-    /// Refuses to go on with an older copy of the disk. Only before this controller takes part: then what it holds stands still.
+    /// Fails if the disk was rolled back. Only valid before the node starts, while its log is
+    /// static.
     pub(super) fn check_rollback(
         &self,
         node: NodeId,
@@ -95,7 +96,7 @@ impl Raft {
         )))
     }
 
-    /// Looks after a member that misses others: says so, and ends it where they go on without it.
+    /// Warns about a long outage, and exits if the cluster was recovered without this member.
     pub(super) async fn probe_lost_peers(&self, core: &RaftNode, timers: &mut PeerProbeTimers) {
         let leaderless_for = time_since_contact(core);
         let is_due =
@@ -126,8 +127,8 @@ impl Raft {
     }
 }
 
-/// The leader that knows more to be here than there is. What this controller told it was durable by then, and stays until a later leader replaces it: so
-/// whoever led before the last vote here does not count.
+/// Finds a leader whose match index for this node is beyond `last`. Acknowledged entries are
+/// durable until a later leader overwrites them, so leaders older than `vote` are ignored.
 fn find_leader_ahead(
     vote: Option<Vote>,
     last: u64,
@@ -164,10 +165,10 @@ mod tests {
         check(5, 2, 101, true);
         check(6, 1, 101, true);
         check(5, 2, 100, false);
-        // It led before: a later leader has replaced what it counts on.
+        // A former leader: a later one has overwritten the entries that it expects.
         check(4, 3, 101, false);
         check(5, 1, 101, false);
-        // A follower, or an earlier version.
+        // A follower, or an older version.
         check(0, 3, 0, false);
     }
 

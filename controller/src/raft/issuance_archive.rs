@@ -1,5 +1,7 @@
-//! The issuance log behind what the state keeps. Every record stands in a table of each controller's, too, and stays there long after its certificate
-//! has ended, as far as the disk has room. What a controller has missed, since it came late or took a snapshot in, it gets from the others.
+//! Long-term archive of certificate issuance records, beyond those in the replicated state.
+//!
+//! Each controller keeps every record in a local table long after the certificate expires, as disk
+//! space allows. A controller that joined late or installed a snapshot backfills from its peers.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,23 +21,23 @@ use super::types::NodeId;
 use crate::model::IssuanceRecord;
 use crate::store::table::{Row, Table};
 
-/// Records may take this part of the disk. In a mesh where tens of thousands of pods start a day those of three months would fill it, and then nothing could
-/// be written any more, and no certificate be issued.
+/// Records may use a quarter of the disk. With tens of thousands of pod starts a day, three months
+/// of records would otherwise fill it and block all writes, including certificate issuance.
 const DISK_DIVISOR: u64 = 4;
-/// What a record takes there. sled may take twice that until it has tidied up.
+/// Disk usage per record. sled may use twice as much until it compacts.
 pub(super) const RECORD_BYTES: u64 = 500;
-/// Records that are read, fetched or forgotten at once.
+/// Records read, fetched or pruned per batch.
 const BATCH_SIZE: usize = 1024;
-/// Between two steps, while there is something to do.
+/// Delay between batches while there is work.
 const BATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the oldest records are looked at where nothing is issued: they are kept for months.
+/// How often to prune while nothing is issued. Records are retained for months.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// After a step that failed, or one for which somebody must be asked who does not answer.
+/// Delay after a failed batch, including one that needs an unreachable peer.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// How long another controller may take to read so many records.
+/// Timeout for fetching one batch from a peer.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Looks after this controller's records until the stage stops.
+/// Prunes and backfills the archive until the stage stops.
 pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
     let stopping = raft.0.stage.stopping();
     let mut state = raft.state();
@@ -64,7 +66,7 @@ pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
                 let more = state.wait_for(|state| state.issuance().count() >= next);
                 drop(tokio::time::timeout(IDLE_INTERVAL, more).await);
             }
-            // What is new reaches the table a little later than the state.
+            // New records reach the table slightly later than the state.
             let issued = state.borrow().issuance().count();
             tokio::time::sleep(delay).await;
             issued
@@ -77,7 +79,7 @@ pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
 }
 
 impl Raft {
-    /// The first record that there is room for, where so many were issued.
+    /// Returns the number of the oldest record that fits on disk, given `issued` records in total.
     fn first_record_to_retain(&self, issued: u64) -> u64 {
         let disk_share = || Some(self.disk_monitor().usage().ok()?.total / DISK_DIVISOR);
         let capacity = self.0.settings.issuance_max_bytes.or_else(disk_share);
@@ -85,8 +87,8 @@ impl Raft {
         issued.saturating_sub(max_records) + 1
     }
 
-    /// Forgets the oldest records: those whose certificates ended long enough ago, and before `first` all that have ended. Answers whether there were any.
-    /// `is_told`: the log says that some go before their time.
+    /// Prunes records that are past retention, and expired records numbered below `first`. Returns
+    /// whether any were pruned. `is_logged` tracks whether early pruning has been logged.
     async fn prune_records(
         &self,
         core: &RaftNode,
@@ -119,7 +121,8 @@ impl Raft {
         Ok(true)
     }
 
-    /// Looks at the next records, before which nothing is missing that anybody has. Answers how far it came.
+    /// Checks the next batch of `next` and fills a gap from peers. All earlier records that any
+    /// member has are already present. Returns the number to continue from.
     async fn backfill_records(&self, core: &RaftNode, next: Range<u64>) -> std::io::Result<u64> {
         if next.is_empty() {
             return Ok(next.start);
@@ -145,8 +148,8 @@ impl Raft {
         Ok(reached)
     }
 
-    /// The first of these records that any other member has, and those that follow it there. Where an earlier one may be with somebody who does not
-    /// answer, it fails.
+    /// Fetches the earliest contiguous run of `missing` that any other member has. Fails if an
+    /// unreachable member might have an earlier record.
     async fn fetch_records(
         &self,
         core: &RaftNode,
@@ -195,7 +198,7 @@ impl Raft {
     }
 }
 
-/// Records from this number on, as far as they are kept here.
+/// Reads up to `limit` local records, starting at number `from`.
 async fn read_records(
     core: &RaftNode,
     from: u64,
@@ -210,18 +213,17 @@ async fn read_records(
     .await
 }
 
-/// As many as go at once.
 pub(super) async fn read_batch(core: &RaftNode, from: u64) -> std::io::Result<Vec<IssuanceRecord>> {
     read_records(core, from, BATCH_SIZE).await
 }
 
-/// Records as they go between controllers.
+/// Encodes records for a peer RPC.
 pub(super) fn encode_records(records: &[IssuanceRecord]) -> Vec<Bytes> {
     let encoded = records.iter().map(|record| record.encode_to_vec().into());
     encoded.collect()
 }
 
-/// How many records follow one another from the first on.
+/// Returns the number of consecutively numbered records at the start of `records`.
 fn contiguous_len(records: &[IssuanceRecord]) -> usize {
     let Some(first) = records.first() else {
         return 0;

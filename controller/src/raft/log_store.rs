@@ -1,4 +1,4 @@
-//! openraft's log storage over the store's log.
+//! Implements openraft's log storage on top of the store's log.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,20 +17,20 @@ use crate::store::log::{Completion, LogEngine, Position};
 use crate::store::snapshot::SnapshotStore;
 use crate::store::table::{Row, Table, Tables};
 
-/// Bytes of entries that may wait for their sync. A disk that is slower than the network must slow the network down.
+/// Limit on entry bytes awaiting fsync, so that a slow disk applies backpressure to the network.
 const MAX_UNSYNCED_BYTES: usize = 64 << 20;
-/// Bytes of entries in one message to a follower, unless a single entry is larger.
+/// Limit on entry bytes per message to a follower. A single entry may exceed it.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Where the last committed position is noted.
+/// The key under which the last committed position is stored.
 const COMMITTED_KEY: &[u8] = b"committed";
 
-/// The log as openraft sees it.
+/// The adapter between openraft and the log engine.
 #[derive(Debug, Clone)]
 pub(super) struct LogStore {
     engine: Arc<dyn LogEngine>,
     tables: Arc<Tables>,
     commit_hint: Arc<CommitHint>,
-    /// What a purge must be covered by; `None` only where openraft's own suite drives the log without snapshots.
+    /// A purge must be covered by a snapshot. `None` only in openraft's conformance suite.
     snapshots: Option<SnapshotStore>,
     unsynced: Arc<Semaphore>,
 }
@@ -52,7 +52,8 @@ impl LogStore {
     }
 
     fn entries(&self, range: std::ops::Range<u64>, limit: usize) -> io::Result<Vec<Entry>> {
-        // Mostly from memory; an entry that left it is read from the page cache, at most a few megabytes at a time.
+        // Usually served from memory. Evicted entries come from the page cache, a few megabytes at
+        // most.
         let found = self.engine.read(range, limit)?;
         found
             .into_iter()
@@ -151,8 +152,9 @@ impl RaftLogStorage<Types> for LogStore {
         let permits = bytes.clamp(1, MAX_UNSYNCED_BYTES) as u32;
         let permit = self.unsynced.clone().acquire_many_owned(permits).await;
         let permit = permit.map_err(io::Error::other)?;
-        // Returns before the sync, and so the leader writes and replicates at once. This is safe only while a restarted leader does not
-        // take leadership up again by itself (`Config::enable_leader_restore`).
+        // Return before the fsync, so that the leader writes and replicates in parallel. This is
+        // safe only if a restarted leader does not resume leadership
+        // (`Config::enable_leader_restore`).
         let done: Completion = Box::new(move |result| {
             drop(permit);
             callback.io_completed(result.map_err(io::Error::from));
@@ -188,7 +190,7 @@ impl RaftLogStorage<Types> for LogStore {
 
 fn completion() -> (Completion, oneshot::Receiver<Result<(), StoreError>>) {
     let (sender, result) = oneshot::channel();
-    // Nobody waits any more where Raft is shut down meanwhile.
+    // The receiver is gone if Raft has shut down.
     (Box::new(move |outcome| drop(sender.send(outcome))), result)
 }
 

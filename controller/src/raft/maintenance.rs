@@ -1,5 +1,6 @@
-//! What a member does unasked: describes itself, and, while it leads, names the cluster, promotes learners, raises the feature level, keeps
-//! the clock going and the log short.
+//! Periodic cluster maintenance. Every member updates its own record and compacts its log. The
+//! leader also initializes the cluster, promotes learners, raises the feature level and advances
+//! the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,20 +21,19 @@ use super::{MemberStatus, Raft};
 use crate::model::command::{Initialize, RemoveMember, SetLevel};
 use crate::model::{Command, LEVELS, Member, State};
 
-/// Between two rounds.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
-/// More voters make writes slower and elections longer; further members serve as learners.
+/// More voters slow down writes and elections, so additional members remain learners.
 const MAX_VOTERS: usize = 5;
-/// A learner votes once it is this close …
+/// The largest lag, in entries, at which a learner counts as caught up.
 pub(super) const MAX_PROMOTION_LAG: u64 = 250;
-/// … and has been for so long.
+/// How long a learner must stay caught up before promotion.
 const PROMOTION_DELAY: Duration = Duration::from_secs(2);
-/// How long a described member may be missing from the membership: it may be on its way in.
+/// How long a member record may exist outside the membership. Its join may still be in progress.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the clock moves in a mesh where nothing is written, so that what has expired goes.
+/// How often an idle mesh advances its clock, so that expired items are removed.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What this member has noticed, and since when.
+/// When the leader first observed each pending condition.
 #[derive(Debug, Default)]
 struct LeaderTimers {
     caught_up: BTreeMap<NodeId, Instant>,
@@ -41,11 +41,11 @@ struct LeaderTimers {
     unlisted: BTreeMap<NodeId, Instant>,
     level_upgrade: LevelUpgrade,
     last_tick: Option<Instant>,
-    /// Since when there has been no room for writes.
+    /// When the disk became too full for writes.
     disk_full_since: Option<Instant>,
 }
 
-/// Rounds until the stage stops.
+/// Runs maintenance rounds until the stage stops.
 pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
     let stopping = raft.0.stage.stopping();
     let mut rounds = tokio::time::interval(MAINTENANCE_INTERVAL);
@@ -82,7 +82,7 @@ pub(super) async fn run(raft: Raft, core: Arc<RaftNode>) {
 }
 
 impl Raft {
-    /// Writes what others must know of this controller, when it is new or has changed.
+    /// Writes this controller's member record if it is missing or out of date.
     async fn update_member_record(&self, core: &RaftNode) -> Result<(), MembershipError> {
         let state = self.0.state.borrow().clone();
         let settings = &self.0.settings;
@@ -124,13 +124,13 @@ impl Raft {
         Ok(())
     }
 
-    /// One round as the leader.
+    /// Runs the leader's part of a maintenance round.
     async fn maintain_as_leader(
         &self,
         core: &Arc<RaftNode>,
         timers: &mut LeaderTimers,
     ) -> Result<(), MembershipError> {
-        // First: without room all that follows is refused.
+        // This comes first, because on a full disk all later steps are rejected.
         self.transfer_if_disk_full(core, &mut timers.disk_full_since)
             .await?;
         let state = self.0.state.borrow().clone();
@@ -149,7 +149,7 @@ impl Raft {
             self.propose(self.internal_proposal(Command::Tick)).await?;
             timers.last_tick = Some(Instant::now());
         }
-        // Last: it may be refused for long, and nothing else is to wait for it.
+        // This comes last, because it may keep failing and must not block the other steps.
         self.remove_unlisted(core, &mut timers.unlisted).await
     }
 
@@ -168,7 +168,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Ends a change that an earlier leader left half done.
+    /// Completes a joint-consensus change that an earlier leader left unfinished.
     async fn finish_joint_consensus(&self, core: &RaftNode) -> Result<(), MembershipError> {
         let membership = core.membership();
         let [.., newest] = &membership.get_joint_config()[..] else {
@@ -180,7 +180,7 @@ impl Raft {
         change_membership(core, ChangeMembers::ReplaceAllVoters(newest.clone()), false).await
     }
 
-    /// Makes a learner a voter once it has kept up for a while.
+    /// Promotes a learner to voter once it has stayed caught up for a while.
     async fn promote_learner(
         &self,
         core: &RaftNode,
@@ -213,7 +213,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Forgets who is described and no member: a join or a removal was cut off.
+    /// Removes records of non-members, which an interrupted join or removal leaves behind.
     async fn remove_orphan_records(
         &self,
         core: &RaftNode,
@@ -238,7 +238,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Raises the feature level once all members are there and have supported the next for a while.
+    /// Raises the feature level once all members are reachable and have supported it for a while.
     async fn raise_feature_level(
         &self,
         core: &RaftNode,
@@ -269,7 +269,7 @@ impl Raft {
     }
 }
 
-/// Whether this node is going to vote and does not yet.
+/// Returns whether this node is a learner that will be promoted.
 pub(super) fn awaits_promotion(metrics: &EngineMetrics) -> bool {
     let (mut voters, mut is_voter) = (0, false);
     for voter in metrics.membership_config.membership().voter_ids() {

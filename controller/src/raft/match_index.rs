@@ -1,7 +1,9 @@
-//! What each member's disk is known to have held, so that an older copy of it is seen whoever leads by then.
+//! Tracks the highest committed entry seen on each member, so that any later leader can detect a
+//! rolled-back disk.
 //!
-//! The leader sees it, the others ask for it in each of their rounds, and whoever starts hears it from all. It is in memory only: a write for each
-//! acknowledgement would cost more than it saves. Only what is committed counts, for that is never replaced.
+//! The leader observes it, followers fetch it in each maintenance round, and a starting controller
+//! collects it from all peers. It is kept only in memory, as a write per acknowledgement would cost
+//! too much. Only committed entries count, because they are never overwritten.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -15,21 +17,23 @@ use super::fencing::HELLO_TIMEOUT;
 use super::types::{Membership, NodeId, position};
 use crate::store::log::Position;
 
-/// The last committed entry that each member is known to have had on its disk.
+/// The last committed entry that each member is known to have stored.
 #[derive(Debug, Default)]
 pub(super) struct MatchIndexes(Mutex<BTreeMap<NodeId, Position>>);
 
 impl MatchIndexes {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, Position>> {
-        self.0.lock().expect("held for short, panic-free sections")
+        self.0
+            .lock()
+            .expect("lock is only held for short, panic-free sections")
     }
 
-    /// Adds what another controller says.
+    /// Merges the positions that another controller reports.
     pub(super) fn merge(&self, response: &proto::HelloResponse) {
         self.add(reported_positions(response));
     }
 
-    /// Adds what this controller sees, if it leads.
+    /// Records the match indexes, if this controller is the leader.
     pub(super) fn observe(&self, metrics: &EngineMetrics) {
         let (Some(members), Some(committed)) = (&metrics.replication, &metrics.local_committed)
         else {
@@ -51,13 +55,12 @@ impl MatchIndexes {
         }
     }
 
-    /// Forgets who is no member any more.
+    /// Drops the entries of former members.
     fn retain_members(&self, members: &Membership) {
         self.entries()
             .retain(|node, _| members.get_node(node).is_some());
     }
 
-    /// All of it, for others.
     pub(super) fn to_proto(&self) -> Vec<proto::Held> {
         let entries = self.entries();
         let encoded = entries.iter().map(|(node, last)| proto::Held {
@@ -71,7 +74,8 @@ impl MatchIndexes {
 }
 
 impl Raft {
-    /// Asks the leader what everybody holds: it may be gone when one of them comes back. And what it has made of the log.
+    /// Fetches the leader's match indexes, since the leader may be gone when a member restarts.
+    /// Also compares state digests.
     pub(super) async fn poll_leader(&self, core: &RaftNode) {
         let Some(leader) = core.metrics().current_leader else {
             return;
@@ -108,8 +112,8 @@ fn reported_positions(response: &proto::HelloResponse) -> impl Iterator<Item = (
     })
 }
 
-/// Who knows a member to have held an entry that is not on its disk, and which. `last` is the last one there: a log that has an entry ends at
-/// it or at one that is later by term, then by index.
+/// Finds a peer that saw `node` store an entry beyond `last`, the end of its log, and returns that
+/// entry's index. A log that contains an entry ends at or after it, by term and then by index.
 pub(super) fn find_lost_entry(
     node: NodeId,
     last: Position,
@@ -139,7 +143,7 @@ mod tests {
         }
     }
 
-    /// What the leader of two members sees.
+    /// Builds the leader's metrics for a two-member cluster.
     fn metrics(committed: Position, matched: [(NodeId, Position); 2]) -> EngineMetrics {
         let voters = BTreeSet::from(matched.map(|(node, _)| node));
         let peers = BTreeMap::from(matched.map(|(node, _)| (node, Peer::default())));
@@ -169,13 +173,13 @@ mod tests {
             [(1, at(2, 60)), (2, at(2, 40))],
             [(1, 50), (2, 40)],
         );
-        // The second was removed.
+        // Node 2 was removed.
         check(
             at(2, 70),
             [(1, at(2, 70)), (3, at(2, 30))],
             [(1, 70), (3, 30)],
         );
-        // A later leader does not know yet how far the third is.
+        // A new leader does not know node 3's progress yet.
         check(
             at(3, 80),
             [(1, at(3, 80)), (3, at(1, 10))],
@@ -193,7 +197,7 @@ mod tests {
         };
         let relayed = MatchIndexes::default();
         relayed.merge(&response(indexes.to_proto()));
-        // The first is of an earlier version.
+        // The first peer runs an older version.
         let responses = [response(Vec::new()), response(relayed.to_proto())];
         let check = |last, expected| {
             let found = find_lost_entry(3, last, &responses).map(|(_, held)| held);
@@ -202,7 +206,7 @@ mod tests {
         check(at(2, 49), Some(50));
         check(at(2, 50), None);
         check(at(3, 51), None);
-        // It is longer by what a later leader has replaced.
+        // The log is longer, but only by entries that a later leader overwrote.
         check(at(1, 60), Some(50));
     }
 }

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: joining by token, removing, handing leadership over.
+//! Membership changes: joining by token, removing members and transferring leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,50 +22,52 @@ use crate::consensus::ConsensusError;
 use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, Proposal, TokenPurpose};
 
-/// How long a change of the membership may take: two entries to a quorum.
+/// Timeout for a membership change, which commits two entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks whether another change has ended.
+/// The longest delay between retries while another change is in progress.
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
-/// How long a removal waits for the voters that it leaves: a new leader hears within a heartbeat how much they hold.
+/// How long a removal waits for the remaining voters to catch up. A new leader learns their
+/// progress within a heartbeat.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a handover may take: the target's log is nearly complete, so one election.
+/// The target's log is nearly complete, so a leader transfer takes about one election.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a planned stop waits for it.
+/// Timeout for the leader transfer during a graceful shutdown.
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A voter that has been silent for longer cannot take over.
+/// A voter that has been unresponsive for longer cannot be the target of a transfer.
 pub(super) const MAX_TARGET_SILENCE: Duration = Duration::from_secs(2);
 
-/// What a controller answers that led until now.
+/// The error message of a controller that has just lost leadership.
 const NO_LONGER_LEADER: &str = "this controller is no longer the leader; try again";
 
-/// A change of the members was not made.
+/// An error changing the membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Nobody has this id or name.
+    /// No member has this ID or name.
     #[error("there is no member {name}; current members: {known}")]
     NotFound {
-        /// What was asked for.
+        /// The requested ID or name.
         name: String,
-        /// The members' names.
+        /// The names of the current members.
         known: String,
     },
-    /// It would leave the cluster without a quorum, or is not possible now.
+    /// The change would leave the cluster without a quorum, or is not possible right now.
     #[error("{0}")]
     Rejected(String),
-    /// No leader could be asked, or it did not answer.
+    /// There is no leader, or it did not respond.
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
 }
 
 impl Raft {
-    /// Removes a member, by id or name. Refused where the rest would have no quorum.
+    /// Removes a member by ID or name. Fails if the remaining voters would have no quorum.
     pub async fn remove_member(&self, member: &str) -> Result<NodeId, MembershipError> {
         let node = self.find_member(member)?;
         self.send_to_leader(LeaderRequest::Remove(node)).await?;
         Ok(node)
     }
 
-    /// Hands leadership to a member, by id or name (`None`: the voter that is furthest along), and waits until it leads. Answers its name.
+    /// Transfers leadership to a member, by ID or name, or to the most up-to-date voter if `None`.
+    /// Waits for the transfer and returns the new leader's name.
     pub async fn transfer_leadership(
         &self,
         member: Option<&str>,
@@ -101,7 +103,7 @@ impl Raft {
         let found = members
             .iter()
             .find(|status| is_match(status.id, &status.member.name));
-        // Or out of the membership and still described, by a removal that was cut short: asking again finishes it.
+        // An interrupted removal can leave a record outside the membership. Retrying completes it.
         let find_orphan = || {
             let state = self.0.state.borrow();
             let mut records = state.members().values();
@@ -124,7 +126,7 @@ impl Raft {
             })
     }
 
-    /// Has the leader fulfil a wish.
+    /// Executes `op` on the leader, forwarding it if necessary.
     pub(super) async fn send_to_leader(&self, op: LeaderRequest) -> Result<(), MembershipError> {
         let core = self.require_core()?;
         let leader = self
@@ -155,7 +157,8 @@ impl Raft {
         }
     }
 
-    /// Fulfils a wish: as the leader, unless it is to lead.
+    /// Executes a request. All but `LeaderRequest::CanLead` require this controller to be the
+    /// leader.
     pub(super) async fn handle_leader_request(
         &self,
         core: &Arc<RaftNode>,
@@ -192,11 +195,12 @@ impl Raft {
             );
             return Err(MembershipError::Rejected(text));
         }
-        // It has come to lead since it was asked for. openraft would have it write nothing any more, and wait for itself.
+        // The target became the leader after the request was sent. openraft would block writes
+        // while it waits for a transfer to itself.
         if to == core.node {
             return Ok(());
         }
-        // Nobody would lead until the others have elected one of them.
+        // Otherwise there would be no leader until the next election.
         if !acked_within(&core.metrics(), to, MAX_TARGET_SILENCE) {
             let text = format!(
                 "{} is unreachable, so it cannot become the leader",
@@ -231,7 +235,7 @@ impl Raft {
             );
             return Err(MembershipError::Rejected(text));
         }
-        // By the newest membership, agreed on or not: the change is made to that.
+        // Use the latest membership, committed or not, because the change applies to it.
         let is_voter = core.membership().voter_ids().any(|id| id == node);
         if is_voter {
             self.wait_for_catch_up(core, node).await?;
@@ -244,12 +248,13 @@ impl Raft {
             change_membership(core, change, false).await?;
         }
         let proposal = self.internal_proposal(Command::RemoveMember(RemoveMember { id: node }));
-        // Whether it was there is of no interest: it is gone.
+        // Ignore the result: the record is gone either way.
         self.propose(proposal).await?;
         Ok(())
     }
 
-    /// Waits until most of the voters that `node` leaves have caught up: from the moment that its removal is proposed, writes wait for them.
+    /// Waits until a majority of the voters other than `node` have caught up. Writes depend on them
+    /// as soon as the removal is proposed.
     async fn wait_for_catch_up(
         &self,
         core: &RaftNode,
@@ -257,7 +262,7 @@ impl Raft {
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
-            // Only who leads knows how far the others are.
+            // Only the leader knows the replication progress.
             if !core.engine.is_leader() {
                 return Err(MembershipError::Rejected(NO_LONGER_LEADER.into()));
             }
@@ -284,7 +289,7 @@ impl Raft {
         }
     }
 
-    /// Before a planned stop: hands leadership over where this controller leads.
+    /// Transfers leadership before a graceful shutdown, if this controller is the leader.
     pub(super) async fn transfer_before_shutdown(&self) {
         let Some(core) = self.core() else { return };
         if !core.engine.is_leader() {
@@ -307,8 +312,8 @@ impl Raft {
         }
     }
 
-    /// Takes a controller in: as a learner now, as a voter once it has caught up. Repeating it is safe. `pass_on`: asks the leader where
-    /// this controller does not lead.
+    /// Adds a controller as a learner, to be promoted once it has caught up. Idempotent. If
+    /// `forward` is set, a follower forwards the request to the leader.
     pub(super) async fn handle_join(
         &self,
         core: &Arc<RaftNode>,
@@ -340,12 +345,12 @@ impl Raft {
             self.redeem_token(&join).await?;
         }
         self.remove_replaced_member(core, &join).await?;
-        // A join that was cut short goes on under the id that it was given.
+        // An interrupted join resumes with the ID that it was assigned.
         let node = match self.node_id_for_directory(&join.directory) {
             Some(node) => node,
             None => {
                 let blank = core.engine.write_blank().await;
-                // The index of an entry of its own is an id that nobody else gets, ever.
+                // The index of a dedicated entry is an ID that is never reused.
                 blank
                     .map_err(|error| Status::unavailable(error.to_string()))?
                     .log_id
@@ -379,7 +384,7 @@ impl Raft {
         Ok(proto::join_response::Answer::Joined(proto::Joined { node }))
     }
 
-    /// Under which id the cluster knows who has this data directory, whether it is taken in by now or not.
+    /// Returns the node ID recorded for a data directory, even if its join is incomplete.
     fn node_id_for_directory(&self, directory: &str) -> Option<NodeId> {
         let state = self.0.state.borrow();
         let mut members = state.members().values();
@@ -420,7 +425,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Uses the newcomer's token up.
+    /// Marks the joining controller's token as used.
     async fn redeem_token(&self, join: &proto::JoinRequest) -> Result<(), Status> {
         let token: JoinToken = join
             .token
@@ -443,14 +448,14 @@ impl Raft {
         let applied = self.propose(self.internal_proposal(command)).await;
         let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
         match applied.rejection {
-            // An earlier call of its own came through meanwhile.
+            // An earlier request from the same controller has succeeded in the meantime.
             Some(_) if is_redeemed()? => Ok(()),
             Some(refusal) => Err(Status::permission_denied(refusal.message)),
             None => Ok(()),
         }
     }
 
-    /// A proposal of this controller's own.
+    /// Builds a proposal authored by this controller.
     pub(super) fn internal_proposal(&self, command: Command) -> Proposal {
         Proposal {
             author: format!("controller {}", self.0.settings.name),
@@ -476,7 +481,7 @@ fn member_record(join: &proto::JoinRequest, node: NodeId) -> Member {
     }
 }
 
-/// The other voter whose log is the longest, of those that answer.
+/// Returns the responsive voter with the longest log, other than this one.
 fn most_up_to_date(core: &RaftNode, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
     let metrics = core.metrics();
     let is_responsive = |id: &NodeId| acked_within(&metrics, *id, MAX_TARGET_SILENCE);
@@ -489,7 +494,7 @@ fn most_up_to_date(core: &RaftNode, voters: &BTreeSet<NodeId>) -> Option<NodeId>
         .map(|(id, _)| *id)
 }
 
-/// Changes the membership; waits while another change is under way.
+/// Changes the membership, waiting while another change is in progress.
 pub(super) async fn change_membership(
     core: &RaftNode,
     change: ChangeMembers<NodeId, Peer>,
@@ -509,7 +514,8 @@ pub(super) async fn change_membership(
             }
         };
         // A precondition fails if another change comes between the two steps of joint consensus.
-        // The leader's own `finish_change` can be that change. Every change is safe to repeat.
+        // The leader's own `finish_joint_consensus` can be that change. Every change is safe to
+        // repeat.
         let is_busy = matches!(
             error.api_error(),
             Some(
@@ -526,7 +532,7 @@ pub(super) async fn change_membership(
             return Err(MembershipError::Rejected(text));
         }
         tokio::time::sleep(backoff).await;
-        // Without a quorum it is under way for long, and openraft logs each refusal.
+        // Back off: without a quorum the other change takes long, and openraft logs each rejection.
         backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }

@@ -1,4 +1,5 @@
-//! Calls to other controllers: a connection each for entries, heartbeats, snapshots and everything else, so that none waits for another.
+//! The Raft transport's client side. Entries, heartbeats, snapshots and other RPCs each use their
+//! own connection, to avoid head-of-line blocking.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -29,22 +30,23 @@ use crate::peer_ca::SERVER_NAME;
 use crate::store::snapshot::SnapshotFile;
 use crate::tls::Connector;
 
-/// The largest message taken from a peer: a group of entries, or one entry of the largest size, with its frame.
+/// Fits a batch of entries, or one entry of the maximum size, plus framing.
 pub(super) const MAX_MESSAGE_SIZE: usize = 24 << 20;
-/// Bytes of a snapshot in one message.
+/// Snapshot bytes per message.
 const SNAPSHOT_CHUNK_SIZE: usize = 1 << 20;
-/// How often a connection is probed, and how long the answer may take: a peer behind a cut cable is given up after both.
+/// HTTP/2 keepalive. An unreachable peer is dropped after the interval plus the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Before an absent peer is called again: far below an election, far above a busy loop.
+/// Delay before reconnecting: much shorter than an election, but not a busy loop.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// How long a peer whose disk has no room for a snapshot is left alone, doubled each time up to the second: it takes in what fits before it refuses.
+/// Initial backoff for a peer with no disk space for a snapshot. It doubles up to the maximum,
+/// because the peer receives as much as fits before each rejection.
 const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_DISK_FULL_BACKOFF: Duration = Duration::from_secs(30);
-/// HTTP/2 windows for entries: a long distance must not throttle them.
+/// HTTP/2 flow-control window, large enough not to throttle replication at high latency.
 const WINDOW_SIZE: u32 = 8 << 20;
 
-/// What a connection is for.
+/// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ChannelKind {
     Entries,
@@ -53,7 +55,7 @@ pub(super) enum ChannelKind {
     Control,
 }
 
-/// Who we are to others.
+/// This node's identity in peer RPCs.
 #[derive(Debug, Clone)]
 pub(super) struct LocalIdentity {
     pub(super) cluster: String,
@@ -74,7 +76,7 @@ impl LocalIdentity {
     }
 }
 
-/// The connections to all peers. Cheap to clone; connects when first used and again after a loss.
+/// Connections to all peers. Cheap to clone. Connects lazily and reconnects after a failure.
 #[derive(Debug, Clone)]
 pub(super) struct PeerConnections {
     connector: Connector,
@@ -84,7 +86,7 @@ pub(super) struct PeerConnections {
 
 impl PeerConnections {
     pub(super) fn new(tls: Arc<rustls::ClientConfig>) -> Self {
-        let name = ServerName::try_from(SERVER_NAME).expect("a constant DNS name");
+        let name = ServerName::try_from(SERVER_NAME).expect("the server name is a valid DNS name");
         Self {
             connector: Connector::new(tls, name),
             addresses: Arc::default(),
@@ -92,14 +94,15 @@ impl PeerConnections {
         }
     }
 
-    /// The client for an address. Must be called within the runtime that is to drive the connection.
+    /// Returns a client for `address`. Must be called in the runtime that should drive the
+    /// connection.
     pub(super) fn client(
         &self,
         address: &str,
         kind: ChannelKind,
     ) -> Result<PeerClient<Channel>, String> {
         let key = (address.to_owned(), kind);
-        let mut channels = self.channels.lock().expect("held for look-ups only");
+        let mut channels = self.channels.lock().expect("lock is only held for lookups");
         let channel = match channels.get(&key) {
             Some(channel) => channel.clone(),
             None => {
@@ -125,13 +128,15 @@ impl PeerConnections {
 
     /// Locks the members' addresses.
     pub(super) fn addresses(&self) -> MutexGuard<'_, AddressBook> {
-        self.addresses.lock().expect("held for look-ups only")
+        self.addresses
+            .lock()
+            .expect("lock is only held for lookups")
     }
 
     /// Closes the connections to addresses that no member has.
     pub(super) fn close_unused(&self) {
         let used = self.addresses().current();
-        let mut channels = self.channels.lock().expect("held for look-ups only");
+        let mut channels = self.channels.lock().expect("lock is only held for lookups");
         channels.retain(|(address, _), _| used.contains(address));
     }
 
@@ -149,8 +154,8 @@ impl PeerConnections {
     }
 }
 
-/// The answer to a call, where it comes within `limit`. tonic's own timeout counts only once there is a connection, and calls to a host that is silent wait
-/// for one in turn.
+/// Awaits an RPC with an overall timeout. tonic's timeout starts only once connected, and RPCs to
+/// an unresponsive host wait for a connection one after another.
 pub(super) async fn with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -163,7 +168,7 @@ pub(super) async fn with_timeout<T>(
     }
 }
 
-/// Makes openraft's clients.
+/// Creates openraft's per-peer clients.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
     pub(super) connections: PeerConnections,
@@ -177,7 +182,7 @@ pub(super) struct PeerNetwork {
     target: NodeId,
     peer: Peer,
     kind: ChannelKind,
-    /// How long it is left alone when it has no room for a snapshot.
+    /// The current backoff after the peer rejects a snapshot for lack of disk space.
     disk_full_backoff: Duration,
 }
 
@@ -215,7 +220,7 @@ impl PeerNetwork {
         client.map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
     }
 
-    /// Who calls whom.
+    /// Returns the envelope that identifies the sender and the recipient.
     fn envelope(&self) -> proto::Envelope {
         let local = &self.network.local;
         local.envelope(self.target, &self.peer.directory)
@@ -235,7 +240,8 @@ impl PeerNetwork {
     }
 }
 
-/// A peer that cannot be reached is left alone for a while; any other failure is tried again at once.
+/// Maps a status so that openraft backs off from an unreachable peer and retries other errors at
+/// once.
 fn to_rpc_error(status: Status) -> RPCError<Types> {
     match status.code() {
         Code::Unavailable | Code::FailedPrecondition => {
@@ -280,7 +286,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<Types>> + openraft::OptionalSend + Unpin + 'static,
     {
         let mut first = Some(self.envelope());
-        // The first message says who calls whom, for the whole stream.
+        // Only the first message of a stream carries the envelope.
         let messages = input.map(move |request| proto::RaftMessage {
             envelope: first.take(),
             payload: wire::encode_append(request),
@@ -290,7 +296,8 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             let responses = match client.append(messages).await {
                 Ok(responses) => responses.into_inner(),
                 Err(status) => {
-                    // openraft's own back-off runs as it makes the next message, and a call that finds nobody asks for none.
+                    // openraft backs off when it produces the next message, but a failed connect
+                    // never polls for one.
                     tokio::time::sleep(RECONNECT_DELAY).await;
                     return Err(to_rpc_error(status));
                 }
@@ -391,7 +398,8 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     }
 }
 
-/// The file in pieces. A piece that cannot be read ends the stream early, and the receiver's checksums refuse what came.
+/// Streams the file in chunks. A read error truncates the stream, which the receiver's checksums
+/// then reject.
 pub(super) fn snapshot_chunks(
     file: SnapshotFile,
 ) -> impl Stream<Item = proto::SnapshotPart> + Send + 'static {

@@ -1,4 +1,4 @@
-//! What stands in a log entry, on disk and on the wire: nothing, a batch of proposals, or a membership.
+//! Log entry payloads, on disk and on the wire: blank, a batch of proposals, or a membership.
 //!
 //! A batch, format 1: `u8 format · u32 count · count × (u32 length · proposal)`, big-endian.
 
@@ -11,13 +11,13 @@ use super::types::{Entry, Membership, Payload, Peer, ProposalBatch, log_id, posi
 use crate::model::{DecodeError, Proposal};
 use crate::store::log;
 
-/// An entry's kind in the store.
+/// Entry kinds in the store.
 const BLANK: u8 = 0;
 const BATCH: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 const FORMAT: u8 = 1;
 
-/// Bytes that are no entry of ours. Must stop the process: to skip an entry would split the cluster.
+/// An undecodable entry. This is fatal, because skipping an entry would make replicas diverge.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PayloadError {
     #[error(
@@ -68,12 +68,12 @@ struct NodeRow {
     address: String,
 }
 
-/// Frames proposals as one entry's content.
+/// Frames encoded proposals as one entry payload.
 pub(super) fn encode_batch(proposals: &[Bytes]) -> ProposalBatch {
     let bytes: usize = proposals.iter().map(|proposal| 4 + proposal.len()).sum();
     let mut out = BytesMut::with_capacity(5 + bytes);
     out.put_u8(FORMAT);
-    // The batcher's limits keep both numbers far under 4 G.
+    // The batcher's limits keep the count and the lengths well within `u32`.
     out.put_u32(proposals.len() as u32);
     for proposal in proposals {
         out.put_u32(proposal.len() as u32);
@@ -82,7 +82,6 @@ pub(super) fn encode_batch(proposals: &[Bytes]) -> ProposalBatch {
     ProposalBatch(out.freeze())
 }
 
-/// The proposals of a batch.
 pub(super) fn decode_batch(batch: &ProposalBatch) -> Result<Vec<Proposal>, PayloadError> {
     let mut rest = batch.0.clone();
     let format = rest.try_get_u8().map_err(|_| PayloadError::Truncated)?;
@@ -101,7 +100,7 @@ pub(super) fn decode_batch(batch: &ProposalBatch) -> Result<Vec<Proposal>, Paylo
     Ok(proposals)
 }
 
-/// An entry as the store and the wire carry it.
+/// Converts an entry to its storage and wire representation.
 pub(super) fn to_stored(entry: Entry) -> log::Entry {
     let (kind, payload) = match entry.payload {
         Payload::Blank => (BLANK, Bytes::new()),
@@ -115,7 +114,7 @@ pub(super) fn to_stored(entry: Entry) -> log::Entry {
     }
 }
 
-/// The entry that was stored.
+/// The inverse of `store`.
 pub(super) fn from_stored(stored: log::Entry) -> Result<Entry, PayloadError> {
     let payload = match stored.kind {
         BLANK => Payload::Blank,
@@ -203,7 +202,7 @@ mod tests {
         for cut in 0..framed.0.len() {
             assert!(
                 decode_batch(&ProposalBatch(framed.0.slice(..cut))).is_err(),
-                "cut at {cut}"
+                "truncated at {cut}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! What the other controllers know of their xDS clients.
+//! Fan-out queries to the other controllers: their xDS clients, previews and load reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use super::types::NodeId;
 use crate::consensus::PeerResponses;
 use crate::model::Command;
 
-/// How long another controller may take to name its clients.
+/// Timeout for listing a peer's clients.
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long another controller may take to say what was reported to it: it has that in memory.
+/// Timeout for a peer's load reports, which it has in memory.
 const LOADS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long another controller may take to find out what a change would send: it waits for its own state and for its streams, two seconds each.
+/// Timeout for a preview. The peer waits up to two seconds each for its state and its streams.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Raft {
-    /// The xDS clients of every other controller, by the controllers' names.
+    /// Returns each peer's xDS clients, by controller name.
     pub(super) async fn query_clients(&self) -> PeerResponses<Vec<proto::Proxy>> {
         let queries = self
             .named_peers()
@@ -39,7 +39,7 @@ impl Raft {
         futures_util::future::join_all(queries).await
     }
 
-    /// What a command would send to the clients of every other controller, by the controllers' names.
+    /// Returns the updates that `command` would send to each peer's clients, by controller name.
     pub(super) async fn query_previews(
         &self,
         command: &Command,
@@ -56,7 +56,7 @@ impl Raft {
         futures_util::future::join_all(previews).await
     }
 
-    /// What clients reported of their calls to every other controller, by the controllers' names.
+    /// Returns the load reports that each peer has received, by controller name.
     pub(super) async fn query_loads(
         &self,
         request: &proto::LoadsRequest,
@@ -72,7 +72,6 @@ impl Raft {
         futures_util::future::join_all(queries).await
     }
 
-    /// Every other controller, with its name.
     fn named_peers(&self) -> Vec<(String, Arc<RaftNode>, NodeId)> {
         let state = self.state().borrow().clone();
         let name = |id: NodeId| match state.members().get(&id) {
@@ -92,7 +91,7 @@ impl Raft {
         })
     }
 
-    /// How many xDS streams each other controller has that answers and takes clients.
+    /// Returns the xDS stream count of each peer that responds and accepts clients.
     pub(super) async fn query_stream_counts(&self) -> Vec<u64> {
         let others = self.other_members();
         let counts = others.map(|(core, id)| self.fetch_clients(core, id, true));
@@ -158,7 +157,10 @@ fn not_a_member() -> Status {
     Status::unavailable("the controller is no longer a member")
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "`map_err` gives it away")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "`map_err` passes it by value"
+)]
 fn decode_error(error: prost::DecodeError) -> Status {
     Status::internal(format!("cannot decode the controller's response: {error}"))
 }

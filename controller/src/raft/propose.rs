@@ -1,4 +1,5 @@
-//! Writing, through whichever controller leads. There all proposals that wait go into one log entry; the answers come back one by one.
+//! The write path. Proposals are forwarded to the leader, which batches all queued ones into one
+//! log entry and responds to each individually.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,31 +25,31 @@ use crate::model::limits::MAX_WRITE_BYTES;
 use crate::model::{ApplyResult, Command, Proposal};
 use crate::store::disk_space::DiskMonitor;
 
-/// Proposals that wait at the leader; more callers than that wait to be let in.
+/// Capacity of the leader's proposal queue. Further callers wait for a slot.
 pub(super) const QUEUE_CAPACITY: usize = 16 << 10;
-/// Proposals in one entry: what one apply may take without holding up others.
+/// Proposals per entry, so that applying one entry does not stall other work.
 const MAX_BATCH_PROPOSALS: usize = 512;
-/// Bytes in one entry, unless a single proposal is larger.
+/// Bytes per entry. A single proposal may exceed it.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// A single proposal: the largest write, and who has made it.
+/// The largest write, plus space for its author.
 const MAX_PROPOSAL_BYTES: usize = MAX_WRITE_BYTES + (64 << 10);
-/// Entries on their way at once. More would only make smaller entries.
+/// Entries in flight at once. More would only make the batches smaller.
 pub(super) const MAX_IN_FLIGHT: usize = 4;
-/// How long stopping waits for entries that are on their way: a round to a quorum takes milliseconds where there is one.
+/// How long shutdown waits for in-flight entries. With a quorum they commit in milliseconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the free space is believed.
+/// How long a free-space reading is cached.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a write may take, elections included. Past it the outcome is unknown.
+/// Timeout for a write, including elections. After it the outcome is unknown.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a leader did not write.
+/// Why a request to the leader failed.
 #[derive(Debug, Clone)]
 pub(super) enum LeaderError {
-    /// This controller does not lead. Nothing was written.
+    /// This controller is not the leader. Nothing was written.
     NotLeader,
     /// Nothing was written.
     Unavailable(String),
-    /// It may have been written.
+    /// The write may or may not have been committed.
     Unknown(String),
 }
 
@@ -64,7 +65,7 @@ impl From<LeaderError> for ConsensusError {
     }
 }
 
-/// A proposal and who waits for its answer.
+/// A proposal and the channel for its result.
 #[derive(Debug)]
 pub(super) struct QueuedProposal {
     pub(super) proposal: Proposal,
@@ -72,8 +73,8 @@ pub(super) struct QueuedProposal {
 }
 
 impl Raft {
-    /// Writes, through whichever controller leads. A proposal with a `client` is tried again until it is answered or the time is up; it is
-    /// applied once.
+    /// Commits a proposal through the leader. A proposal with a `client` is retried until it gets a
+    /// result or times out, and is applied at most once.
     pub async fn propose(&self, proposal: Proposal) -> Result<ApplyResult, ConsensusError> {
         let core = self.require_core()?;
         if let Some(failure) = self.reject_unsupported(&proposal.command) {
@@ -102,14 +103,14 @@ impl Raft {
         }
     }
 
-    /// Refuses here what not every controller reads: the one that leads may be older, and would write it into the log.
+    /// Rejects a command above the cluster's feature level. This is checked locally, because an
+    /// older leader would append the command to the log.
     fn reject_unsupported(&self, command: &Command) -> Option<ApplyResult> {
         let state = self.0.state.borrow().clone();
         let refusal = state.check_level(command).err()?;
         Some(ApplyResult::rejected(state.mesh().index(), refusal))
     }
 
-    /// Writes as the leader.
     pub(super) async fn propose_as_leader(
         &self,
         proposal: Proposal,
@@ -138,7 +139,7 @@ impl Raft {
         }
     }
 
-    /// Sends a proposal to the leader. One hop.
+    /// Forwards a proposal to the leader, which does not forward it again.
     async fn forward(
         &self,
         core: &RaftNode,
@@ -172,7 +173,7 @@ impl Raft {
 
 fn forward_failure(status: &tonic::Status) -> LeaderError {
     match status.code() {
-        // The leader said so itself.
+        // The leader itself rejected the write.
         tonic::Code::ResourceExhausted | tonic::Code::FailedPrecondition => {
             LeaderError::Unavailable(status.message().to_owned())
         }
@@ -183,7 +184,7 @@ fn forward_failure(status: &tonic::Status) -> LeaderError {
     }
 }
 
-/// Collects what waits and writes it, until the queue is closed or this controller stops.
+/// Batches and submits queued proposals until the queue closes or the controller stops.
 pub(super) async fn run(
     raft: Raft,
     core: Arc<RaftNode>,
@@ -216,7 +217,7 @@ pub(super) async fn run(
             }
         }
     }
-    // What is agreed on soon is answered; who waits for more hears that this controller is stopping.
+    // Respond to writes that commit soon. The other callers get a shutdown error.
     let drain = async { while in_flight.next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_TIMEOUT, drain).await.is_err() {
         tracing::info!("shutting down with writes in flight; their outcome is unknown");
@@ -237,7 +238,7 @@ struct PendingBatch {
     bytes: usize,
 }
 
-/// What waits, as of this time.
+/// Drains the queue into a batch, stamping each proposal with `now`.
 fn collect_batch(
     first: QueuedProposal,
     now: u64,
@@ -277,7 +278,7 @@ impl PendingBatch {
 }
 
 impl Batcher {
-    /// Hands a batch to Raft; the future ends when its answers were given.
+    /// Submits a batch to Raft. The returned future completes once all results have been sent.
     async fn submit(&mut self, batch: PendingBatch) -> Option<BoxFuture<'static, ()>> {
         if let Err(text) = self.check_disk_space() {
             fail_all(batch.replies, &LeaderError::Unavailable(text));
@@ -299,7 +300,8 @@ impl Batcher {
         }
         let replies = batch.replies;
         Some(Box::pin(async move {
-            // Longer nobody waits. A leader without a quorum has to go on, and to refuse what has come since: kept, it would be written whenever there is one.
+            // No caller waits longer. A leader without a quorum must move on and reject queued
+            // proposals, or they would be committed whenever a quorum returns.
             let Ok(completion) = tokio::time::timeout(WRITE_TIMEOUT, completion).await else {
                 let text = "timed out waiting for a quorum";
                 return fail_all(replies, &LeaderError::Unknown(text.into()));
@@ -341,7 +343,7 @@ impl Batcher {
     }
 }
 
-/// Who does not wait any more is not told.
+/// Fails all proposals of a batch, ignoring callers that have stopped waiting.
 fn fail_all(
     replies: Vec<oneshot::Sender<Result<ApplyResult, LeaderError>>>,
     failure: &LeaderError,

@@ -1,4 +1,4 @@
-//! Reading as new as asked for: by the leader's lease, by a quorum, or whatever is here.
+//! The read path: leader-lease reads, quorum-confirmed (linearizable) reads and stale reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,34 +17,33 @@ use super::{RETRY_DELAY, Raft};
 use crate::consensus::ConsensusError;
 use crate::model::State;
 
-/// How long a read may take, an election included.
+/// Timeout for a read, including an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// What is said where this controller leads, as far as it knows, and its own Raft waits for a disk that may never answer.
+/// The error message of a leader whose Raft engine is blocked on an unresponsive disk.
 const STALLED: &str = "Raft is stalled on this controller; check its disk, and use another controller in the meantime";
 
-/// How new an answer must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
-    /// At least as new as every write that was answered before, by the leader's lease: clocks must run at about the same speed, and a leader
-    /// whose process stood still may give one last answer of before.
+    /// Reflects all acknowledged writes, relying on the leader lease. Clocks must run at about the
+    /// same rate, and a leader whose process was paused may serve one stale read.
     Default,
-    /// The same without those conditions: a majority has confirmed the leader after the question.
+    /// Linearizable without those caveats: a quorum confirms the leader after the read starts.
     Consistent,
-    /// Whatever this controller has applied.
+    /// The locally applied state, however old.
     Stale,
 }
 
-/// A state and how old it may be.
+/// The result of a read.
 #[derive(Debug, Clone)]
 pub struct StateRead {
-    /// The state.
     pub state: Arc<State>,
-    /// How long ago this controller last heard of a leader; zero where the answer is confirmed.
+    /// The time since the last contact with a leader. Zero for a confirmed read.
     pub age: Duration,
 }
 
 impl Raft {
-    /// Reads the state.
+    /// Reads the state at the given consistency level.
     pub async fn read(&self, consistency: Consistency) -> Result<StateRead, ConsensusError> {
         if consistency == Consistency::Stale {
             return Ok(StateRead {
@@ -60,7 +59,8 @@ impl Raft {
             let index = match leader == core.node {
                 true => {
                     let request = self.read_index(&core, by_quorum);
-                    // Not until the deadline: whoever finds no majority is to say that, however late the last attempt began.
+                    // Not bounded by the deadline, so that even a late attempt can report a missing
+                    // quorum.
                     let result = tokio::time::timeout(READ_TIMEOUT, request).await;
                     result.unwrap_or_else(|_| Err(LeaderError::Unavailable(STALLED.into())))
                 }
@@ -93,7 +93,7 @@ impl Raft {
         ))
     }
 
-    /// Waits until this controller has applied the entry.
+    /// Waits until this controller has applied the entry at `index`.
     async fn wait_applied(
         &self,
         index: u64,
@@ -144,7 +144,7 @@ impl Raft {
         }
     }
 
-    /// How long ago this controller last heard of a leader, or as one of a majority.
+    /// Returns the time since the last contact with a leader or, on the leader, with a quorum.
     pub fn staleness(&self) -> Duration {
         let Some(core) = self.core() else {
             return Duration::ZERO;
@@ -152,7 +152,7 @@ impl Raft {
         super::status::time_since_contact(&core)
     }
 
-    /// On the leader: what must be applied before a read is as new as asked for.
+    /// On the leader, returns the index that must be applied before a read is served.
     pub(super) async fn read_index(
         &self,
         core: &RaftNode,
@@ -162,7 +162,7 @@ impl Raft {
             return local_read_index(core, ReadPolicy::LeaseRead).await;
         }
         let vote = current_vote(core).await?;
-        // Which of the two answers is a matter of time only: that no other leads is asked for below.
+        // The choice of policy affects only latency, because leadership is confirmed below.
         let index = match local_read_index(core, ReadPolicy::LeaseRead).await {
             Err(LeaderError::Unavailable(_)) => {
                 local_read_index(core, ReadPolicy::ReadIndex).await?

@@ -1,4 +1,5 @@
-//! Out of a quorum that is lost for good: one disk goes on as a cluster of its own, with all that it holds. Others join it anew.
+//! Disaster recovery from permanent quorum loss. One disk becomes a single-member cluster with all
+//! its data, and the other controllers rejoin it.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -16,27 +17,24 @@ use crate::peer_ca::PeerTls;
 use crate::store::directory::DataDirectory;
 use crate::store::log::Position;
 
-/// How long another controller may take to say that it is there, a connection included: two packets that are lost one after another cost three seconds.
+/// Timeout for probing a peer, including the connection. Two lost packets in a row cost 3 s.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of entries that are read at once.
 const READ_BATCH_BYTES: usize = 4 << 20;
 
-/// The disk of a member that does not run, read to its end.
+/// The data directory of a stopped member, replayed to the end of its log.
 #[derive(Debug)]
 pub struct RecoverySource {
     settings: RaftSettings,
     state: State,
     members: Membership,
-    /// Closed before the directory is anybody else's.
+    /// Declared before `directory`, so that it is closed before the directory is released.
     stores: Stores,
     directory: Arc<DataDirectory>,
 }
 
 impl RecoverySource {
-    /// Reads all that the disk holds: what a quorum had, and what only this controller knows of. Changes nothing.
-    ///
-    /// # Errors
-    /// It cannot be read, or there is nothing to recover.
+    /// Replays the whole log, including uncommitted entries, without modifying the disk. Fails if
+    /// the data is unreadable or there is nothing to recover.
     pub fn open(settings: RaftSettings, directory: Arc<DataDirectory>) -> Result<Self, RaftError> {
         let reject = |reason: &str| {
             let text = format!("{} {reason}", directory.path().display());
@@ -74,12 +72,12 @@ impl RecoverySource {
         voters.all(|voter| self.is_self(voter))
     }
 
-    /// All that is agreed on, as far as this disk knows.
+    /// Returns the state according to this disk.
     pub const fn state(&self) -> &State {
         &self.state
     }
 
-    /// Who is dropped: names, or addresses of those that have not told theirs.
+    /// Returns the members that recovery drops, by name, or by address if they have no record.
     pub fn other_members(&self) -> Vec<String> {
         let others = self.members.nodes().filter(|(_, peer)| !self.is_self(peer));
         let labels = others.map(|(id, peer)| match self.state.members().get(id) {
@@ -91,10 +89,8 @@ impl RecoverySource {
         labels
     }
 
-    /// Refuses where another member answers: there may be a quorum still, and there would be two meshes.
-    ///
-    /// # Errors
-    /// One does.
+    /// Fails if another member responds: a quorum may still exist, and recovery would cause split
+    /// brain.
     pub async fn ensure_no_live_peers(&self, tls: &PeerTls) -> Result<(), RaftError> {
         let connections = PeerConnections::new(tls.client.clone());
         let responses =
@@ -110,15 +106,17 @@ impl RecoverySource {
         )))
     }
 
-    /// Makes the disk that of the only member of its cluster. The cluster, its authority and all that is agreed on stay; the incarnation is a new one.
+    /// Rewrites the directory as the only member of its cluster. Keeps the cluster ID, the CA and
+    /// the state, and starts a new incarnation.
     ///
     /// # Errors
-    /// The disk fails. Asked again, it is finished.
+    /// Fails on a disk error. Running it again completes the recovery.
     pub fn recover(self) -> Result<RestoreSummary, RaftError> {
         let log_state = self.stores.log.state();
         let vote_term = log_state.vote.map_or(0, |vote| vote.term);
         let last_term = log_state.last.map_or(0, |last| last.term);
-        // Behind all that the others can have written, under an id that they do not know: what they say to this controller is not meant for it.
+        // Use an index beyond any that the others can have written. It is also a node ID unknown to
+        // them, so their requests are rejected as misaddressed.
         let index = fencing::next_epoch_start(self.state.log_index());
         let position = Position {
             term: vote_term.max(last_term) + 1,
@@ -132,7 +130,8 @@ impl RecoverySource {
             directory: self.directory.id().to_string(),
             address: self.settings.advertise.peers.clone(),
         };
-        // Cut off before the snapshot is there, this is a member that nobody knows, and that cannot lead.
+        // A crash before the snapshot is written leaves an unknown member that cannot become
+        // leader.
         self.directory.reassign_node(index)?;
         let log = &self.stores.log;
         write_durably(|done| log.save_vote(vote_at(position), done))?;
@@ -152,7 +151,7 @@ impl RecoverySource {
     }
 }
 
-/// The state after the last entry, and the newest membership.
+/// Returns the state after the last entry, and the latest membership.
 fn replay_stores(stores: &Stores) -> Result<(State, Membership), RaftError> {
     let read_error = |error: &dyn std::fmt::Display| {
         RaftError::Rejected(format!("cannot read the stored data: {error}"))

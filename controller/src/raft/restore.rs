@@ -1,4 +1,4 @@
-//! A snapshot to keep, and a new cluster from one.
+//! Backup and restore: saves a snapshot, and creates a new cluster from one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -19,26 +19,24 @@ use crate::store::log::{
 };
 use crate::store::snapshot::{SnapshotFile, SnapshotStore};
 
-/// The first member of a restored cluster. Its cluster id is new, so the number was never used in it.
+/// The first node ID of a restored cluster. The cluster ID is new, so this ID is unused.
 const FIRST_NODE: NodeId = 1;
-/// How long writing a snapshot may take.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a restore made.
+/// The outcome of a restore or recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreSummary {
-    /// The mesh index that it goes on from.
+    /// The mesh index that the cluster continues from.
     pub index: u64,
     /// The mesh's new incarnation.
     pub incarnation: u64,
-    /// The cluster that the snapshot was of.
+    /// The ID of the cluster that the snapshot came from.
     pub from_cluster: String,
 }
 
 /// A verified snapshot for a backup.
 #[derive(Debug)]
 pub struct SavedSnapshot {
-    /// The snapshot.
     pub file: SnapshotFile,
     /// Whether it may lack acknowledged writes, because no quorum confirmed it.
     pub is_stale: bool,
@@ -54,7 +52,7 @@ impl Raft {
         if let Err(reason) = &confirmed {
             tracing::warn!(why = %reason, "saving a snapshot that may lack the latest writes");
         }
-        // openraft's own word comes a little later than the answer to a write.
+        // openraft's metrics lag slightly behind the response to a write.
         let target = self.0.state.borrow().log_index();
         let is_covered =
             |covered: Option<super::types::LogId>| covered.map_or(0, |id| id.index) >= target;
@@ -69,7 +67,8 @@ impl Raft {
                 return Err(ConsensusError::Unavailable(text));
             }
         }
-        // One that is being written already may have begun too early, and none is begun beside it: then it takes another.
+        // A snapshot in progress may have started too early, and only one runs at a time, so
+        // repeat.
         let mut covered = core.metrics().snapshot;
         while !is_covered(covered) {
             let triggered = core.engine.trigger().snapshot().await;
@@ -96,9 +95,11 @@ impl Raft {
     }
 }
 
-/// Makes a new cluster of one from a snapshot: an empty data directory becomes its first member. Others join it by token.
+/// Restores a snapshot into an empty data directory, as the first member of a new cluster. Other
+/// controllers join by token.
 ///
-/// `cluster` is the new cluster's id (from new secrets), `address` the first member's peer address. `check` may refuse what the snapshot holds.
+/// `cluster` is the new cluster ID (from new secrets), and `address` the member's peer address.
+/// `check` can reject the snapshot's contents.
 pub fn restore(
     data_dir: &Path,
     snapshot: &Path,
@@ -157,13 +158,13 @@ pub fn restore(
     })
 }
 
-/// Higher than in any life before, without anybody's memory.
+/// Returns an incarnation higher than all earlier ones, without relying on stored state.
 pub(super) fn new_incarnation() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.unwrap_or_default().as_secs()
 }
 
-/// Writes the snapshot that a cluster of one member goes on from.
+/// Writes the initial snapshot of a single-member cluster.
 pub(super) fn write_single_member_snapshot(
     snapshots: &SnapshotStore,
     cluster: &str,
@@ -183,7 +184,7 @@ pub(super) fn write_single_member_snapshot(
     Ok(())
 }
 
-/// An empty log that goes on behind the snapshot's last entry, in a later term.
+/// Creates an empty log that continues after the snapshot's last entry, in a later term.
 fn init_log(
     data_dir: &Path,
     directory: &DataDirectory,
@@ -200,7 +201,7 @@ fn init_log(
     write_durably(|done| log.purge(position, done))
 }
 
-/// The vote for whoever led when the entry there was written: the next one is of a later term.
+/// Returns the vote for the leader that wrote `position`, so that the next term is later.
 pub(super) const fn vote_at(position: Position) -> Vote {
     Vote {
         term: position.term,
@@ -209,7 +210,7 @@ pub(super) const fn vote_at(position: Position) -> Vote {
     }
 }
 
-/// Has the log write something, and waits until it is durable.
+/// Starts a log write and blocks until it is durable.
 pub(super) fn write_durably(write: impl FnOnce(Completion)) -> Result<(), StoreError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     write(Box::new(move |result| drop(sender.send(result))));

@@ -1,4 +1,4 @@
-//! The peer port: what other controllers ask.
+//! The Raft transport's server side: the gRPC service on the peer port.
 
 mod envelope;
 mod snapshot;
@@ -29,13 +29,12 @@ use crate::model::{Command, Proposal};
 use crate::peer_ca::PeerIdentity;
 use crate::tls::Caller;
 
-/// Serves the peers' calls.
 #[derive(Debug, Clone)]
 pub(super) struct PeerService {
     raft: Raft,
 }
 
-/// The server with its limits. A client that has not answered a ping within `keepalive`, which is also the time between two, is cut off.
+/// Builds the peer server. `keepalive` is both the ping interval and the ping timeout.
 pub(super) fn server(raft: Raft, keepalive: Duration) -> Router {
     let service = PeerServer::new(PeerService { raft })
         .max_decoding_message_size(MAX_MESSAGE_SIZE)
@@ -67,7 +66,8 @@ impl PeerService {
             .ok_or_else(|| Status::unavailable("this controller is not a cluster member yet"))
     }
 
-    /// The running member, if the call is meant for it and comes from whom it says.
+    /// Returns the running node, after checking the request's recipient and authenticating its
+    /// sender.
     fn check_envelope(
         &self,
         envelope: Option<&proto::Envelope>,
@@ -241,7 +241,7 @@ impl Peer for PeerService {
         let envelope = request.get_ref().envelope.as_ref();
         let from = envelope.map_or(0, |envelope| envelope.from_node);
         let response = match self.raft.read_index(&core, request.get_ref().quorum).await {
-            // Whoever leads knows every member; others may only lag.
+            // The leader knows every member, whereas a follower may only be lagging.
             Ok(_) if core.peer(from).is_none() => {
                 let text = format!("node {from} is no longer a member of this cluster");
                 return Err(Status::not_found(text));
@@ -296,7 +296,8 @@ impl Peer for PeerService {
             self.raft.0.match_indexes.observe(&core.metrics());
         }
         let peers = core.as_ref().map(|core| core.peers()).unwrap_or_default();
-        // A member that is starting is one already: nobody may count it among those that found a cluster.
+        // A member that is still starting counts as initialized, so that it is not taken for a
+        // founder.
         let stored = self.raft.0.directory.identity().membership;
         let node = core.as_ref().map(|core| core.node);
         let node = node.or(stored.map(|membership| membership.node));
@@ -342,7 +343,7 @@ impl Peer for PeerService {
                 "the secrets belong to another cluster",
             ));
         }
-        // Whoever passes a call on proves its own directory, not the joining one's.
+        // A member that forwards a join authenticates as its own directory, not the joining one.
         let is_member = authenticated.as_ref().is_some_and(|authenticated| {
             core.peers()
                 .values()
@@ -386,7 +387,7 @@ impl Peer for PeerService {
     ) -> Result<Response<proto::RosterResponse>, Status> {
         self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
         let clients = self.clients()?;
-        // Who compares numbers would send clients on to this controller, and they could only come back.
+        // Otherwise rebalancing would move clients here, only for them to be turned away.
         if request.get_ref().count_only && !clients.is_serving() {
             return Err(Status::unavailable(
                 "this controller is not serving clients yet",
@@ -448,7 +449,7 @@ impl Peer for PeerService {
 }
 
 impl PeerService {
-    /// Who knows this controller's xDS clients.
+    /// Returns the source of this controller's xDS clients.
     fn clients(&self) -> Result<&Arc<dyn LocalClients>, Status> {
         let clients = self.raft.0.clients.get();
         clients.ok_or_else(|| Status::unavailable("this controller is starting"))
@@ -461,7 +462,7 @@ fn not_leader(core: &RaftNode) -> proto::NotLeader {
     }
 }
 
-/// The requests of a stream, up to the first that cannot be read: what follows it must not be applied.
+/// Decodes a replication stream. Stops at the first bad message, as later ones must not be applied.
 fn decode_appends(
     messages: Streaming<proto::RaftMessage>,
     core: Arc<RaftNode>,

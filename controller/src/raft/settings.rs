@@ -1,4 +1,4 @@
-//! How a controller takes part in the cluster.
+//! Raft configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,24 +8,25 @@ use openraft::{Config, SnapshotPolicy};
 use crate::store::StoreError;
 use crate::store::log::{LogEngine, LogOptions, OnFailure, SEGMENT_BYTES, SegmentLog};
 
-/// Entries a follower may lack and still be sent entries, beyond a snapshot's distance: else a snapshot would not cure its lag.
+/// How far beyond the snapshot interval a follower may lag and still be sent entries. Without this
+/// margin, a snapshot would not bring it within the threshold.
 const LAG_BEYOND_SNAPSHOT: u64 = 1000;
-/// Entries in one message to a follower.
+/// The maximum number of entries per message to a follower.
 const MAX_MESSAGE_ENTRIES: u64 = 1000;
-/// How long sending and installing a snapshot may take.
+/// Timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an unreachable peer is left alone, growing.
+/// The backoff schedule for an unreachable peer.
 const BACKOFF: &str = "50ms 100ms 200ms ...500ms";
 
-/// Opens the log. Another engine can stand in to show that the tests can fail.
+/// A factory for the log engine. Tests substitute a faulty one to show that they can fail.
 #[derive(Clone)]
 pub struct OpenLog(pub Arc<OpenLogFn>);
 
-/// Opens a log with these options.
+/// Opens a log with the given options.
 pub type OpenLogFn = dyn Fn(LogOptions) -> Result<Arc<dyn LogEngine>, StoreError> + Send + Sync;
 
 impl OpenLog {
-    /// The segment log.
+    /// Returns the factory for the segment log.
     pub fn segments() -> Self {
         Self(Arc::new(|options| {
             SegmentLog::create(&options)?;
@@ -40,22 +41,23 @@ impl std::fmt::Debug for OpenLog {
     }
 }
 
-/// Raft's clocks and its one dangerous switch.
+/// Raft timeouts, and one unsafe option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two heartbeats.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// The least time without a leader before an election.
+    /// The minimum election timeout.
     pub election_min: Duration,
-    /// The most; also the leader's lease.
+    /// The maximum election timeout, which is also the leader lease.
     pub election_max: Duration,
-    /// Whether a restarted leader leads on without an election. It loses acknowledged writes with a log that answers after `append` has
-    /// returned: its log may be shorter than its followers', and it would use the same log ids again. Never set but to show that.
+    /// Whether a restarted leader resumes without an election. With a log that syncs after `append`
+    /// returns, this loses acknowledged writes: the leader's log may be shorter than its
+    /// followers', so it would reuse log IDs. Set it only to demonstrate that.
     pub leader_restore: bool,
 }
 
 impl Default for Timing {
-    /// As measured: failover in 0.7 to 0.8 s, and no election under a slow disk.
+    /// Measured with these values: failover in 0.7 to 0.8 s, and no election under a slow disk.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
@@ -66,7 +68,7 @@ impl Default for Timing {
     }
 }
 
-/// Where others reach this controller, `host:port`.
+/// The addresses that this controller advertises, as `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdvertisedAddresses {
     /// The peer port.
@@ -77,49 +79,47 @@ pub struct AdvertisedAddresses {
     pub admin: String,
 }
 
-/// How a controller takes part.
+/// The settings of a Raft node.
 #[derive(Debug, Clone)]
 pub struct RaftSettings {
-    /// Its name, unique in the cluster.
+    /// The controller's name, unique in the cluster.
     pub name: String,
-    /// The cluster's id, from the secrets.
+    /// The cluster ID, from the secrets.
     pub cluster: String,
-    /// The mesh's trust domain; becomes part of the state when the cluster is made.
+    /// The mesh's trust domain. Stored in the state when the cluster is created.
     pub trust_domain: String,
-    /// Where others reach it.
     pub advertise: AdvertisedAddresses,
-    /// Peer ports to look for a cluster at; this controller's own may be among them.
+    /// Peer addresses for discovery. May include this controller's own.
     pub peers: Vec<String>,
-    /// How many controllers found the cluster together; 0: it joins one by token.
+    /// The number of controllers that bootstrap the cluster together, or 0 to join by token.
     pub bootstrap_expect: u32,
-    /// Whether `peers` says who the members are: those that it names need no token, and others go once they are silent.
+    /// Whether `peers` defines the membership: listed controllers need no token, and unlisted ones
+    /// are removed once unreachable.
     pub peers_are_members: bool,
     /// The controller token to join with.
     pub join_token: Option<String>,
-    /// Entries between two snapshots.
+    /// The snapshot interval, in entries.
     pub snapshot_every: u64,
-    /// Entries kept in the log behind a snapshot.
+    /// The number of entries retained in the log after a snapshot covers them.
     pub log_retention: u64,
-    /// How long after its end a certificate stays on this controller's record.
+    /// How long an issuance record is retained after its certificate expires.
     pub issuance_retention: Duration,
-    /// Bytes of the disk that this record may take; `None`: a part of it.
+    /// Disk space for issuance records. Defaults to a fraction of the disk.
     pub issuance_max_bytes: Option<u64>,
-    /// Bytes of the disk that are kept free; `None`: a part of it.
+    /// Disk space to keep free, in bytes. Defaults to a fraction of the disk.
     pub reserve: Option<u64>,
     /// The size of a log segment.
     pub segment_bytes: u64,
-    /// Raft's clocks.
     pub timing: Timing,
-    /// What time it is, in Unix milliseconds.
+    /// Returns the current time in Unix milliseconds.
     pub clock: fn() -> u64,
-    /// The log.
     pub open_log: OpenLog,
-    /// Told of the first failed write or sync, and of anything else after which Raft cannot go on.
+    /// Called on the first failed write or sync, and on any other error that is fatal to Raft.
     pub on_failure: OnFailure,
 }
 
 impl RaftSettings {
-    /// The size of a log segment unless set.
+    /// The default size of a log segment.
     pub const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
 
     pub(super) fn config(&self) -> Result<Config, openraft::ConfigError> {
@@ -131,13 +131,14 @@ impl RaftSettings {
             election_timeout_max: millis(self.timing.election_max),
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(self.timing.leader_restore),
-            // One client is to be as fast as the disk: followers get an entry while the leader still syncs it.
+            // Replicate while the leader is still syncing, so that a single client is limited only
+            // by the disk.
             broadcast_submitted_on_append: Some(true),
             allow_log_reversion: None,
-            // Switched on once no promise to an earlier leader can be alive, see `core`.
+            // Enabled once any lease granted to an earlier leader has expired. See `core`.
             enable_elect: false,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            // `trimming` cuts.
+            // `trimming` purges the log instead.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: self.snapshot_every
                 + self.log_retention

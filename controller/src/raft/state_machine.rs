@@ -1,4 +1,5 @@
-//! The state machine: `model::State`, published after every entry, snapshotted into files.
+//! The Raft state machine: applies entries to `model::State`, publishes it after each entry, and
+//! writes snapshots.
 
 use std::collections::BTreeSet;
 use std::io::{self, Cursor};
@@ -22,23 +23,25 @@ use crate::store::snapshot::{PendingSnapshot, SnapshotFile, SnapshotHeader, Snap
 use crate::store::table::{Row, Table, Tables};
 use prost::Message;
 
-/// A snapshot on its way through openraft.
+/// A snapshot as passed through openraft.
 #[derive(Debug)]
 pub(super) enum SnapshotData {
-    /// One of ours, verified.
+    /// A verified local snapshot.
     Published(SnapshotFile),
-    /// Received whole, not yet verified.
+    /// Fully received, but not yet verified.
     Received(PendingSnapshot),
-    /// None was written: there was no room. openraft, which always wants an answer, goes by its position, and it has none.
+    /// Not written, for lack of disk space. openraft requires a result, but ignores one without a
+    /// position.
     Deferred,
 }
 
-/// The state and where it stands.
+/// The replicated state and its last applied log ID.
 #[derive(Debug)]
 pub(super) struct StateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Who votes by a change of members that is agreed on as a whole: a new one does not before, and one that leaves still does.
+    /// The voters as of the last fully committed membership change. Until then, a new voter is
+    /// excluded and a departing one is included.
     voters: watch::Sender<BTreeSet<NodeId>>,
     state: State,
     published: watch::Sender<Arc<State>>,
@@ -48,7 +51,7 @@ pub(super) struct StateMachine {
     cluster: String,
 }
 
-/// Writes the state of one moment into a file.
+/// Writes a point-in-time copy of the state to a snapshot file.
 #[derive(Debug)]
 pub(super) struct StateSnapshotBuilder {
     applied: Option<LogId>,
@@ -59,7 +62,7 @@ pub(super) struct StateSnapshotBuilder {
 }
 
 impl StateMachine {
-    /// An empty state; openraft installs the newest snapshot into it at once.
+    /// Creates an empty state machine. openraft then installs the latest snapshot.
     pub(super) fn new(
         cluster: String,
         snapshots: SnapshotStore,
@@ -103,7 +106,7 @@ impl StateMachine {
         self.membership = membership;
     }
 
-    /// Copies new issuance records to the table, where they outlive the certificates.
+    /// Copies new issuance records to the archive table, where they outlive the certificates.
     fn archive(&self, recorded: u64) {
         if self.state.issuance().count() == recorded {
             return;
@@ -114,13 +117,13 @@ impl StateMachine {
     }
 }
 
-/// Who votes already, or still: while one set of voters replaces another, both have to agree, and the former stands first.
+/// Returns the effective voters. During joint consensus these are the old set, which comes first.
 fn voters(committed: &StoredMembership) -> BTreeSet<NodeId> {
     let sets = committed.membership().get_joint_config();
     sets.first().cloned().unwrap_or_default()
 }
 
-/// What an entry does to the state; answers its proposals.
+/// Applies an entry to the state and returns one result per proposal.
 pub(super) fn replay(state: &mut State, entry: &Entry) -> io::Result<Vec<ApplyResult>> {
     let index = entry.log_id.index;
     let Payload::Normal(batch) = &entry.payload else {
@@ -253,12 +256,12 @@ impl RaftSnapshotBuilder<Types> for StateSnapshotBuilder {
     }
 }
 
-/// What a snapshot of this state takes, in bytes.
+/// Returns the size of a snapshot of `state`, in bytes.
 pub(super) fn encoded_size(state: &State) -> u64 {
     state.encode().map(|chunk| chunk.len() as u64).sum()
 }
 
-/// Writes a snapshot, or puts it off where the disk has no room for it.
+/// Writes a snapshot, or defers it if the disk has too little space.
 fn write_or_defer(
     snapshots: &SnapshotStore,
     header: &SnapshotHeader,
@@ -275,7 +278,7 @@ fn write_or_defer(
     }
 }
 
-/// Writes a state into a snapshot file and publishes it. Where a peer's newer snapshot was installed meanwhile, that one is answered.
+/// Writes and publishes a snapshot. Returns a peer's newer snapshot if one was installed meanwhile.
 pub(super) fn write_snapshot(
     snapshots: &SnapshotStore,
     header: &SnapshotHeader,
@@ -309,7 +312,7 @@ pub(super) fn snapshot_meta(header: &SnapshotHeader) -> io::Result<SnapshotMeta>
     })
 }
 
-/// Runs what reads or writes files where it holds nothing up.
+/// Runs file IO on a blocking thread.
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -1,7 +1,9 @@
-//! Members are those that the configuration names, where it says so: one that is named joins without a token, one that comes back without its data takes its
-//! own place, and one that is named no more goes.
+//! Static membership: optionally, the members are the peers listed in the configuration. A listed
+//! controller joins without a token, one that returns without its data replaces its old member, and
+//! an unlisted member is removed.
 //!
-//! Nobody is let in who could not get in anyway: whoever proves to be a controller has the secrets, with which any controller can be impersonated.
+//! This grants no extra access. A caller that authenticates as a controller has the cluster's
+//! secrets, and so can already impersonate any controller.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +18,8 @@ use super::types::NodeId;
 use super::{MemberStatus, Raft};
 use crate::config::split_ordinal;
 
-/// How long a member that is named no more may be silent before it goes: it may be that only this controller's configuration is new.
+/// How long an unlisted member may be unreachable before removal. The new configuration may have
+/// reached only this controller.
 const UNLISTED_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Raft {
@@ -32,7 +35,7 @@ impl Raft {
         let is_listed = settings.peers.contains(&join.peer_address)
             || is_sibling(&settings.advertise.peers, &join.peer_address);
         if !is_listed {
-            // Perhaps not yet: a new configuration reaches one controller after the other.
+            // Retryable: a new configuration reaches the controllers one at a time.
             return Err(Status::unavailable(format!(
                 "the leader's configuration does not list {} among its peers",
                 join.peer_address
@@ -54,7 +57,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Removes members that are named no more and have been silent since the time that is kept in `silent`.
+    /// Removes members that are unlisted and stay unreachable. `unreachable_since` tracks since
+    /// when.
     pub(super) async fn remove_unlisted(
         &self,
         core: &RaftNode,
@@ -88,8 +92,9 @@ impl Raft {
     }
 }
 
-/// Whether two addresses differ in a controller's number alone. Then one is as good as named: a StatefulSet tells the controllers that are there of a
-/// higher count only once the new ones are ready.
+/// Returns whether two addresses differ only in their StatefulSet ordinal. Such a peer counts as
+/// listed, because existing controllers learn of a higher replica count only once the new ones are
+/// ready.
 fn is_sibling(local: &str, other: &str) -> bool {
     fn without_ordinal(address: &str) -> Option<(&str, &str)> {
         let (name, domain) = address.split_once('.')?;

@@ -1,4 +1,4 @@
-//! What can be seen of the cluster from here.
+//! The status of the local node and of the cluster's members.
 
 use std::time::Duration;
 
@@ -12,49 +12,50 @@ use crate::consensus::ConsensusError;
 use crate::model::Member;
 use xds_api::maille::v1 as proto;
 
-/// How long another controller may take to take renewals.
+/// Timeout for forwarding lease renewals to the leader.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This controller's Raft, in numbers.
+/// The status of the local Raft node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
-    /// The leader's name; empty where there is none.
+    /// The leader's name, or empty if there is none.
     pub leader: String,
     /// The election term.
     pub term: u64,
-    /// The last entry in this controller's log.
+    /// The index of the last entry in the local log.
     pub last_log: u64,
-    /// The last entry that a quorum has.
+    /// The commit index.
     pub committed: u64,
-    /// The last entry applied here.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// The last entry that the newest snapshot covers.
+    /// The last index that the latest snapshot covers.
     pub snapshot: u64,
-    /// The last entry that was purged.
+    /// The last purged index.
     pub purged: u64,
-    /// Bytes on the disk: log, tables and the newest snapshot.
+    /// Disk usage of the log, the tables and the latest snapshot.
     pub disk_bytes: u64,
 }
 
-/// A member as this controller sees it.
+/// A member's status, as seen by this controller.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MemberStatus {
-    /// Its node id.
+    /// The node ID.
     pub id: NodeId,
-    /// How it described itself; only the peer address where it has not yet.
+    /// The member's record. Holds only the peer address until the member has written it.
     pub member: Member,
-    /// Whether it votes. A new voter does only once all that makes it one is agreed on: before, the loss of another may cost the quorum.
+    /// Whether the member is a voter. A promotion counts only once fully committed, because until
+    /// then losing another voter may cost the quorum.
     pub is_voter: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub is_leader: bool,
-    /// Whether the leader heard from it within its lease. Known on the leader.
+    /// Whether the member responded within the leader lease. Known only on the leader.
     pub is_reachable: bool,
-    /// Entries behind the leader. Known on the leader.
+    /// Replication lag in entries. Known only on the leader.
     pub lag: u64,
 }
 
 impl Raft {
-    /// This controller's Raft, in numbers.
+    /// Returns the status of the local node.
     pub fn status(&self) -> RaftStatus {
         let Some(core) = self.core() else {
             return RaftStatus::default();
@@ -83,7 +84,7 @@ impl Raft {
         }
     }
 
-    /// Every member.
+    /// Returns the status of every member.
     pub fn members(&self) -> Vec<MemberStatus> {
         let Some(core) = self.core() else {
             return Vec::new();
@@ -102,7 +103,8 @@ impl Raft {
                 ..Member::default()
             });
             let is_self = *id == core.node;
-            // A learner to which nothing has been replicated yet stands there with nothing: it lacks all.
+            // A learner that has received nothing yet has no match index, and lags by the whole
+            // log.
             let match_index = metrics
                 .replication
                 .as_ref()
@@ -135,7 +137,7 @@ impl Raft {
         }
     }
 
-    /// Tells the leader which leases were renewed here.
+    /// Forwards locally received lease renewals to the leader.
     pub(super) async fn forward_lease_renewals(
         &self,
         leases: Vec<proto::LeaseId>,
@@ -172,7 +174,7 @@ impl Raft {
     }
 }
 
-/// On a leader: refuses renewals where no majority answers it, for another may lead by now.
+/// Fails if this leader has lost contact with its quorum, since it may have been replaced.
 pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
     if time_since_contact(core) > RENEWAL_TIMEOUT {
         let text = "the leader cannot reach a quorum";
@@ -181,7 +183,7 @@ pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
     Ok(())
 }
 
-/// Whether a leader heard of a member within some time.
+/// Returns whether `node` acknowledged this leader within `window`.
 pub(super) fn acked_within(
     metrics: &super::core::EngineMetrics,
     node: NodeId,
@@ -195,14 +197,14 @@ pub(super) fn acked_within(
     acked.is_some_and(|acked| acked.elapsed() < window)
 }
 
-/// How long ago this member heard of a leader, or, on a leader, of a quorum.
+/// Returns the time since the last contact with a leader or, on the leader, with a quorum.
 pub(super) fn time_since_contact(core: &RaftNode) -> Duration {
     let metrics = core.metrics();
     let is_leader = metrics.current_leader == Some(core.node);
     let mut voters = metrics.membership_config.membership().voter_ids();
     let is_alone = voters.all(|voter| voter == core.node);
     match metrics.last_quorum_acked {
-        // Nobody acknowledges a majority of one.
+        // A single voter receives no acknowledgements.
         _ if is_leader && is_alone => Duration::ZERO,
         Some(acked) if is_leader => acked.elapsed(),
         _ => core.since_leader_contact(),

@@ -1,4 +1,4 @@
-//! Clusters in one process, over loopback and real TLS.
+//! Tests that run in-process clusters over loopback and real TLS.
 
 mod issuance_archive;
 mod peer_queries;

@@ -1,4 +1,4 @@
-//! What openraft is told about us: our ids, entries and answers. And the way between its ids and the store's.
+//! openraft's type configuration, and conversions between its IDs and the store's.
 
 use std::fmt;
 
@@ -10,11 +10,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::model::ApplyResult;
 use crate::store::log;
 
-/// A member's id in the cluster. Never used twice.
+/// A member's ID in the cluster. Never reused.
 pub type NodeId = u64;
 
 openraft::declare_raft_types!(
-    /// The types of this cluster.
+    /// The openraft type configuration.
     pub(super) Types:
         D = ProposalBatch,
         R = BatchResults,
@@ -31,26 +31,26 @@ pub(super) type Membership = openraft::Membership<NodeId, Peer>;
 pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 
-/// How a member is reached, and which directory it is.
+/// A member's address and data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Peer {
-    /// The id of its data directory.
+    /// The ID of the data directory.
     pub(super) directory: String,
-    /// `host:port` of its peer port.
+    /// The peer address, as `host:port`.
     pub(super) address: String,
 }
 
-/// What one log entry carries: proposals, as `batch` frames them.
+/// The payload of a log entry: proposals, framed by `batch`.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ProposalBatch(pub(super) Bytes);
 
-/// The answers to a batch's proposals, in their order. Only where somebody waits for them.
+/// The results of a batch's proposals, in order. Sent only if a caller is waiting.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct BatchResults(pub(super) Vec<ApplyResult>);
 
 impl fmt::Debug for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the content: it holds hashes and ciphertexts, and logs are read by many.
+        // Omit the content: it holds hashes and ciphertexts, and logs are widely readable.
         write!(f, "Batch({} bytes)", self.0.len())
     }
 }
@@ -61,7 +61,7 @@ impl fmt::Display for ProposalBatch {
     }
 }
 
-// openraft's `serde` feature asks for these. Neither the disk nor the wire uses them: see `payload` and `wire`.
+// openraft's `serde` feature requires these impls. Storage and transport use `payload` and `wire`.
 
 impl Serialize for ProposalBatch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,4 +1,5 @@
-//! Raft's messages between controllers: `u8 format · u8 kind · protobuf`. Our own structs, so that a new openraft changes nothing here.
+//! Wire format of Raft messages: `u8 format · u8 kind · protobuf`. The structs are defined here so
+//! that an openraft upgrade cannot change the format.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{
@@ -15,10 +16,10 @@ use super::types::{
 };
 use crate::store::log;
 
-/// The format of every message so far. Also in each call's envelope.
+/// The format version of all messages. Also sent in each request's envelope.
 pub(super) const FORMAT: u32 = 1;
 
-/// A message that this version cannot read.
+/// An error decoding a peer message.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WireError {
     #[error(
@@ -83,7 +84,7 @@ struct AppendRow {
     committed: Option<LogIdRow>,
 }
 
-/// `higher` or `conflict` where it was refused; else the last entry that matches.
+/// Sets `higher` or `conflict` on rejection, and `matching` otherwise.
 #[derive(Clone, PartialEq, Message)]
 struct AppendResponseRow {
     #[prost(message, optional, tag = "1")]
@@ -124,7 +125,7 @@ struct TransferRow {
     last: Option<LogIdRow>,
 }
 
-/// Both unset: accepted.
+/// The transfer was accepted if neither field is set.
 #[derive(Clone, PartialEq, Message)]
 struct TransferResponseRow {
     #[prost(message, optional, tag = "1")]
@@ -167,29 +168,30 @@ struct StoredMembershipRow {
     membership: Bytes,
 }
 
-/// A wish on its way to who can fulfil it.
+/// The encoding of a [`LeaderRequest`].
 #[derive(Clone, PartialEq, Message)]
 struct LeaderRequestRow {
-    /// 1: hand leadership over · 2: remove a member · 3: lead.
+    /// 1: transfer leadership, 2: remove a member, 3: check whether the recipient can lead.
     #[prost(uint32, tag = "1")]
     op: u32,
-    /// Which member; 0 with 1: the voter that is furthest along.
+    /// The target member. For a transfer, 0 selects the most up-to-date voter.
     #[prost(uint64, tag = "2")]
     node: u64,
 }
 
-/// What an administrator wants of the leader, or a leader of a voter.
+/// An administrative request to the leader, or a query from the leader to a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaderRequest {
-    /// That it hands leadership over; to `None`: to the voter that is furthest along.
+    /// Transfer leadership to a member, or to the most up-to-date voter if `None`.
     Transfer(Option<u64>),
-    /// That it removes a member.
+    /// Remove a member.
     Remove(u64),
-    /// That a voter leads, since the leader's disk is nearly full. It says whether its own has room; then leadership is handed over.
+    /// Asks whether a voter has the disk space to take over from a leader whose disk is nearly
+    /// full.
     CanLead,
 }
 
-/// The kinds of messages; the numbers are part of the format.
+/// Message kinds. The numbers are part of the format.
 pub(super) mod kind {
     pub(in crate::raft) const APPEND: u8 = 1;
     pub(in crate::raft) const APPEND_RESPONSE: u8 = 2;
@@ -207,11 +209,11 @@ fn encode_message(kind: u8, row: &impl Message) -> Bytes {
     out.put_u8(FORMAT as u8);
     out.put_u8(kind);
     row.encode(&mut out)
-        .expect("the buffer grows as needed, nothing else can fail");
+        .expect("encoding into a growable buffer cannot fail");
     out.freeze()
 }
 
-/// The kind of a message, for calls that carry several.
+/// Returns a message's kind, for RPCs that carry several kinds.
 pub(super) fn kind_of(bytes: &Bytes) -> Option<u8> {
     bytes.get(1).copied()
 }
@@ -474,7 +476,7 @@ pub(super) fn decode_leader_request(bytes: Bytes) -> Result<LeaderRequest, WireE
     }
 }
 
-/// Also stands in snapshot files' headers.
+/// Encodes a membership. Snapshot file headers also use this encoding.
 pub(super) fn encode_stored_membership(stored: &StoredMembership) -> Bytes {
     let row = StoredMembershipRow {
         id: stored.log_id().as_ref().map(put_id),

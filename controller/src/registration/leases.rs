@@ -1,4 +1,4 @@
-//! The table at work: it looks every second while this controller leads, and proposes the ends in batches.
+//! Lease expiry. The leader checks the lease table every second and proposes removals in batches.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -16,12 +16,12 @@ use crate::model::{Command, Name, Proposal};
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
-/// Between two looks: a fraction of a lease, and cheap at tens of thousands of instances.
+/// A fraction of a lease, and still cheap with tens of thousands of instances.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Ends in one entry.
+/// Removals per log entry.
 const BATCH_SIZE: usize = 256;
 
-/// The leases at this controller; they count while it leads. Cheap to clone.
+/// This controller's lease table, in effect while it is the leader. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Leases {
     inner: Arc<Inner>,
@@ -35,7 +35,7 @@ struct Inner {
 }
 
 impl Leases {
-    /// An empty table with its metrics.
+    /// Creates an empty table and registers its metrics.
     pub fn new(metrics: &Metrics) -> Self {
         let (retained, expired) = (Gauge::default(), Counter::default());
         metrics.register(|registry| {
@@ -58,7 +58,7 @@ impl Leases {
         }
     }
 
-    /// Watches over the leases until the stage stops.
+    /// Spawns the expiry task, which runs until the stage stops.
     pub fn start(&self, stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) {
         let task = run(
             self.clone(),
@@ -76,7 +76,7 @@ impl Leases {
             .expect("no code panics while it holds the table")
     }
 
-    /// One look. Answers the writes that it calls for.
+    /// Checks for expired leases and returns the removals to propose.
     fn collect_expired(&self, consensus: &dyn Consensus, now: Instant) -> Vec<RemoveInstances> {
         let state = consensus.state().borrow().clone();
         let expiry = self.table().expire(state.mesh(), now);
@@ -98,7 +98,7 @@ impl Leases {
     }
 }
 
-/// Says when some begin to be held, and when none is any more.
+/// Logs when the mass-expiry guard starts and stops retaining instances.
 fn log_mass_expiry(before: i64, held: i64) {
     match (before, held) {
         (0, 1..) => error!(
@@ -174,7 +174,7 @@ async fn expire_loop(leases: &Leases, consensus: &dyn Consensus, author: &str) {
                 time_millis: 0,
                 command: Command::RemoveInstances(batch),
             };
-            // What could not be written is found again at the next look.
+            // A removal that fails is found again by the next check.
             match consensus.propose(proposal).await {
                 Ok(_) => {
                     leases.inner.expired.inc_by(count);

@@ -1,4 +1,4 @@
-//! Renewals on their way to the leader: gathered for a moment, sent as one call, never written.
+//! Batches lease renewals and forwards them to the leader. They are never written to the Raft log.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,30 +11,33 @@ use xds_api::maille::v1::LeaseId;
 use crate::consensus::Consensus;
 use crate::supervise::Stage;
 
-/// How long renewals are gathered: far below a lease, and one call instead of thousands.
+/// How long renewals are batched: far shorter than a lease, and one RPC instead of thousands.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-/// Renewals in one call: some megabyte.
+/// Renewals per RPC, about a megabyte.
 const BATCH_SIZE: usize = 10_000;
-/// Renewals that wait: one a registered instance. What comes beyond is refused and comes again a third of a lease later.
+/// Limit on pending renewals, one per instance. Further ones are rejected, and clients retry after
+/// a third of a lease.
 const MAX_PENDING: usize = 100_000;
-/// Where none gets through for so long, clients are sent elsewhere: an election is over in a second, and they have another two thirds of a lease.
+/// Clients are shed once forwarding has failed for this long. An election takes a second, and
+/// clients still have two thirds of their lease.
 const SHED_AFTER: Duration = Duration::from_secs(3);
-/// So many clients a second: where nobody leads they find nothing better, and each costs a handshake.
+/// Limit on shedding. Without a leader no other controller is better, and each move costs a
+/// handshake.
 const MAX_SHED_PER_SEC: u32 = 100;
 
-/// Cheap to clone.
+/// The renewals waiting to be forwarded. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RenewalBatcher {
     pending: Arc<Mutex<HashMap<(String, String), u64>>>,
     shedder: Arc<Mutex<LoadShedder>>,
 }
 
-/// The way to the leader.
+/// Decides when to shed clients because the leader is unreachable.
 #[derive(Debug, Default)]
 struct LoadShedder {
-    /// When the first went that has not got through.
+    /// When the first undelivered batch was sent.
     blocked_since: Option<Instant>,
-    /// When the second began in which clients were last sent elsewhere, and how many renewed since.
+    /// The start of the current one-second shedding window, and the renewals seen in it.
     window: Option<(Instant, u32)>,
 }
 
@@ -53,7 +56,7 @@ impl LoadShedder {
 }
 
 impl RenewalBatcher {
-    /// Starts the task that sends.
+    /// Spawns the forwarding task.
     pub(super) fn start(stage: &Stage, consensus: Arc<dyn Consensus>) -> Self {
         let renewals = Self::default();
         stage.spawn_critical(
@@ -63,7 +66,7 @@ impl RenewalBatcher {
         renewals
     }
 
-    /// Notes that a lease was renewed here. Answers whether there was room.
+    /// Queues a renewal. Returns `false` if the queue is full.
     pub(super) fn add(&self, namespace: &str, name: &str, generation: u64) -> bool {
         let mut pending = self
             .pending
@@ -78,7 +81,8 @@ impl RenewalBatcher {
         true
     }
 
-    /// Whether whoever renews here now is to go to another controller: the leader does not hear of it from this one, and would take the instance out.
+    /// Returns whether to send a renewing client to another controller, because its renewals do not
+    /// reach the leader and its instance would be removed.
     pub(super) fn should_shed(&self, now: Instant) -> bool {
         self.shedder().should_shed(now)
     }
@@ -86,7 +90,7 @@ impl RenewalBatcher {
     fn shedder(&self) -> MutexGuard<'_, LoadShedder> {
         self.shedder
             .lock()
-            .expect("no code panics while it holds the way")
+            .expect("no code panics while it holds the shedder")
     }
 
     fn drain(&self) -> Vec<LeaseId> {
@@ -121,7 +125,7 @@ async fn run(renewals: RenewalBatcher, consensus: Arc<dyn Consensus>, stopping: 
             match consensus.renew_leases(batch.to_vec()).await {
                 Ok(()) => renewals.shedder().blocked_since = None,
                 Err(error) => {
-                    // They wait for the next round.
+                    // Requeue them for the next flush.
                     debug!(failure = %error, count = batch.len(), "lease renewals did not reach the leader");
                     for lease in batch {
                         renewals.add(&lease.namespace, &lease.name, lease.generation);

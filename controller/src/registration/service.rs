@@ -1,4 +1,5 @@
-//! The `Registration` service: the certificate says who speaks, and bounds what may be registered.
+//! The `Registration` gRPC service. The client certificate identifies the caller and limits what it
+//! may register.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,20 +28,22 @@ use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 use crate::tls::Caller;
 
-/// An instance with 256 ports and 64 labels stays below it. All controllers keep it.
+/// Fits an instance with 256 ports and 64 labels. Every controller stores it.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
-/// A name as Kubernetes has them for pods (RFC 1123 subdomain).
+/// The length limit of a Kubernetes pod name (RFC 1123 subdomain).
 const MAX_NAME_LEN: usize = 253;
-/// Registrations and withdrawals that one workload may have written at once: each is an entry in the log. It is two for each start, and one for each change of health.
+/// Per-workload burst of registrations and withdrawals, each of which is a log entry. A workload
+/// needs two per start and one per health change.
 const WRITE_BURST: u32 = 128;
-/// After so long it may have another: far below a lease, which ends where a change is refused for long.
+/// The refill interval for writes. Far shorter than a lease, which expires if updates keep failing.
 const WRITE_REFILL: Duration = Duration::from_secs(1);
-/// Instances that one workload may add at once: it has one name, and is there anew after each start. Each is kept for as long as somebody renews its lease.
+/// Per-workload burst of new instances. A workload has one name and registers again after each
+/// start. An instance is retained for as long as its lease is renewed.
 const INSTANCE_BURST: u32 = 64;
-/// After so long it may add another.
+/// The refill interval for new instances.
 const INSTANCE_REFILL: Duration = Duration::from_secs(60);
 
-/// Answers `maille.v1.Registration`.
+/// Implements `maille.v1.Registration`.
 #[derive(Debug, Clone)]
 pub struct RegistrationService {
     consensus: Arc<dyn Consensus>,
@@ -51,7 +54,8 @@ pub struct RegistrationService {
 }
 
 impl RegistrationService {
-    /// The tonic service. `tls::Caller` must stand in each request's extensions. `in_pod`: the controllers are pods.
+    /// Builds the tonic service. Each request needs a `tls::Caller` extension. `in_pod` is whether
+    /// the controllers run as pods.
     pub fn server(
         stage: &Stage,
         consensus: Arc<dyn Consensus>,
@@ -79,7 +83,8 @@ impl RegistrationService {
         self.consensus.state().borrow().clone()
     }
 
-    /// Where hosts reach the controllers that there are now. Addresses of pods mean nothing to them, and the Service by which they come outlives all pods.
+    /// Returns the controllers' current addresses. Empty if they are pods: hosts cannot use pod
+    /// addresses, and connect through a Service that outlives the pods.
     fn controllers(&self) -> Vec<String> {
         match self.in_pod {
             true => Vec::new(),
@@ -87,7 +92,8 @@ impl RegistrationService {
         }
     }
 
-    /// Who asks for an entry in the log, where it may have one. That goes by the certificate: whoever registers instances chooses their names.
+    /// Authenticates the caller and applies the write rate limit. The limit is keyed by
+    /// certificate, because callers choose their instance names.
     fn authorize_write<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
         let id = authenticate(request, &self.state())?;
         self.write_limiter
@@ -113,7 +119,8 @@ impl RegistrationService {
             .map_err(|refusal| rejection_status(&refusal))
     }
 
-    /// Whether the agreed mesh has this instance by this process of the caller's. A state that lags is read anew before the answer is no.
+    /// Returns whether the instance is registered with this identity and generation. Confirms a
+    /// negative result with a consistent read, as the local state may lag.
     async fn is_registered(
         &self,
         caller: &SpiffeId,
@@ -129,11 +136,12 @@ impl RegistrationService {
         Ok(contains(&self.state()) || contains(&*self.consensus.read().await?))
     }
 
-    /// In a namespace of Kubernetes' whoever may write there says what is behind a service, and not the holder of a pod's certificate. So a host needs a
-    /// `Workload` of its name there, with its service account; `apply` compares that.
+    /// Requires a `Workload` with the host's name in a Kubernetes namespace. There, write access to
+    /// the namespace decides what backs a service, not possession of a pod's certificate. `apply`
+    /// checks that the service account matches.
     async fn check_host(&self, caller: &SpiffeId, name: &Name) -> Result<(), Status> {
         let is_expected = |state: &State| state.mesh().accepts_host(name);
-        // It may have been written a moment ago.
+        // The `Workload` may have been written just now.
         if is_expected(&self.state()) || is_expected(&*self.consensus.read().await?) {
             return Ok(());
         }
@@ -154,7 +162,7 @@ impl RegistrationService {
     }
 }
 
-/// Whose word is written, and which of that process's words it is.
+/// The caller, process and sequence number of a write.
 #[derive(Clone, Copy)]
 struct WriteContext<'a> {
     caller: &'a SpiffeId,
@@ -164,8 +172,9 @@ struct WriteContext<'a> {
 }
 
 impl WriteContext<'_> {
-    /// A process is a writer of its own, so that its calls are applied in its own order. The identity is part of it: nobody else can be ahead of
-    /// the process. Empty where calls are not numbered.
+    /// Returns the deduplication client ID, or an empty string for unsequenced requests. Each
+    /// process has its own, so its requests apply in order. The ID includes the identity, so that
+    /// other callers cannot advance its sequence.
     fn client_id(&self) -> String {
         let Self {
             caller,
@@ -208,10 +217,12 @@ impl Registration for RegistrationService {
             generation,
             sequence,
         };
-        // Written even where it is what this controller has applied: that may be old, and an older call may still be on its way.
+        // Write even if the local state matches: it may be stale, and an older request may be in
+        // flight.
         let applied = self.propose(context, Command::Register(instance)).await;
         if is_new && applied.is_err() {
-            // Whoever waits for a leader asks again and again, and is not to wait longer for that.
+            // Refund the token, so that retries while there is no leader do not delay the
+            // registration.
             self.instance_limiter.refund(&limit_key, INSTANCE_REFILL);
         }
         let applied = applied?;
@@ -271,7 +282,7 @@ impl Registration for RegistrationService {
             entry.is_some_and(|entry| entry.instance.identity != caller.as_str())
         };
         if is_owned_by_other(&self.state()) {
-            // Whose it is says when it goes, and whoever else asks has nothing there.
+            // Only the owner may withdraw an instance. For other callers this is a no-op.
             let state = self.consensus.read().await?;
             if is_owned_by_other(&state) {
                 let index = state.mesh().index();
@@ -284,7 +295,7 @@ impl Registration for RegistrationService {
             generation,
             sequence,
         };
-        // Written even where nothing is there: a registration may still be on its way.
+        // Write even if the instance is absent, because a registration may still be in flight.
         let ends = vec![InstanceRemoval {
             name: name.clone(),
             generation,
@@ -303,7 +314,7 @@ impl Registration for RegistrationService {
 }
 
 fn lease_seconds() -> u32 {
-    u32::try_from(LEASE_TTL.as_secs()).expect("a lease is a matter of seconds")
+    u32::try_from(LEASE_TTL.as_secs()).expect("the lease TTL fits in u32 seconds")
 }
 
 fn authenticate<T>(request: &Request<T>, state: &State) -> Result<SpiffeId, Status> {
@@ -320,20 +331,19 @@ fn authenticate<T>(request: &Request<T>, state: &State) -> Result<SpiffeId, Stat
             "{id} is not a workload of this mesh"
         )));
     }
-    // Its lease ends, and nobody is sent to it any more.
+    // A revoked caller cannot renew, so its lease expires and it stops receiving traffic.
     if let Some(revocation) = state.mesh().revocation(&leaf.sha256, id.as_str()) {
         return Err(Status::permission_denied(revocation.rejection_message()));
     }
     Ok(id)
 }
 
-/// Whose allowance a call costs.
 fn rate_limit_key<T>(request: &Request<T>) -> String {
     let leaf = Caller::leaf_from(request.extensions());
     leaf.map(CertificateInfo::holder).unwrap_or_default()
 }
 
-/// The certificate's namespace bounds what its holder may speak of.
+/// Validates the name and generation, and restricts the caller to its certificate's namespace.
 fn validate_request(
     caller: &SpiffeId,
     namespace: &str,
@@ -348,7 +358,7 @@ fn validate_request(
             caller.namespace().unwrap_or_default()
         )));
     }
-    // It stands in logs, and in the names of resources.
+    // The name appears in logs and in resource names.
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if !(1..=MAX_NAME_LEN).contains(&name.len()) || !name.bytes().all(is_valid) {
         return Err(Status::invalid_argument(format!(
@@ -363,8 +373,9 @@ fn validate_request(
     Ok(())
 }
 
-/// Its callers are told what it says. Without a mesh port they would refuse all endpoints of its services; in plain text they would call whatever it gives as
-/// its address, their own loopback included, and ask nobody there who it is.
+/// Requires mTLS, because clients receive the instance as registered. Without a mesh port they
+/// would reject all endpoints of its services. In plaintext they would connect, unauthenticated, to
+/// any address that it gives, including their own loopback.
 fn validate_mesh_mode(mesh: MeshMode, mesh_port: u32) -> Result<(), Status> {
     let missing = match mesh {
         MeshMode::None => "`mesh` is missing: only workloads that support mutual TLS can register",

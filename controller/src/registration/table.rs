@@ -1,4 +1,4 @@
-//! Who has renewed when, and whose lease has ended. Pure: the time comes in as an argument.
+//! The lease table: tracks renewals and finds expired leases. Pure: time is an argument.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -6,61 +6,61 @@ use std::time::{Duration, Instant};
 use super::LEASE_TTL;
 use crate::model::{Mesh, Name};
 
-/// So many may always end together: a host that dies takes a few workloads with it.
+/// This many leases may always expire together, because a dead host takes a few workloads with it.
 const MIN_EXPIRY_BUDGET: usize = 3;
-/// Of all instances this part may end within one lease's time. More at once is likelier an outage of the control plane,
-/// of its network or of its clock, and must never empty the mesh's endpoints.
+/// The share of instances that may expire within one lease period. More than that suggests an
+/// outage of the control plane, its network or its clock, which must never empty the mesh's
+/// endpoints.
 const MAX_EXPIRY_PERCENT: usize = 30;
-/// After so long it was no outage, if at least as many others have renewed all the time.
+/// After this long a mass expiry is accepted, if at least as many other instances keep renewing.
 const RETAIN_FOR: Duration = Duration::from_secs(3 * LEASE_TTL.as_secs());
-/// Looks further apart than this mean that the process stood still: then nobody could have renewed.
+/// A longer gap between checks means that the process stalled, so no renewals could be received.
 const STALL_THRESHOLD: Duration = Duration::from_secs(4);
 
-/// A lease's name: an instance of one process.
+/// Identifies a lease: an instance name and its process generation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct LeaseKey {
     pub(super) name: Name,
     pub(super) generation: u64,
 }
 
-/// What a look at the table found.
+/// The result of an expiry check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ExpiredLeases {
-    /// To be taken out.
+    /// The leases whose instances should be removed.
     pub(super) expired: Vec<LeaseKey>,
-    /// Ended too, but held back: too many at once.
+    /// The number of expired leases retained by the mass-expiry guard.
     pub(super) retained: usize,
 }
 
-/// The leases of all instances in the agreed mesh that registered themselves. An instance without an entry gets a whole lease from when it is first
-/// seen: a new leader starts with an empty table, so nobody is taken out for what an election cost.
+/// The leases of all self-registered instances. An instance gets a full lease when first seen. A
+/// new leader starts with an empty table, so an election never causes an expiry.
 #[derive(Debug, Default)]
 pub(super) struct LeaseTable {
     expires_at: HashMap<LeaseKey, Instant>,
-    /// Those that were to be taken out lately, and when that was said last. One may still be there: a write can fail.
+    /// When each recent expiry was last reported. The instance may remain if its removal failed.
     recently_expired: HashMap<LeaseKey, Instant>,
-    /// Since when some have been held back.
+    /// When the mass-expiry guard started to retain leases.
     retained_since: Option<Instant>,
     last_check: Option<Instant>,
 }
 
 impl LeaseTable {
-    /// Renews a lease, known or not: the mesh decides whether it exists.
+    /// Renews a lease, even an unknown one. The mesh decides whether the instance exists.
     pub(super) fn renew(&mut self, lease: LeaseKey, now: Instant) {
         self.expires_at.insert(lease, now + LEASE_TTL);
     }
 
-    /// Whether there is such a lease.
     pub(super) fn contains(&self, lease: &LeaseKey) -> bool {
         self.expires_at.contains_key(lease)
     }
 
-    /// Forgets everything: leadership has changed.
+    /// Resets the table after a leadership change.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Compares the table with the mesh and says whose lease has ended at `now`.
+    /// Syncs the table with the mesh and returns the leases that have expired at `now`.
     pub(super) fn expire(&mut self, mesh: &Mesh, now: Instant) -> ExpiredLeases {
         if self
             .last_check
@@ -74,7 +74,7 @@ impl LeaseTable {
         let mut current = HashMap::with_capacity(mesh.instances().len());
         let mut expired = Vec::new();
         let instances = mesh.instances().iter();
-        // A pod has no lease: Kubernetes says when it is gone.
+        // Pods have no leases, because Kubernetes reports their deletion.
         for (name, entry) in instances.filter(|(_, entry)| entry.instance.source.is_none()) {
             let lease = LeaseKey {
                 name: name.clone(),
@@ -94,7 +94,8 @@ impl LeaseTable {
         self.limit_mass_expiry(expired, now)
     }
 
-    /// Counts over a whole lease's time: renewals are spread over it, so an outage's victims trickle in.
+    /// The mass-expiry guard. It counts over a full lease period, because renewals are spread out
+    /// and an outage's leases expire gradually.
     fn limit_mass_expiry(&mut self, mut expired: Vec<LeaseKey>, now: Instant) -> ExpiredLeases {
         self.recently_expired
             .retain(|_, at| now.duration_since(*at) <= LEASE_TTL);

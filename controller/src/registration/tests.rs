@@ -1,4 +1,4 @@
-//! Registrations over a cluster of one, and the lease table over a clock that the test moves.
+//! Tests for registration on a single-node cluster, and for the lease table with a simulated clock.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -120,7 +120,10 @@ async fn instance_registers_once_renews_without_writes_and_withdraws() {
 
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while consensus.renewed().is_empty() {
-        assert!(tokio::time::Instant::now() < deadline, "no renewal came");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "no renewal was forwarded"
+        );
         tokio::task::yield_now().await;
     }
     assert_eq!(
@@ -174,7 +177,7 @@ async fn responses_list_the_controller_addresses() {
         .unwrap()
         .into_inner();
     assert_eq!(renewed.controllers, ["c1:4700", "c2:4700"]);
-    // Hosts come to pods by a Service.
+    // Hosts reach controller pods through a Service.
     service.in_pod = true;
     let renewed = service.renew(request(renew_request(5), Some(WEB)));
     assert!(renewed.await.unwrap().into_inner().controllers.is_empty());
@@ -196,7 +199,7 @@ async fn clients_are_shed_when_renewals_cannot_reach_the_leader() {
                 return;
             }
             let now = tokio::time::Instant::now();
-            assert!(now < deadline, "{code:?} in the place of {expected:?}");
+            assert!(now < deadline, "got {code:?}, expected {expected:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -306,7 +309,7 @@ async fn host_in_a_kubernetes_namespace_needs_a_matching_workload() {
         rejected.message().contains("`serviceAccount: web`"),
         "{rejected}"
     );
-    // One that is not bound to an identity binds nobody.
+    // A `Workload` without a service account authorizes no host.
     consensus.write(workload("{locality: eu}"));
     register().await.unwrap_err();
     consensus.write(workload("{serviceAccount: other}"));
@@ -361,7 +364,7 @@ async fn delayed_request_does_not_override_a_later_one() {
         Some(instance.ports[0].health)
     };
     report_health(1, 1).await.unwrap();
-    // The third says what is there already: the second must not come after it all the same.
+    // Request 3 changes nothing, but must still prevent request 2 from applying later.
     report_health(1, 3).await.unwrap();
     let late = report_health(2, 2).await.unwrap_err();
     assert_eq!((Code::Aborted, Some(1)), (late.code(), health()), "{late}");
@@ -376,8 +379,8 @@ async fn delayed_request_does_not_override_a_later_one() {
         .await
         .unwrap();
     report_health(2, 5).await.unwrap_err();
-    assert_eq!(None, health(), "it was withdrawn before");
-    // A withdrawal may come before the registration that it is to undo.
+    assert_eq!(None, health(), "the instance was already withdrawn");
+    // A withdrawal may arrive before the registration that it cancels.
     let early = WithdrawRequest {
         sequence: 8,
         ..withdrawal
@@ -385,7 +388,7 @@ async fn delayed_request_does_not_override_a_later_one() {
     service.withdraw(request(early, Some(WEB))).await.unwrap();
     report_health(2, 7).await.unwrap_err();
     assert_eq!(None, health());
-    // Another process is another writer, and so is another identity.
+    // Each generation, like each identity, has its own sequence.
     let newer = RegisterRequest {
         sequence: 1,
         ..register_request("web-1", 6)
@@ -451,7 +454,7 @@ async fn registration_is_rate_limited_across_instance_names() {
         }
     }
     assert_eq!(Some(Code::ResourceExhausted), rejected);
-    // What it has it may still change.
+    // Existing instances can still be updated.
     service
         .register(request(register_request("web-1", 6), Some(WEB)))
         .await
@@ -461,7 +464,7 @@ async fn registration_is_rate_limited_across_instance_names() {
         .register(request(register_request("other-1", 5), other))
         .await
         .unwrap();
-    // A lease costs no entry.
+    // Renewals write no log entry, so they are not limited.
     service
         .renew(request(renew_request(6), Some(WEB)))
         .await
@@ -486,7 +489,7 @@ async fn failed_registrations_do_not_consume_the_instance_rate_limit() {
     supervisor.stop().await;
 }
 
-/// A mesh with so many instances.
+/// Builds a mesh with `count` instances.
 fn mesh_with(count: u64) -> Arc<FakeConsensus> {
     let consensus = FakeConsensus::new();
     for number in 0..count {
@@ -505,7 +508,8 @@ fn mesh_with(count: u64) -> Arc<FakeConsensus> {
     consensus
 }
 
-/// Looks every second; `renews` says which instances renew. Answers the most that ended at once, and how many are held.
+/// Runs an expiry check every second, with `renews` selecting the instances that renew. Returns the
+/// most expiries in one check, and the final number retained.
 fn simulate(
     table: &mut LeaseTable,
     consensus: &FakeConsensus,
@@ -560,7 +564,7 @@ fn only_the_instance_that_stops_renewing_expires() {
 #[test]
 fn expiry_that_cannot_be_committed_counts_once() {
     let renews = |number: usize| number >= 4;
-    // The mesh here keeps them, as it does while there is no majority.
+    // The instances stay in the mesh here, as they would without a quorum.
     let result = simulate(
         &mut LeaseTable::default(),
         &mesh_with(20),
@@ -592,7 +596,7 @@ fn mass_expiry_is_only_delayed_if_most_instances_renew() {
     let renews = |number: usize| number >= 4;
     assert_eq!((0, 4), simulate(&mut table, &consensus, start, 50, renews));
     let later = start + Duration::from_secs(51);
-    // The mesh here keeps them, so that they are seen again.
+    // The instances stay in the mesh here, so they are reported again.
     assert_eq!((4, 4), simulate(&mut table, &consensus, later, 15, renews));
 }
 
@@ -613,7 +617,7 @@ fn new_leader_or_stalled_process_grants_a_full_lease() {
             |_| false
         )
     );
-    // 24 s after the start the leases are a second from their end; then nothing runs for a minute.
+    // At 24 s the leases have one second left. Then the process stalls for a minute.
     let later = start + Duration::from_secs(84);
     assert_eq!(
         (0, 0),

@@ -1,6 +1,7 @@
-//! Who a data directory is: its own random id, the cluster and the node that it serves. And the lock on it.
+//! The data directory: its lock, its random ID, and the cluster and node that it belongs to.
 //!
-//! A node id alone cannot tell a wiped disk from the voter that it replaced; the directory's id can.
+//! A node ID alone cannot distinguish a wiped disk from the voter that it replaced. The directory
+//! ID can.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -17,32 +18,32 @@ use super::file_system::{self, FileSystem};
 const FORMAT: u32 = 1;
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "lock";
-/// Stands where the member that the directory served is one no more.
+/// A marker file that exists once the member has left its cluster.
 const LEFT_MARKER: &str = "left";
-/// What a member keeps here beside its identity.
+/// The subdirectories that hold a member's data.
 const DATA_DIRS: [&str; 3] = ["log", "tables", "snapshots"];
 
-/// Drawn when a directory is made, never reused.
+/// A random ID, generated when a data directory is created and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DirectoryId(Uuid);
 
 impl DirectoryId {
-    /// A new random id.
+    /// Generates a new ID.
     pub fn random() -> Self {
         Self(Uuid::new_v4())
     }
 
-    /// The id with these bytes.
+    /// Creates an ID from raw bytes.
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Its bytes.
+    /// Returns the raw bytes.
     pub fn as_bytes(&self) -> &[u8; 16] {
         self.0.as_bytes()
     }
 
-    /// Reads the textual form.
+    /// Parses a UUID string.
     pub fn parse(text: &str) -> Option<Self> {
         Uuid::parse_str(text).ok().map(Self)
     }
@@ -60,36 +61,36 @@ impl fmt::Debug for DirectoryId {
     }
 }
 
-/// Which member of which cluster a directory serves.
+/// The cluster member that a directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectoryMembership {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster: String,
-    /// The node's id in it.
+    /// The node ID.
     pub node: u64,
 }
 
-/// What a directory is.
+/// The contents of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectoryIdentity {
-    /// Its own id.
     pub directory: DirectoryId,
-    /// Whom it serves; `None` before it has joined a cluster.
+    /// `None` until the directory has joined a cluster.
     pub membership: Option<DirectoryMembership>,
 }
 
-/// A data directory, held by this process.
+/// A data directory, locked by this process.
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
     identity: Mutex<DirectoryIdentity>,
     fs: Arc<dyn FileSystem>,
-    /// The lock lives as long as the file is open.
+    /// The lock is held while this file is open.
     lock: Mutex<Option<File>>,
 }
 
 impl DataDirectory {
-    /// Takes the directory, making it where there is none, and emptying it where its member has left.
+    /// Opens and locks the directory. Creates it if it is missing, and clears it if its member has
+    /// left.
     pub fn open(path: &Path, fs: Arc<dyn FileSystem>) -> Result<Self, StoreError> {
         file_system::create_directory(fs.as_ref(), path)?;
         let lock = lock(path)?;
@@ -110,34 +111,39 @@ impl DataDirectory {
         })
     }
 
-    /// Its path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// How its bytes are made durable.
+    /// Returns the file system interface used for syncs.
     pub fn fs(&self) -> &Arc<dyn FileSystem> {
         &self.fs
     }
 
-    /// What it is.
     pub fn identity(&self) -> DirectoryIdentity {
-        self.identity.lock().expect("held for copies only").clone()
+        self.identity
+            .lock()
+            .expect("lock is only held to copy")
+            .clone()
     }
 
-    /// Its own id.
     pub fn id(&self) -> DirectoryId {
         self.identity().directory
     }
 
-    /// Lets another process use it. Nothing may be written to it after this.
+    /// Releases the lock. Nothing may be written to the directory afterwards.
     pub fn release(&self) {
-        drop(self.lock.lock().expect("held to take the lock only").take());
+        drop(
+            self.lock
+                .lock()
+                .expect("mutex is only held to take the file")
+                .take(),
+        );
     }
 
-    /// Writes down whom it serves, once and for good.
+    /// Persists the membership. Fails if the directory already has a different one.
     pub fn join(&self, membership: DirectoryMembership) -> Result<(), StoreError> {
-        let mut identity = self.identity.lock().expect("held for copies only");
+        let mut identity = self.identity.lock().expect("lock is only held to copy");
         if let Some(current) = &identity.membership {
             if *current == membership {
                 return Ok(());
@@ -152,9 +158,10 @@ impl DataDirectory {
         self.rewrite(&mut identity, membership)
     }
 
-    /// Writes down that it serves another member of its cluster from now on: whoever knew the one before knows nobody here.
+    /// Persists a new node ID in the same cluster, so that peers of the old node do not recognize
+    /// it.
     pub fn reassign_node(&self, node: u64) -> Result<(), StoreError> {
-        let mut identity = self.identity.lock().expect("held for copies only");
+        let mut identity = self.identity.lock().expect("lock is only held to copy");
         let Some(current) = identity.membership.clone() else {
             let text = format!(
                 "{} does not belong to a cluster member",
@@ -183,10 +190,10 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Writes down that it serves nobody any more: whoever opens it next begins anew.
+    /// Marks the directory as having left its cluster. The next `open` clears it.
     pub fn leave(&self) -> Result<(), StoreError> {
         file_system::replace_file(self.fs.as_ref(), &self.path.join(LEFT_MARKER), &[])?;
-        let mut identity = self.identity.lock().expect("held for copies only");
+        let mut identity = self.identity.lock().expect("lock is only held to copy");
         identity.membership = None;
         Ok(())
     }
@@ -204,7 +211,7 @@ fn lock(path: &Path) -> Result<File, StoreError> {
     }
 }
 
-/// Takes away what a member has left behind. The mark goes last, so that a clearing that was cut off is finished by the next.
+/// Deletes a former member's data. The marker goes last, so that an interrupted run is resumed.
 fn clear(path: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
     let [identity, marker] = [IDENTITY_FILE, LEFT_MARKER].map(|name| path.join(name));
     let sync = || {
@@ -223,7 +230,7 @@ fn clear(path: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// What is not there need not be removed.
+/// Converts the result of a removal, treating a missing file as success.
 fn ignore_not_found(path: &Path, outcome: io::Result<()>) -> Result<(), StoreError> {
     match outcome {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(StoreError::io("remove", path, e)),
@@ -360,7 +367,7 @@ mod tests {
             assert!(!dir.path().join("log").exists());
             reopened.join(membership(4)).unwrap();
             reopened.leave().unwrap();
-            // Cut off in the middle of it.
+            // Simulate a crash partway through the clearing.
             fs::remove_file(dir.path().join(IDENTITY_FILE)).unwrap();
             fs::create_dir(dir.path().join("tables")).unwrap();
         }

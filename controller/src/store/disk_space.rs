@@ -1,43 +1,43 @@
-//! How much room the disk has, and when to refuse writes because of it.
+//! Free disk space, and the reserve below which writes are rejected.
 
 use std::path::{Path, PathBuf};
 
 use super::StoreError;
 
-/// Room that is kept for what must still be written when writes are refused: votes, leaders' first entries, two snapshots being written.
+/// Space for what must be written even while client writes are rejected: votes, new leaders' first
+/// entries, and two snapshots in progress.
 const MIN_RESERVE: u64 = 48 << 20;
-/// On a large disk the reserve grows to this, and no further.
+/// The cap on the reserve for large disks.
 const MAX_RESERVE: u64 = 1 << 30;
-/// The part of the disk that is kept free between the two.
+/// Between those bounds, the reserve is 5% of the disk.
 const RESERVE_DIVISOR: u64 = 20;
 
-/// Watches the file system that a directory stands on.
+/// Monitors the file system that holds a directory.
 #[derive(Debug, Clone)]
 pub struct DiskMonitor {
     path: PathBuf,
     reserve: Option<u64>,
 }
 
-/// What there is, in bytes.
+/// Disk space, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// What an ordinary user may still write.
+    /// The space available to unprivileged users.
     pub free: u64,
-    /// What is kept.
+    /// The space to keep free.
     pub reserve: u64,
-    /// All that the disk has, used or not.
+    /// The disk's capacity.
     pub total: u64,
 }
 
 impl DiskUsage {
-    /// Whether new writes are taken.
     pub fn accepts_writes(&self) -> bool {
         self.free >= self.reserve
     }
 }
 
 impl DiskMonitor {
-    /// Watches the file system of `path`, keeping `reserve` bytes, or by default a twentieth of it within the limits above.
+    /// Monitors the file system of `path`. `reserve` defaults to 5% of it, within the bounds above.
     pub fn new(path: &Path, reserve: Option<u64>) -> Self {
         Self {
             path: path.to_path_buf(),
@@ -45,7 +45,7 @@ impl DiskMonitor {
         }
     }
 
-    /// What there is now.
+    /// Reads the current disk usage.
     pub fn usage(&self) -> Result<DiskUsage, StoreError> {
         let stats = rustix::fs::statvfs(&self.path)
             .map_err(|e| StoreError::io("read the free space of", &self.path, e.into()))?;

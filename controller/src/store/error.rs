@@ -1,4 +1,4 @@
-//! What can go wrong with the disk, and what to do about it.
+//! Storage errors, with advice for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use crate::telemetry::error_chain;
 
-/// Why the store refused or failed. Clonable, because one failed sync answers every writer that waited for it.
+/// A storage error. `Clone`, because one failed sync is reported to every waiting writer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    /// The operating system refused.
+    /// A system call failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was attempted, as a verb.
+        /// The attempted action, as a verb.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// What is on the disk is not what was acknowledged. Never repaired in place: a voter that lost a part of its log could elect a leader that
-    /// lacks a committed entry.
+    /// The data on disk differs from what was acknowledged. Never repaired in place: a voter that
+    /// lost part of its log could elect a leader that lacks a committed entry.
     #[error(
         "{} is corrupt: {reason}. Nothing was changed. Move the data directory aside, remove this \
          member from the cluster (`maille members remove`), and join it again with an empty \
@@ -30,9 +30,9 @@ pub enum StoreError {
         path.display()
     )]
     Corrupt {
-        /// The file.
+        /// The corrupt file.
         path: PathBuf,
-        /// Where, and what was expected.
+        /// Where the corruption is, and what was expected.
         reason: String,
     },
     /// The file was written by a newer version.
@@ -42,37 +42,38 @@ pub enum StoreError {
         path: PathBuf,
         /// The format found.
         found: u32,
-        /// The newest that this version reads.
+        /// The newest format that this version supports.
         supported: u32,
     },
-    /// A file or a directory that belongs to another cluster, node or directory.
+    /// A file or directory belongs to another cluster, node or data directory.
     #[error("{} belongs to another {kind}: found {found}, expected {expected}. Use this controller's own directory, or an empty one", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
         /// Which identity differs.
         kind: &'static str,
-        /// What the file says.
+        /// The identity in the file.
         found: String,
-        /// What it should say.
+        /// The expected identity.
         expected: String,
     },
-    /// Another process holds the directory.
+    /// Another process has locked the directory.
     #[error("{} is in use by another process; stop that process, or give this controller its own data directory", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
     },
-    /// An earlier write or sync failed. Nothing is written after that, because the kernel may have dropped what it could not write.
+    /// An earlier write or sync failed. No more writes are accepted, because the kernel may have
+    /// discarded the unwritten pages.
     #[error("the store is closed after a failure: {0}")]
     Closed(String),
-    /// The caller asked for what cannot be stored.
+    /// The request is invalid or cannot be stored.
     #[error("{0}")]
     Rejected(String),
 }
 
 impl StoreError {
-    /// Wraps what the system said about `path`.
+    /// Wraps an IO error on `path`.
     pub fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io {
             action,
@@ -81,7 +82,7 @@ impl StoreError {
         }
     }
 
-    /// A file whose content is not what was written.
+    /// Creates an error for a corrupt file.
     pub fn corrupt(path: &Path, reason: impl Into<String>) -> Self {
         Self::Corrupt {
             path: path.to_path_buf(),
@@ -102,12 +103,13 @@ impl StoreError {
         }
     }
 
-    /// Whether the system said that there is no room.
+    /// Returns whether the disk is out of space.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
     }
 
-    /// The text with its causes, for logs and for errors that cross to another vocabulary.
+    /// Formats the error with its chain of sources, for logs and for conversion to other error
+    /// types.
     pub fn full_text(&self) -> String {
         error_chain(self)
     }

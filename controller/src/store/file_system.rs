@@ -1,4 +1,4 @@
-//! How bytes reach the disk for good: the one seam behind which a test can lie.
+//! File system durability (fsync), behind a trait for fault injection in tests.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -8,21 +8,21 @@ use std::path::{Path, PathBuf};
 use super::StoreError;
 use super::disk_space::DiskMonitor;
 
-/// The calls that make data durable, and what there is to write to. The product uses [`Disk`]; a test stands in to fail a sync or to leave one out.
+/// Sync and free-space operations. Production uses [`Disk`], and tests fail or skip syncs.
 pub trait FileSystem: Send + Sync + Debug + 'static {
-    /// Returns once the file's data, and the size needed to read it, survive a power cut.
+    /// Makes a file's data and size durable across a power loss.
     fn sync_data(&self, file: &File) -> io::Result<()>;
 
-    /// Returns once names in the directory survive a power cut.
+    /// Makes a directory's entries durable across a power loss.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// What may still be written to the file system of `path`, in bytes.
+    /// Returns the free bytes on the file system that holds `path`.
     fn free_bytes(&self, path: &Path) -> Result<u64, StoreError> {
         Ok(DiskMonitor::new(path, None).usage()?.free)
     }
 }
 
-/// The disk itself.
+/// The real file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Disk;
 
@@ -36,7 +36,7 @@ impl FileSystem for Disk {
     }
 }
 
-/// Writes a small file so that after a power cut it is the old one or the new one, never a part.
+/// Atomically and durably replaces a small file.
 pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let temporary = temporary_path(path);
     let mut file = File::create(&temporary).map_err(|e| StoreError::io("create", &temporary, e))?;
@@ -50,7 +50,7 @@ pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> Result<()
         .map_err(|e| StoreError::io("sync the directory", parent, e))
 }
 
-/// Makes a directory and its name durable. An existing one is fine.
+/// Durably creates a directory, if it does not exist.
 pub fn create_directory(fs: &dyn FileSystem, path: &Path) -> Result<(), StoreError> {
     fs::create_dir_all(path).map_err(|e| StoreError::io("create the directory", path, e))?;
     let parent = parent_of(path);
@@ -86,11 +86,11 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A disk that is full until it is given room.
+    /// A disk that is full until `free_up_space` is called.
     #[derive(Debug, Default)]
     pub(crate) struct FullDiskFs {
         has_space: AtomicBool,
-        /// How often room was asked for beside the snapshots.
+        /// How often the snapshot directory's free space was checked.
         space_checks: AtomicU32,
     }
 
@@ -124,7 +124,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Makes nothing durable on the thread of a writer: that one panics.
+    /// Panics on any sync from a writer thread.
     #[derive(Debug)]
     pub(crate) struct PanickingFs;
 
@@ -132,7 +132,7 @@ pub(crate) mod tests {
         fn sync_data(&self, file: &File) -> io::Result<()> {
             let thread = std::thread::current();
             let is_writer = thread.name().is_some_and(|name| name.ends_with("-writer"));
-            assert!(!is_writer, "on purpose");
+            assert!(!is_writer, "intentional panic");
             Disk.sync_data(file)
         }
 

@@ -1,7 +1,7 @@
-//! The high-water mark: a small file beside the data that says how far it once was durable.
+//! The high-water mark: a small file that records how far the data was durable.
 //!
-//! Checksums see a changed record, not a missing one. Data that ends before its mark has lost its tail.
-//! Two slots are written in turn, so that a torn write leaves the older one.
+//! Checksums detect changed records but not missing ones. Data that ends before its mark has lost
+//! its tail. Two slots are written alternately, so that a torn write leaves the older one intact.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -15,21 +15,20 @@ use super::log::Position;
 
 const MAGIC: &[u8; 8] = b"MAILLEHW";
 const FORMAT: u32 = 1;
-/// A slot is a sector of its own, so that a torn write cannot reach the other.
+/// Each slot has its own sector, so that a torn write cannot affect the other.
 const SLOT_BYTES: usize = 512;
 const USED_BYTES: usize = 8 + 4 + 8 + 1 + 24 + 4;
 const FILE_NAME: &str = "mark";
 
-/// What was durable when the mark was written.
+/// The durable position at the time of writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, PartialOrd, Ord)]
 pub(super) struct HighWaterMark {
-    /// The number of the last durable write.
+    /// The sequence number of the last durable write.
     pub(super) sequence: u64,
-    /// The log's last entry at that moment; for people who look at a damaged log.
+    /// The log's last entry at that time, to help diagnose a corrupt log.
     pub(super) last: Option<Position>,
 }
 
-/// The open mark file.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     file: File,
@@ -39,7 +38,8 @@ pub(super) struct MarkFile {
 }
 
 impl MarkFile {
-    /// Begins a mark where there is none. One that is there stays: it tells data that is gone from data that never was.
+    /// Creates the mark if it is missing. An existing one is kept, because it distinguishes lost
+    /// data from data that never existed.
     pub(super) fn create(directory: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
         let path = directory.join(FILE_NAME);
         if path.exists() {
@@ -55,7 +55,7 @@ impl MarkFile {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
-            // Each write is durable when it returns; there are few of them.
+            // Writes are rare, so make each one synchronous.
             .custom_flags(rustix::fs::OFlags::DSYNC.bits() as i32)
             .open(&path)
             .map_err(|e| match e.kind() {
@@ -119,7 +119,7 @@ fn encode(value: HighWaterMark) -> Vec<u8> {
     out
 }
 
-/// `None`: this slot is torn.
+/// Decodes a slot. Returns `None` if it is torn.
 fn decode(path: &Path, bytes: &[u8]) -> Result<Option<HighWaterMark>, StoreError> {
     let used = &bytes[..USED_BYTES];
     let (content, mut checksum) = used.split_at(USED_BYTES - 4);
@@ -128,7 +128,7 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Option<HighWaterMark>, StoreError
     }
     let mut rest = &content[8..];
     let format = rest.get_u32_le();
-    // First: the checksum of another format may stand elsewhere.
+    // Check the format first, because another format may store its checksum elsewhere.
     if format != FORMAT {
         return Err(StoreError::Format {
             path: path.to_path_buf(),

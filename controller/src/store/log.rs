@@ -1,6 +1,7 @@
-//! The log: entries and votes in checksummed, preallocated segment files, one writer thread, group commit.
+//! The write-ahead log: entries and votes in checksummed, preallocated segment files, with one
+//! writer thread and group commit.
 //!
-//! An answer is given only after the data was synced. Reads see an entry as soon as `append` has returned.
+//! A write completes only after fsync. An entry is readable as soon as `append` returns.
 
 mod index;
 mod record;
@@ -26,105 +27,107 @@ use super::high_water_mark;
 use index::LogIndex;
 use writer::{LogJob, LogWriter};
 
-/// The size of a segment. Large enough that a rotation is rare, small enough that purging gives room back soon and that opening reads it at once.
+/// The segment size: large enough that rotation is rare, and small enough that purging frees space
+/// soon and that a segment can be read whole on open.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
-/// Entries kept in memory for followers and for applying; older ones are read from their segment.
+/// The size of the entry cache for replication and applying. Older entries are read from disk.
 pub const CACHE_BYTES: usize = 32 << 20;
 
-/// Where an entry stands: who led when it was written, and its place in the log.
+/// A log ID: an entry's index, and the term and leader that wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
     /// The election term.
     pub term: u64,
-    /// The node that led it.
+    /// The leader's node ID.
     pub leader: u64,
-    /// The place in the log.
+    /// The log index.
     pub index: u64,
 }
 
-/// For whom this node voted last.
+/// This node's latest vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vote {
     /// The election term.
     pub term: u64,
     /// The candidate or leader.
     pub node: u64,
-    /// Whether a quorum is known to have agreed.
+    /// Whether a quorum is known to have granted the vote.
     pub committed: bool,
 }
 
-/// One entry. What `kind` and `payload` mean is the caller's.
+/// A log entry. `kind` and `payload` are opaque to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position.
     pub position: Position,
-    /// The caller's tag.
+    /// A caller-defined tag.
     pub kind: u8,
-    /// The caller's bytes.
+    /// Caller-defined bytes.
     pub payload: Bytes,
 }
 
-/// What the log holds.
+/// The log's bounds and latest vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogState {
     /// The last entry that was purged.
     pub purged: Option<Position>,
-    /// The last entry, or the purged one where there is none after it.
+    /// The last entry, or the last purged one if the log is empty.
     pub last: Option<Position>,
-    /// The newest vote.
+    /// The latest vote.
     pub vote: Option<Vote>,
 }
 
-/// Called once with the outcome of a write, from the writer's thread and in the order of the calls.
+/// A write's completion callback. Runs once on the writer thread, in submission order.
 pub type Completion = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// What Raft needs of a log. All writes are carried out in the order of the calls.
+/// The log interface that Raft needs. Writes are performed in submission order.
 pub trait LogEngine: Send + Sync + Debug + 'static {
-    /// Purged, last and vote.
+    /// Returns the log's bounds and latest vote.
     fn state(&self) -> LogState;
 
-    /// Entries of `range` that are in the log, in order, without holes, at most about `limit_bytes` of them but always one where there is one.
+    /// Reads the stored entries in `range`, in order and without gaps. Stops at about
+    /// `limit_bytes`, but returns at least one entry if there is any.
     fn read(&self, range: Range<u64>, limit_bytes: usize) -> Result<Vec<Entry>, StoreError>;
 
-    /// Adds entries to the end. They can be read at once; `done` is called when they are durable.
+    /// Appends entries. They are readable immediately, and `done` is called once they are durable.
     fn append(&self, entries: Vec<Entry>, done: Completion) -> Result<(), StoreError>;
 
     /// Replaces the vote.
     fn save_vote(&self, vote: Vote, done: Completion);
 
-    /// Removes the entries from index `from` on.
+    /// Removes the entries at index `from` and later.
     fn truncate(&self, from: u64, done: Completion);
 
     /// Removes the entries up to `position`, which a verified snapshot covers.
     fn purge(&self, position: Position, done: Completion);
 
-    /// Bytes on the disk.
+    /// Returns the disk usage in bytes.
     fn disk_bytes(&self) -> u64;
 }
 
-/// How to open a log.
+/// Options for opening a log.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// The directory of the segments.
+    /// The directory that holds the segments.
     pub path: PathBuf,
-    /// Whose it is.
+    /// The data directory that owns the log.
     pub directory: DirectoryId,
     /// The size of a segment.
     pub segment_bytes: u64,
-    /// Bytes of entries kept in memory.
+    /// The size of the entry cache.
     pub cache_bytes: usize,
-    /// How bytes are made durable.
+    /// The file system interface used for syncs.
     pub fs: Arc<dyn FileSystem>,
-    /// Told of the first failed write or sync. The product ends the process there.
+    /// Called on the first failed write or sync. In production, this exits the process.
     pub on_failure: OnFailure,
 }
 
-/// What to do at the first failed write or sync.
+/// A handler for the first failed write or sync.
 #[derive(Clone)]
 pub struct OnFailure(pub Arc<dyn Fn(&StoreError) + Send + Sync>);
 
 impl OnFailure {
-    /// Runs a store's writer. A panic there is a failure, too: all that comes after it would be lost, and mostly nobody waits for an answer.
+    /// Runs a writer and reports a panic as a failure. Later writes would otherwise be lost
+    /// unnoticed, as most have no waiting caller.
     pub(super) fn run_reporting_panic(&self, write: impl FnOnce()) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(write)) {
             (self.0)(&StoreError::Closed("the writer thread panicked".to_owned()));
@@ -140,7 +143,7 @@ impl Debug for OnFailure {
 }
 
 impl LogOptions {
-    /// The product's settings for a log in `path`.
+    /// Returns the default options for a log in `path`.
     pub fn new(
         path: impl Into<PathBuf>,
         directory: DirectoryId,
@@ -158,7 +161,7 @@ impl LogOptions {
     }
 }
 
-/// The segment log.
+/// A log stored in segment files.
 #[derive(Debug)]
 pub struct SegmentLog {
     index: Arc<Mutex<LogIndex>>,
@@ -170,7 +173,7 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
-    /// Makes an empty log in a directory that has none.
+    /// Creates an empty log, unless the directory already has one.
     pub fn create(options: &LogOptions) -> Result<(), StoreError> {
         file_system::create_directory(options.fs.as_ref(), &options.path)?;
         if segment::list(&options.path)?.is_empty() {
@@ -180,7 +183,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Opens and verifies a log: checksums, contiguity, terms, the high-water mark. Reads every segment once.
+    /// Opens a log and verifies its checksums, contiguity, terms and high-water mark. Reads every
+    /// segment once.
     pub fn open(options: LogOptions) -> Result<Self, StoreError> {
         let recovered = recover::recover(&options)?;
         let index = Arc::new(Mutex::new(recovered.index));
@@ -234,7 +238,7 @@ impl LogEngine for SegmentLog {
 
     fn read(&self, range: Range<u64>, limit_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         loop {
-            // Two steps, so that a read from the disk does not hold up the writer.
+            // Look up and load separately, so that a disk read does not block the writer.
             let slots = self.index().find(range.clone(), limit_bytes);
             let first = slots.first().map(index::Slot::position);
             let loaded = slots
@@ -242,7 +246,8 @@ impl LogEngine for SegmentLog {
                 .map(|slot| slot.load(&self.path))
                 .collect();
             let purged = self.index().state().purged;
-            // A segment may be removed between the steps; then its entries are purged, and the range starts later.
+            // A segment may be purged between the two steps. The retry then starts at a later
+            // entry.
             let was_purged =
                 first.is_some_and(|first| purged.is_some_and(|purged| purged.index >= first.index));
             match loaded {
@@ -264,7 +269,7 @@ impl LogEngine for SegmentLog {
                 entry.payload.len()
             )));
         }
-        // The queue is filled under the lock, so that it has the order of the index.
+        // Enqueue under the lock, so that the queue's order matches the index.
         let mut index = self.index();
         index.append(&entries)?;
         self.send(LogJob::Append(entries, done));
@@ -296,7 +301,7 @@ impl LogEngine for SegmentLog {
 }
 
 impl Drop for SegmentLog {
-    /// Lets the writer finish what was queued, as far as there is room, sync it and write the mark.
+    /// Waits for the writer to flush its queue, as far as disk space allows, and to write the mark.
     fn drop(&mut self) {
         self.closing.store(true, Ordering::Relaxed);
         drop(self.jobs.take());
@@ -308,7 +313,7 @@ impl Drop for SegmentLog {
     }
 }
 
-/// The segments' directory under a data directory.
+/// Returns the segment directory within a data directory.
 pub fn log_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("log")
 }

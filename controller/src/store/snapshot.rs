@@ -1,12 +1,13 @@
-//! Snapshots as files: written beside the old one, synced, renamed, read back, and only then relied upon.
+//! Snapshot files. A snapshot is written beside the old one, synced, renamed and read back before
+//! it is used.
 //!
 //! ```text
 //! "MAILLESN" · u32 format · u32 header length · header · u32 crc32c of the header
 //! chunks: u32 length (never 0) · u32 crc32c of chunk number and data · data
-//! u32 0 · u64 number of chunks · 32 bytes SHA-256 of all before
+//! u32 0 · u64 number of chunks · 32 bytes SHA-256 of all preceding bytes
 //! ```
 //!
-//! Equal content gives equal bytes: no clock and no random value is written.
+//! The encoding is deterministic: it contains no timestamps or random values.
 
 mod format;
 mod reader;
@@ -26,9 +27,9 @@ pub use format::{FORMAT, MAX_CHUNK_BYTES, SnapshotHeader};
 pub use reader::{SnapshotFile, SnapshotInfo, inspect};
 pub use writer::{PendingSnapshot, SnapshotReceiver, SnapshotWriter};
 
-/// Snapshots kept: the newest and the one before it, in case the newest cannot be read.
+/// The latest snapshot, and the previous one as a fallback.
 const RETAINED_SNAPSHOTS: usize = 2;
-/// What stays free behind a snapshot: the log goes on while it is written.
+/// Space to leave free after a snapshot, because the log keeps growing while it is written.
 const LOG_HEADROOM: u64 = SEGMENT_BYTES;
 
 /// The snapshots of a data directory.
@@ -37,19 +38,19 @@ pub struct SnapshotStore {
     path: PathBuf,
     fs: Arc<dyn FileSystem>,
     current: Arc<Mutex<Option<SnapshotFile>>>,
-    /// The size of the snapshot that was put off; 0: none was.
+    /// The size of the deferred snapshot, or 0 if there is none.
     deferred_bytes: Arc<AtomicU64>,
 }
 
-/// What became of a written file.
+/// The result of trying to publish a file.
 enum PublishOutcome {
     Published(SnapshotFile),
-    /// This one, already there, is newer.
+    /// This existing snapshot is newer.
     Superseded(SnapshotFile),
 }
 
 impl SnapshotStore {
-    /// Opens the directory, verifies the snapshots from the newest on, and takes the first that is whole.
+    /// Opens the directory and selects the newest snapshot that passes verification.
     pub fn open(path: &Path, fs: Arc<dyn FileSystem>) -> Result<Self, StoreError> {
         file_system::create_directory(fs.as_ref(), path)?;
         remove_unfinished(path)?;
@@ -81,12 +82,15 @@ impl SnapshotStore {
         })
     }
 
-    /// The newest verified snapshot.
+    /// Returns the newest verified snapshot.
     pub fn current(&self) -> Option<SnapshotFile> {
-        self.current.lock().expect("held for copies only").clone()
+        self.current
+            .lock()
+            .expect("lock is only held to copy")
+            .clone()
     }
 
-    /// Refuses a snapshot, or the next part of one, of so many bytes where the disk has no room for it.
+    /// Fails if the disk has no space for `bytes` of snapshot data.
     pub fn check_space(&self, bytes: u64) -> Result<(), StoreError> {
         let (free, needed) = (self.fs.free_bytes(&self.path)?, bytes + LOG_HEADROOM);
         if free >= needed {
@@ -101,7 +105,8 @@ impl SnapshotStore {
         Err(StoreError::io("write a snapshot to", &self.path, error))
     }
 
-    /// Notes that a snapshot of so many bytes of this process's own state waits for room. It is never urgent, for the log holds all that it would.
+    /// Defers a local snapshot of `bytes` until there is disk space. It is never urgent, because
+    /// the log holds the same data.
     pub fn defer(&self, bytes: u64, error: &StoreError) {
         if self.deferred_bytes.swap(bytes.max(1), Ordering::SeqCst) == 0 {
             tracing::warn!(
@@ -111,7 +116,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Whether the snapshot that was put off has room now; `None`: none was.
+    /// Returns whether the deferred snapshot fits on disk, or `None` if there is none.
     pub fn deferred_fits(&self) -> Option<bool> {
         match self.deferred_bytes.load(Ordering::SeqCst) {
             0 => None,
@@ -119,17 +124,17 @@ impl SnapshotStore {
         }
     }
 
-    /// Begins a snapshot of this process's own state.
+    /// Starts writing a snapshot of the local state.
     pub fn create(&self, header: &SnapshotHeader) -> Result<SnapshotWriter, StoreError> {
         SnapshotWriter::create(&self.temp_path(), header)
     }
 
-    /// Begins to receive a snapshot file from elsewhere.
+    /// Starts receiving a snapshot file.
     pub fn receive(&self) -> Result<SnapshotReceiver, StoreError> {
         SnapshotReceiver::create(&self.temp_path())
     }
 
-    /// Publishes a written file: syncs, renames, reads back. An older one than the current is refused.
+    /// Syncs, renames and verifies a written file. Fails if it is older than the current snapshot.
     pub fn publish(&self, unpublished: PendingSnapshot) -> Result<SnapshotFile, StoreError> {
         match self.try_publish(unpublished)? {
             PublishOutcome::Published(file) => Ok(file),
@@ -139,7 +144,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Publishes a written file, unless a newer one has come meanwhile; answers the newest.
+    /// Publishes a written file unless a newer one exists. Returns the newest snapshot.
     pub fn publish_unless_newer(
         &self,
         unpublished: PendingSnapshot,
@@ -151,7 +156,7 @@ impl SnapshotStore {
 
     fn try_publish(&self, unpublished: PendingSnapshot) -> Result<PublishOutcome, StoreError> {
         let file = unpublished.sync_and_verify(self.fs.as_ref())?;
-        let mut current = self.current.lock().expect("held for copies only");
+        let mut current = self.current.lock().expect("lock is only held to copy");
         if let Some(existing) = current.as_ref()
             && existing.header().position > file.header().position
         {
@@ -170,7 +175,7 @@ impl SnapshotStore {
         Ok(PublishOutcome::Published(published))
     }
 
-    /// Takes a snapshot over from another directory; one of this directory is as it is.
+    /// Copies a snapshot in from another directory. A snapshot in this directory is returned as is.
     pub fn adopt(&self, file: SnapshotFile) -> Result<SnapshotFile, StoreError> {
         if file.path().parent() == Some(&self.path) {
             return Ok(file);
@@ -197,7 +202,7 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// A name of its own for each attempt: building and receiving may overlap.
+    /// Returns a unique temporary path, because building and receiving may overlap.
     fn temp_path(&self) -> PathBuf {
         self.path.join(format!("{}.tmp", uuid::Uuid::new_v4()))
     }

@@ -1,7 +1,8 @@
-//! Tables in sled: what is looked up, not replayed.
+//! Key-value tables in sled, for data that is looked up rather than replayed.
 //!
-//! sled's own `flush` does not reach the disk for good, so it is followed by a sync of its file; it loses a cut tail in silence, so a
-//! high-water mark stands beside it; it panics where others return an error, so it is opened behind a catch.
+//! This works around three sled behaviours. Its `flush` is not durable, so an fsync follows. It
+//! silently accepts a truncated file, so a high-water mark is kept. It panics on some errors, so
+//! opening catches panics.
 
 mod row;
 mod writer;
@@ -26,30 +27,31 @@ use super::high_water_mark::MarkFile;
 use super::log::{Completion, OnFailure};
 use writer::{TableJob, TableWriter};
 
-/// sled's page cache. Its default is a gigabyte; the tables are small and read seldom.
+/// sled's page cache. The default is 1 GiB, but the tables are small and rarely read.
 const CACHE_BYTES: u64 = 16 << 20;
-/// How often, and how long apart, the database's lock is tried: threads of one that this process has just closed may keep it for a moment.
+/// Retries for the database lock. Threads of a database that this process just closed may hold it
+/// briefly.
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The file that sled keeps everything in, and locks.
+/// sled's data file, which it also locks.
 const DATABASE_FILE: &str = "db";
-/// The largest value: far under what sled would move to a blob file of its own.
+/// The maximum value size, well below the size at which sled uses a separate blob file.
 pub const MAX_VALUE_BYTES: usize = 64 << 10;
-/// Batches that may wait for the writer; a caller that brings more waits.
+/// Capacity of the writer's queue, in batches. Further callers block.
 const QUEUE_CAPACITY: usize = 1024;
-/// Where the number of the last durable batch stands.
+/// The key of the last durable batch number.
 const COMMITS_KEY: &[u8] = b"commits";
 
-/// The tables. A closed list: a name is part of the format.
+/// The fixed set of tables. Their names are part of the on-disk format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
-    /// The store's own rows.
+    /// The store's internal rows.
     Meta,
-    /// What saves work at a restart and is never relied upon.
+    /// Hints that speed up a restart. Never needed for correctness.
     Hints,
     /// Issuance records by number.
     Issuance,
-    /// Join tokens by id.
+    /// Join tokens by ID.
     Tokens,
 }
 
@@ -67,12 +69,10 @@ impl Table {
     }
 }
 
-/// One change of a row.
+/// An insert or delete of one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Where.
     pub table: Table,
-    /// Under which key.
     pub key: Bytes,
     /// The value; `None` removes the row.
     pub value: Option<Bytes>,
@@ -88,13 +88,13 @@ pub struct Tables {
 }
 
 impl Tables {
-    /// Opens the tables in `path`, making them where there are none, and checks every row.
+    /// Opens or creates the tables in `path`, and verifies every row.
     pub fn open(
         path: &Path,
         fs: Arc<dyn FileSystem>,
         on_failure: OnFailure,
     ) -> Result<Self, StoreError> {
-        // The directory alone says nothing: a first start may have been cut off behind it.
+        // Check the file, not the directory: a first start may have crashed after creating it.
         let is_new = !path.join(DATABASE_FILE).exists();
         file_system::create_directory(fs.as_ref(), path)?;
         if is_new {
@@ -137,7 +137,7 @@ impl Tables {
         })
     }
 
-    /// A row's value.
+    /// Returns a row's value.
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let found = self
             .tree(table)
@@ -148,7 +148,7 @@ impl Tables {
             .transpose()
     }
 
-    /// Up to `limit` rows from `key` on, in the order of the keys.
+    /// Returns up to `limit` rows in key order, starting at `from`.
     pub fn scan(
         &self,
         table: Table,
@@ -164,7 +164,8 @@ impl Tables {
         Ok(rows)
     }
 
-    /// Writes rows; `done` is called when they are durable, which a full disk delays. Waits only where many batches wait already.
+    /// Writes rows and calls `done` once they are durable, which a full disk delays. Blocks only if
+    /// the queue is full.
     pub fn write(&self, rows: Vec<Row>, done: Completion) {
         self.send(TableJob {
             rows,
@@ -172,7 +173,7 @@ impl Tables {
         });
     }
 
-    /// Writes rows that need not be durable at once: they are within seconds.
+    /// Writes rows without waiting for durability. They are synced within seconds.
     pub fn write_deferred(&self, rows: Vec<Row>) {
         self.send(TableJob { rows, done: None });
     }
@@ -182,7 +183,7 @@ impl Tables {
         &self.path
     }
 
-    /// Bytes on the disk.
+    /// Returns the disk usage in bytes.
     pub fn disk_bytes(&self) -> u64 {
         fs::metadata(self.path.join(DATABASE_FILE)).map_or(0, |m| m.len())
     }
@@ -223,7 +224,7 @@ fn sled_error(path: &Path, action: &'static str, error: sled::Error) -> StoreErr
     }
 }
 
-/// A snapshot of sled's own that was cut while it was written makes every later open fail; it is worth nothing.
+/// Deletes sled's half-written snapshots, which are useless and make every later open fail.
 fn remove_unfinished(path: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(path).map_err(|e| StoreError::io("list", path, e))? {
         let entry = entry.map_err(|e| StoreError::io("list", path, e))?;
@@ -239,10 +240,11 @@ fn remove_unfinished(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Returns once sled can have the lock of its file. It tries once, and its error does not say whether that was it.
+/// Waits until sled's file lock is free. sled tries only once, and its error does not identify a
+/// lock conflict.
 fn wait_for_lock(path: &Path) -> Result<(), StoreError> {
     let database = path.join(DATABASE_FILE);
-    // For writing, too: over NFS an exclusive lock takes that.
+    // Open for writing too, because an exclusive lock on NFS requires it.
     let file = match File::options().read(true).write(true).open(&database) {
         Ok(file) => file,
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
@@ -253,7 +255,7 @@ fn wait_for_lock(path: &Path) -> Result<(), StoreError> {
     for _ in 0..LOCK_ATTEMPTS {
         match lock(FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY_DELAY),
-            // Not by closing the file: a child that is being started has it, too, for a moment.
+            // Unlock explicitly: a child process being spawned may briefly share the descriptor.
             Ok(()) => return lock(FlockOperation::Unlock).map_err(lock_error),
             Err(e) => return Err(lock_error(e)),
         }
@@ -282,7 +284,7 @@ fn open_sled(path: &Path) -> Result<(sled::Db, Vec<sled::Tree>), StoreError> {
     }
 }
 
-/// Reads every row once; answers the number of the last durable batch.
+/// Verifies every row and returns the number of the last durable batch.
 fn verify(path: &Path, trees: &[sled::Tree], mark: &MarkFile) -> Result<u64, StoreError> {
     let checked = catch_unwind(AssertUnwindSafe(|| {
         for table in Table::ALL {

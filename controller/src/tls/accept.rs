@@ -1,4 +1,5 @@
-//! Accepting TLS connections: bounded handshakes, a rate, and the caller's certificate beside each request.
+//! The TLS acceptor: limits concurrent handshakes and the connection rate, and attaches the
+//! caller's certificate to each request.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,42 +25,43 @@ use super::handshake_limit::{HandshakeLimiter, HandshakePermit};
 use crate::pki::{self, CertificateInfo};
 use crate::supervise::Stage;
 
-/// How long a client may take from the accept to the end of its handshake, the wait for a slot included. A peer across an
-/// ocean needs well under a second.
+/// Timeout from accept to the end of the handshake, including the wait for a slot. Even an
+/// intercontinental peer needs well under a second.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a handshake keeps its slot. One that takes longer waits for its client: that costs no CPU, and it goes on without.
+/// How long a handshake holds its slot. A slower one is waiting for its client and uses no CPU, so
+/// it continues without a slot.
 const SLOT_TIME: Duration = Duration::from_millis(500);
-/// Connections that have shaken hands and wait for the server to take them.
+/// Established connections that may wait for the server to take them.
 const READY_QUEUE: usize = 16;
-/// After a failed accept (no file descriptors, most likely): without a pause it would spin.
+/// Delay after a failed accept (usually out of file descriptors), to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How many connections may come.
+/// Limits on incoming connections.
 #[derive(Debug, Clone, Copy)]
 pub struct AcceptLimits {
-    /// Handshakes at once: each costs CPU, and ten thousand at once would starve everything else.
+    /// Concurrent handshakes. Each costs CPU, and ten thousand would starve everything else.
     pub handshakes: usize,
-    /// New connections a second, on the long run.
+    /// The sustained rate of new connections.
     pub per_second: u32,
-    /// New connections that may come at once after a quiet time.
+    /// The burst of new connections allowed after an idle period.
     pub burst: u32,
 }
 
-/// Who is at the other end. Stands in the extensions of every request.
+/// The client of a connection. Stored in the extensions of every request.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// Where the connection comes from.
+    /// The remote address.
     pub remote: Option<SocketAddr>,
-    /// The client's certificates, the leaf first; empty where it presented none.
+    /// The client's certificate chain, leaf first. Empty if it presented none.
     pub chain: Arc<[CertificateDer<'static>]>,
-    /// What the leaf says.
+    /// The parsed leaf certificate.
     pub leaf: Option<Arc<CertificateInfo>>,
-    /// The user at the other end of a local socket.
+    /// The peer's UID on a Unix socket.
     pub local_user: Option<u32>,
 }
 
 impl Caller {
-    /// Somebody at a local socket, by the kernel's word.
+    /// Creates the caller of a Unix socket, from the UID that the kernel reports.
     pub fn local(user: u32) -> Self {
         Self {
             remote: None,
@@ -69,12 +71,12 @@ impl Caller {
         }
     }
 
-    /// What the certificate says with which a request came, by its extensions.
+    /// Returns the client certificate from a request's extensions.
     pub fn leaf_from(extensions: &Extensions) -> Option<&CertificateInfo> {
         extensions.get::<Self>()?.leaf.as_deref()
     }
 
-    /// Who it is, for the log: the name proved, and where from.
+    /// Describes the caller's authenticated identity and address, for logs.
     pub fn describe(&self) -> String {
         let name = match (self.spiffe_id(), &self.leaf, self.local_user) {
             (Some(id), _, _) => id.to_owned(),
@@ -90,13 +92,13 @@ impl Caller {
         }
     }
 
-    /// The SPIFFE id that the client proved.
+    /// Returns the client's authenticated SPIFFE ID.
     pub fn spiffe_id(&self) -> Option<&str> {
         self.leaf.as_deref().and_then(CertificateInfo::spiffe_id)
     }
 }
 
-/// One accepted connection.
+/// An accepted TLS connection.
 #[derive(Debug)]
 pub struct TlsConnection {
     io: TlsStream<TcpStream>,
@@ -104,7 +106,6 @@ pub struct TlsConnection {
 }
 
 impl TlsConnection {
-    /// Who is at the other end.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
@@ -118,7 +119,7 @@ impl Connected for TlsConnection {
     }
 }
 
-/// Accepts until the stage stops. The stream ends then.
+/// Returns a stream of accepted connections, which ends when the stage stops.
 pub fn accept(
     stage: &Stage,
     name: &'static str,
@@ -196,7 +197,8 @@ async fn handshake(
 ) -> io::Result<TlsConnection> {
     socket.set_nodelay(true)?;
     let negotiate = async {
-        // Who says nothing takes no slot: a scanner, a balancer that connects in advance, a path that loses large packets.
+        // Take no slot until the client sends data. Scanners, pre-connecting load balancers and
+        // paths that drop large packets never do.
         if socket.peek(&mut [0]).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -236,7 +238,7 @@ async fn handshake(
     })
 }
 
-/// A token bucket over the clock.
+/// A token-bucket rate limiter.
 struct TokenBucket {
     per_second: f64,
     burst: f64,
@@ -255,7 +257,7 @@ impl TokenBucket {
         }
     }
 
-    /// How long to wait for the next token at `now`, taking it.
+    /// Takes a token and returns how long to wait for it.
     fn delay(&mut self, now: Instant) -> Duration {
         let elapsed = now.duration_since(self.updated_at).as_secs_f64();
         self.tokens = (self.tokens + elapsed * self.per_second).min(self.burst) - 1.0;
@@ -325,7 +327,7 @@ pub(super) mod tests {
     use crate::supervise::Supervisor;
     use crate::tls::{RotatingCertificate, VERSIONS, provider};
 
-    /// A server called `server`, and a client that trusts it.
+    /// Returns configs for a server named `server` and a client that trusts it.
     pub(in crate::tls) fn configs() -> (Arc<ServerConfig>, Arc<ClientConfig>) {
         let names = |name: &str| SubjectNames {
             common_name: name.to_owned(),
@@ -365,7 +367,8 @@ pub(super) mod tests {
         (Arc::new(server), Arc::new(client))
     }
 
-    /// There is one slot. A client gets through although others came before it that have said this and no more.
+    /// Checks that a client gets the only slot after earlier clients have sent `prefix` and
+    /// stalled.
     async fn check(prefix: &[u8]) {
         let (server, client) = configs();
         let mut supervisor = Supervisor::new();
@@ -392,7 +395,7 @@ pub(super) mod tests {
         let both = async { tokio::join!(connect, connections.next()) };
         let (connected, accepted) = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, both)
             .await
-            .expect("the silent ones hold the slot");
+            .expect("the stalled clients hold the slot");
         connected.unwrap();
         accepted.unwrap().unwrap();
         supervisor.stop().await;
@@ -405,7 +408,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn stalled_handshakes_release_their_slot() {
-        // How every handshake begins.
+        // The first byte of every TLS handshake.
         check(b"\x16").await;
     }
 

@@ -1,4 +1,4 @@
-//! Calling another controller: tonic's connector over our own TLS configuration.
+//! A tonic connector that dials other controllers with a custom rustls configuration.
 
 use std::future::Future;
 use std::io;
@@ -16,10 +16,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
-/// Connect and handshake together. Above any round trip, below a person's patience.
+/// Covers the connect and the handshake. Longer than any round trip, but short enough for a user.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For `Endpoint::connect_with_connector_lazy`: dials the URI's host and port and expects `name` in the certificate.
+/// For `Endpoint::connect_with_connector_lazy`: dials the URI's host and port and expects `name` in
+/// the certificate.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,
@@ -35,7 +36,7 @@ impl std::fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// A connector with this configuration.
+    /// Creates a connector that verifies the server as `name`.
     pub fn new(config: Arc<ClientConfig>, name: ServerName<'static>) -> Self {
         Self {
             tls: TlsConnector::from(config),

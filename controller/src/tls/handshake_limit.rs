@@ -1,4 +1,4 @@
-//! Connections that are accepted and have not shaken hands yet: how many there may be at a port, and how many from one address.
+//! Limits on pending TLS handshakes, per port and per source address.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -8,30 +8,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
-/// At one port. Each costs a file descriptor and a few kilobytes.
+/// The limit per port. Each pending handshake costs a file descriptor and a few kilobytes.
 const MAX_PENDING: usize = 4096;
-/// From one address. Behind a NAT a thousand sidecars may come back at once, and each waits only for a moment; whoever says
-/// nothing leaves three quarters to the others.
+/// The limit per address. A thousand sidecars behind a NAT may reconnect at once, each only
+/// briefly. A client that stalls still leaves three quarters for others.
 const MAX_PENDING_PER_IP: usize = 1024;
 
-/// Where connections of a port wait. Cheap to clone.
+/// Tracks the pending handshakes of one port. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct HandshakeLimiter {
     port: &'static str,
     permits: Arc<Semaphore>,
-    /// By what [`counted_as`] makes of them.
+    /// Keyed by [`limit_key`].
     addresses: Arc<Mutex<HashMap<IpAddr, PendingCount>>>,
 }
 
-/// Those from one address.
+/// The pending handshakes from one address.
 #[derive(Debug, Default)]
 struct PendingCount {
     count: usize,
-    /// The log says once that there are too many, until none of them waits any more.
+    /// Whether reaching the limit has been logged. Resets when the count drops to zero.
     is_logged: bool,
 }
 
-/// A connection's place, free again when this is dropped.
+/// A permit for one pending handshake, released on drop.
 #[derive(Debug)]
 pub(super) struct HandshakePermit {
     limiter: HandshakeLimiter,
@@ -48,14 +48,14 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Waits until there is a place for one more, whoever it will be.
+    /// Waits until the port has capacity for one more connection.
     pub(super) async fn reserve(&self) -> OwnedSemaphorePermit {
         let permits = Arc::clone(&self.permits);
         let reservation = permits.acquire_owned().await;
         reservation.expect("the semaphore is never closed")
     }
 
-    /// Gives the place to a connection from `address`; none where too many from there wait already.
+    /// Assigns the reservation to `address`. Returns `None` if that address is at its limit.
     pub(super) fn admit(
         &self,
         reservation: OwnedSemaphorePermit,
@@ -86,7 +86,8 @@ impl HandshakeLimiter {
     }
 }
 
-/// The address that a client's place is counted under. Whoever has one address of IPv6 has its whole /64.
+/// Returns the key for an address. IPv6 is limited per /64, because a client controls its whole
+/// /64.
 fn limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.into(),
@@ -123,7 +124,7 @@ mod tests {
         assert_eq!(
             MAX_PENDING - MAX_PENDING_PER_IP - 1,
             limiter.permits.available_permits(),
-            "who is refused keeps no place"
+            "a rejected connection must release its permit"
         );
         permits.remove(0);
         permits.push(limiter.admit(limiter.reserve().await, first).unwrap());

@@ -1,4 +1,4 @@
-//! A certificate that can be replaced while servers and clients use it.
+//! Certificate rotation for running servers and clients.
 
 use std::sync::Arc;
 
@@ -11,19 +11,19 @@ use rustls_pki_types::CertificateDer;
 
 use crate::pki::P256Key;
 
-/// What is presented in new handshakes; running connections keep what they began with.
+/// The certificate for new handshakes. Established connections are not affected.
 #[derive(Debug, Default)]
 pub struct RotatingCertificate {
     current: ArcSwapOption<CertifiedKey>,
 }
 
 impl RotatingCertificate {
-    /// Without a certificate: handshakes fail until one is set.
+    /// Creates a resolver without a certificate. Handshakes fail until one is set.
     pub fn empty() -> Arc<Self> {
         Arc::new(Self::default())
     }
 
-    /// Presents this chain from now on. The leaf comes first, the root is left out.
+    /// Replaces the certificate. `chain` starts with the leaf and omits the root.
     pub fn set(&self, chain: Vec<CertificateDer<'static>>, key: P256Key) {
         self.current
             .store(Some(Arc::new(CertifiedKey::new(chain, Arc::new(key)))));

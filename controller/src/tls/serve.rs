@@ -1,4 +1,4 @@
-//! Serving HTTP/2 on accepted connections, each of which can be asked to leave while the others stay.
+//! The HTTP/2 server, with graceful shutdown of individual connections.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -21,51 +21,52 @@ use super::TlsConnection;
 use crate::quota::Quota;
 use crate::supervise::Stage;
 
-/// How long calls may go on once their connection was told to leave. Long-lived ones end by themselves at once; what is
-/// still there then is a client that reads nothing.
+/// How long requests may continue on a draining connection. Long-lived streams close at once, so
+/// any that remain belong to a client that is not reading.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection's bounds.
+/// Per-connection limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Http2Limits {
-    /// A client that is gone without a word is found after this and the timeout.
+    /// The ping interval. A dead client is detected after this plus the timeout.
     pub keepalive: Duration,
-    /// How long a client may take to answer a ping.
+    /// The ping timeout.
     pub keepalive_timeout: Duration,
-    /// Calls at once.
+    /// The maximum number of concurrent streams.
     pub max_streams: u32,
-    /// How long a client without a certificate may stay.
+    /// How long a client without a certificate may stay connected.
     pub anonymous_lifetime: Duration,
 }
 
-/// A handle on the connection that a call came by. Stands in the extensions of every request. Cheap to clone.
+/// A handle that drains a request's connection. Stored in every request's extensions. Cheap to
+/// clone.
 #[derive(Debug, Clone)]
 pub struct DrainHandle(CancellationToken);
 
 impl DrainHandle {
-    /// A connection that stays until this is cancelled, or it is told to leave.
+    /// Creates a handle that also drains when `stopping` is cancelled.
     pub fn new(stopping: &CancellationToken) -> Self {
         Self(stopping.child_token())
     }
 
-    /// Tells the client to go (GOAWAY). Calls that go on after a few seconds are cut off.
+    /// Sends GOAWAY. Requests still running after a few seconds are aborted.
     pub fn start_drain(&self) {
         self.0.cancel();
     }
 
-    /// Whether it was told to leave.
     pub fn is_draining(&self) -> bool {
         self.0.is_cancelled()
     }
 
-    /// Returns once the connection was told to leave, or the server stops.
+    /// Waits until the connection starts draining or the server stops.
     pub async fn draining(&self) {
         self.0.cancelled().await;
     }
 }
 
-/// Serves until the stage stops and every connection is gone. Requests carry the [`Caller`](super::Caller) and the [`Link`]. `quota` is for the connections
-/// of each that has a certificate.
+/// Serves until the stage stops and all connections close. Requests carry the
+/// [`Caller`](super::Caller) and the [`DrainHandle`]. `quota` limits the connections per
+/// certificate holder.
 pub async fn serve<S, B>(
     stage: &Stage,
     mut connections: impl Stream<Item = io::Result<TlsConnection>> + Unpin,
@@ -114,7 +115,7 @@ pub async fn serve<S, B>(
             .keep_alive_timeout(limits.keepalive_timeout)
             .max_concurrent_streams(limits.max_streams)
             .serve_connection(TokioIo::new(connection), service_fn(call));
-        // In a box: the task's own state would have room for it twice, as what it begins with and as what it waits for.
+        // Box the future, or the task would store it twice: as a capture and while awaiting it.
         let mut serving = Box::pin(serving);
         stage.spawn("connection", async move {
             let _permit = permit;
@@ -138,7 +139,6 @@ pub async fn serve<S, B>(
     }
 }
 
-/// Tells a connection to leave after so long.
 async fn drain_after(drain: DrainHandle, after: Duration) {
     tokio::select! {
         () = drain.draining() => {}
@@ -146,7 +146,7 @@ async fn drain_after(drain: DrainHandle, after: Duration) {
     }
 }
 
-/// Where hyper starts a connection's calls: under the stage, like every other task.
+/// Spawns hyper's request tasks on the stage, like all other tasks.
 #[derive(Debug, Clone)]
 struct StageExecutor(Stage);
 
@@ -187,20 +187,20 @@ mod tests {
         anonymous_lifetime: Duration::from_millis(1),
     };
 
-    /// Connects, asks for nothing, and stays as long as it can.
+    /// Connects and stays idle until the server closes the connection.
     async fn hold_open(address: SocketAddr, client: Arc<ClientConfig>) {
         let socket = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("server").unwrap();
         let socket = TlsConnector::from(client).connect(name, socket).await;
         let socket = TokioIo::new(socket.unwrap());
         let result = handshake::<_, _, Empty<Bytes>>(TokioExecutor::new(), socket).await;
-        // While it can ask, the client does not end the connection.
+        // The client keeps the connection open while the sender is alive.
         if let Ok((_sender, connection)) = result {
             connection.await.ok();
         }
     }
 
-    /// Two clients come, of whom each has this leaf, and there is room for one connection of each that has any. One must go.
+    /// Connects two clients with `leaf`, under a quota of one connection. One must be closed.
     async fn check(leaf: Option<Arc<CertificateInfo>>) {
         let (server, client) = configs();
         let mut supervisor = Supervisor::new();
@@ -226,8 +226,8 @@ mod tests {
             }
         };
         tokio::select! {
-            () = serve(&stage, connections, LIMITS, &quota, Routes::default()) => panic!("it serves nobody"),
-            result = tokio::time::timeout(DRAIN_TIMEOUT, clients) => result.expect("both stay"),
+            () = serve(&stage, connections, LIMITS, &quota, Routes::default()) => panic!("the server stopped"),
+            result = tokio::time::timeout(DRAIN_TIMEOUT, clients) => result.expect("both connections stayed open"),
         }
         supervisor.stop().await;
     }

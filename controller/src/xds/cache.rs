@@ -1,7 +1,8 @@
-//! The mesh as it is served: one published state, and resources made from it once and shared.
+//! The xDS resource cache: one published mesh snapshot, and resources that are built once and
+//! shared.
 //!
-//! A resource is translated when somebody first asks for it and kept until a change may have touched it. Nothing that
-//! does not exist is kept, so that no client can fill the cache with names.
+//! A resource is translated on first request and cached until a change may affect it. Misses are
+//! never cached, so clients cannot fill the cache with names.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,23 +20,24 @@ use super::translate::{
 use super::wildcard::{LazyWildcardSet, WildcardSet};
 use crate::model::{Mesh, State};
 
-/// Changes that a stream can catch up with one by one; a stream further behind looks at everything it holds. More than
-/// a stream misses in the longest pause of its client, at the pace at which states are published.
+/// How many changes a stream can catch up on incrementally. A stream further behind rechecks all
+/// its resources. At the publish rate, this outlasts a client's longest pause.
 const MAX_RECENT_CHANGES: usize = 1024;
-/// What those may have touched together, but for the last one: a policy touches every workload of its namespace, and each costs some hundred bytes.
+/// Limit on the invalidation keys in all recent changes but the last. A policy affects every
+/// workload in its namespace, and each key costs a few hundred bytes.
 const MAX_RECENT_KEYS: usize = 1 << 18;
 
-/// One state of the mesh as streams see it.
+/// A published version of the mesh.
 #[derive(Debug, Clone)]
 pub(crate) struct MeshSnapshot {
-    /// Grows by one with each published state; what streams count by.
+    /// Increments with each published snapshot. Streams track their progress by it.
     pub(crate) sequence: u64,
     pub(crate) version: MeshVersion,
     pub(crate) mesh: Mesh,
     recent: imbl::Vector<(u64, Arc<ChangeSet>)>,
-    /// How many units those have.
+    /// The number of invalidation keys in `recent`.
     key_count: usize,
-    /// As it is, and with what is rolled out.
+    /// The wildcard sets of the stable mesh and of the rollout.
     wildcards: [LazyWildcardSet; 2],
 }
 
@@ -52,7 +54,7 @@ impl MeshSnapshot {
         }
     }
 
-    /// The next one; `None` where the mesh is the same.
+    /// Returns the snapshot for `mesh`, or `None` if it is unchanged.
     pub(crate) fn successor(&self, mesh: &Mesh) -> Option<Self> {
         if version(mesh) == self.version {
             return None;
@@ -81,17 +83,17 @@ impl MeshSnapshot {
         })
     }
 
-    /// Whether it was made from this state.
+    /// Returns whether this snapshot was built from `state`.
     pub(crate) fn matches_state(&self, state: &State) -> bool {
         self.version == version(state.mesh())
     }
 
-    /// Where the view of every Envoy of a scope begins.
+    /// Returns the wildcard resources that all Envoys in a scope share.
     pub(crate) fn wildcards(&self, scope: Scope) -> WildcardSet {
         self.wildcards[usize::from(scope.in_rollout)].get_or_compute(scope.mesh(&self.mesh))
     }
 
-    /// What was touched after the given sequence; `None` where that is too long ago to know.
+    /// Returns the changes after `sequence`, or `None` if they are no longer retained.
     pub(crate) fn changes_since(&self, sequence: u64) -> Option<impl Iterator<Item = &ChangeSet>> {
         let oldest = self
             .recent
@@ -114,21 +116,21 @@ fn version(mesh: &Mesh) -> MeshVersion {
 }
 
 type ResourceMap = BTreeMap<Arc<str>, TranslatedResource>;
-/// Several resources of one name.
+/// Per-client variants of resources, by resource name.
 type Variants = BTreeMap<Arc<str>, ResourceMap>;
 
-/// What clients of one form of the mesh share.
+/// The cached resources of one scope.
 #[derive(Debug, Default)]
 struct ScopeCache {
-    /// One table a type of resource.
+    /// One table per resource type.
     shared: [ResourceMap; TypeUrl::ALL.len()],
-    /// What routes decide on, by type and name, and by the namespace whose clients it is for.
+    /// Resources that consumer routes affect, by type, name and client namespace.
     consumers: [Variants; TypeUrl::ALL.len()],
-    /// Endpoints by name, and by the place of the clients that they are for.
+    /// Endpoints by name and client locality.
     by_locality: Variants,
 }
 
-/// Every resource that was asked for and exists, by scope.
+/// All resources that have been requested and exist, by scope.
 #[derive(Debug)]
 pub(crate) struct ResourceCache {
     inner: RwLock<Inner>,
@@ -137,17 +139,17 @@ pub(crate) struct ResourceCache {
 #[derive(Debug)]
 struct Inner {
     published: Arc<MeshSnapshot>,
-    /// Only those that somebody is in or was.
+    /// Only the scopes that have had a client.
     scopes: BTreeMap<Scope, ScopeCache>,
 }
 
 impl ResourceCache {
-    /// A cache with nothing in it yet.
+    /// Creates an empty cache for `state`.
     pub(crate) fn new(state: &State) -> Self {
         Self::with_snapshot(Arc::new(MeshSnapshot::initial(state)))
     }
 
-    /// A cache of another state, with nothing in it yet.
+    /// Creates an empty cache for an existing snapshot.
     pub(crate) fn with_snapshot(published: Arc<MeshSnapshot>) -> Self {
         Self {
             inner: RwLock::new(Inner {
@@ -157,12 +159,13 @@ impl ResourceCache {
         }
     }
 
-    /// The state that is served now.
+    /// Returns the current snapshot.
     pub(crate) fn published(&self) -> Arc<MeshSnapshot> {
         self.read().published.clone()
     }
 
-    /// Takes a new state and forgets what it may have touched; `None` where the mesh is the same.
+    /// Publishes a new state and evicts affected resources. Returns `None` if the mesh is
+    /// unchanged.
     pub(crate) fn publish(&self, state: &State) -> Option<Arc<MeshSnapshot>> {
         let published = Arc::new(self.published().successor(state.mesh())?);
         let (_, changes) = published.recent.back()?;
@@ -174,14 +177,14 @@ impl ResourceCache {
                     keys.iter().for_each(evict);
                 }
             }
-            // Another level, among others: it decides how resources are made.
+            // For example, a new feature level changes how all resources are built.
             Invalidation::All => inner.scopes.clear(),
         }
         inner.published = published.clone();
         Some(published)
     }
 
-    /// The resource of this name; `None` where there is none.
+    /// Returns the named resource, if it exists.
     pub(crate) fn get(
         &self,
         scope: Scope,
@@ -203,8 +206,8 @@ impl ResourceCache {
         Some(built)
     }
 
-    /// The same as one client sees it: where its namespace has routes of its own to a service, they hold for it; and what is near comes first, where
-    /// the client does not see to that itself.
+    /// Returns a resource as `client` sees it: with its namespace's consumer routes, and with
+    /// locality priorities unless the client applies those itself.
     pub(crate) fn get_for(
         &self,
         client: ClientContext<'_>,
@@ -246,7 +249,7 @@ impl ResourceCache {
         let shared = self.get(scope, published, TypeUrl::Endpoints, name)?;
         let mesh = scope.mesh_at_level(&published.mesh);
         let built = locality_endpoints(scope.dialect, &mesh, name.clone(), port, locality);
-        // Mostly none of them is nearer than another.
+        // Usually no endpoint is closer than another, so the shared resource can be reused.
         let differs =
             |built: &TranslatedResource| built.resource.version() != shared.resource.version();
         let built = built.filter(differs).unwrap_or(shared);
@@ -283,7 +286,7 @@ impl ResourceCache {
         Some(built)
     }
 
-    /// What was made from a state that is no longer served may be outdated already: it is used, but not kept.
+    /// Caches a resource, unless its snapshot has been superseded and it may already be stale.
     fn store(&self, scope: Scope, published: &MeshSnapshot, put: impl FnOnce(&mut ScopeCache)) {
         let mut inner = self.write();
         if inner.published.sequence == published.sequence {
@@ -294,13 +297,13 @@ impl ResourceCache {
     fn read(&self) -> RwLockReadGuard<'_, Inner> {
         self.inner
             .read()
-            .expect("nobody panics while holding the cache")
+            .expect("no code panics while it holds the cache")
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Inner> {
         self.inner
             .write()
-            .expect("nobody panics while holding the cache")
+            .expect("no code panics while it holds the cache")
     }
 }
 
@@ -328,7 +331,7 @@ fn remove_matching<V>(table: &mut BTreeMap<Arc<str>, V>, names: &NamePattern) {
     }
 }
 
-/// The entries whose names begin with `prefix`.
+/// Iterates over the entries whose names start with `prefix`.
 pub(crate) fn with_prefix<'a, V>(
     table: &'a BTreeMap<Arc<str>, V>,
     prefix: &'a str,

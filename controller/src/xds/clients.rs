@@ -1,4 +1,4 @@
-//! What is known of every stream at this controller: who it is, what it has acknowledged, what it rejected.
+//! The registry of connected xDS streams, with each client's identity and ACK/NACK state.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,21 +13,21 @@ use super::session::Session;
 use crate::pki;
 use crate::tls::DrainHandle;
 
-/// A client that is not done with a change after this long is stuck, not slow.
+/// A client that has not applied a change after this long is stuck, not just slow.
 const LAG_THRESHOLD: Duration = Duration::from_secs(30);
 
-/// Numbers of streams that somebody should look at.
+/// Counts of streams that need an operator's attention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UnhealthyStreams {
-    /// The client takes a change in for too long.
+    /// The client is taking too long to apply a change.
     pub lagging: u64,
-    /// It refuses something that it was sent.
+    /// The client has rejected (NACKed) an update.
     pub rejecting: u64,
-    /// It reads an earlier feature level than the mesh's.
+    /// The client supports only a lower feature level than the mesh's.
     pub outdated: u64,
 }
 
-/// What does not change while a stream lives.
+/// The fixed properties of a stream's client.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientInfo {
     /// `<namespace>/<workload>`.
@@ -39,21 +39,21 @@ pub(crate) struct ClientInfo {
     pub(crate) certificate_not_after: i64,
 }
 
-/// What does.
+/// The mutable state of a stream.
 #[derive(Debug)]
 struct StreamProgress {
     clean_through: u64,
     answered_through: u64,
     refused_through: u64,
-    /// Since when it has not got on: something is unacknowledged or rejected; `None` where nothing is.
+    /// Since when the stream has had an unacknowledged or rejected update without making progress.
     lagging_since: Option<Instant>,
     nack: String,
     resources: u64,
     resource_bytes: u64,
     older_level: Option<u32>,
-    /// Since when the connection has had something to send and has not asked for more.
+    /// When the connection was handed data, if it has not polled for more since.
     sending_since: Option<Instant>,
-    /// When the stream wants to be called, whatever happens until then.
+    /// When the stream must next be woken, at the latest.
     wake_at: Instant,
 }
 
@@ -63,13 +63,13 @@ struct StreamRecord {
     drain: DrainHandle,
     connected_at: i64,
     progress: Mutex<StreamProgress>,
-    /// Whether the stream was called and has not looked yet, and how it is woken for that.
+    /// Whether the stream has a pending notification.
     notified: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl StreamRecord {
-    /// Has the stream look at what there is for all, or at the clock.
+    /// Wakes the stream to check shared state and its timers.
     fn notify(&self) {
         self.notified.store(true, Ordering::Release);
         self.waker.wake();
@@ -78,11 +78,11 @@ impl StreamRecord {
     fn progress(&self) -> MutexGuard<'_, StreamProgress> {
         self.progress
             .lock()
-            .expect("nobody panics while holding a stream's record")
+            .expect("no code panics while it holds a stream's record")
     }
 }
 
-/// All streams of this controller.
+/// All xDS streams of this controller.
 #[derive(Debug)]
 pub(crate) struct ClientRegistry {
     controller: String,
@@ -99,7 +99,7 @@ impl ClientRegistry {
         }
     }
 
-    /// Notes a stream until the returned value is dropped.
+    /// Registers a stream until the returned handle is dropped.
     pub(crate) fn register(
         self: &Arc<Self>,
         client: ClientInfo,
@@ -123,7 +123,7 @@ impl ClientRegistry {
             drain,
             connected_at: pki::now(),
             progress: Mutex::new(progress),
-            // It has seen nothing yet.
+            // A new stream must check the shared state once.
             notified: AtomicBool::new(true),
             waker: AtomicWaker::new(),
         });
@@ -136,12 +136,12 @@ impl ClientRegistry {
         }
     }
 
-    /// How many streams there are.
+    /// Returns the number of streams.
     pub(crate) fn len(&self) -> usize {
         self.records().len()
     }
 
-    /// How many need somebody.
+    /// Counts the streams that need attention.
     pub(crate) fn unhealthy(&self) -> UnhealthyStreams {
         let mut unhealthy = UnhealthyStreams::default();
         for record in self.records().values() {
@@ -157,8 +157,8 @@ impl ClientRegistry {
         unhealthy
     }
 
-    /// Tells the connections of so many streams to leave, of those first that have been here longest: who has come from another controller just
-    /// now is not sent on. Answers how many there were.
+    /// Drains up to `count` streams, oldest first, so that a client that just moved here is not
+    /// moved again. Returns how many were drained.
     pub(crate) fn shed(&self, count: usize) -> usize {
         let shed_streams: Vec<Arc<StreamRecord>> =
             self.records().values().take(count).cloned().collect();
@@ -169,12 +169,12 @@ impl ClientRegistry {
         shed_streams.len()
     }
 
-    /// Calls every stream.
     pub(crate) fn notify_all(&self) {
         self.snapshot().iter().for_each(|record| record.notify());
     }
 
-    /// Calls the streams that want it by now. Those whose connection has taken nothing for `patience` lose it; answers their nodes.
+    /// Wakes the streams whose timers are due. Drains connections that have not read for
+    /// `send_timeout`, and returns their nodes.
     pub(crate) fn tick(&self, now: Instant, send_timeout: Duration) -> Vec<String> {
         let mut stuck = Vec::new();
         for record in self.snapshot() {
@@ -187,7 +187,7 @@ impl ClientRegistry {
                 record.drain.start_drain();
                 stuck.push(record.client.node.clone());
             }
-            // Its connection may have been told to leave for another stream's sake.
+            // The connection may be draining because of another stream on it.
             if now >= progress.wake_at || record.drain.is_draining() {
                 record.notify();
             }
@@ -195,7 +195,7 @@ impl ClientRegistry {
         stuck
     }
 
-    /// Every stream's client, by node.
+    /// Returns the clients of all streams, sorted by node.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
         let records = self.snapshot();
         let mut proxies: Vec<Proxy> = records.iter().map(|record| self.proxy(record)).collect();
@@ -227,7 +227,7 @@ impl ClientRegistry {
         }
     }
 
-    /// Without keeping anybody waiting who comes or goes.
+    /// Copies the records, so that iterating does not block streams from opening or closing.
     fn snapshot(&self) -> Vec<Arc<StreamRecord>> {
         self.records().values().cloned().collect()
     }
@@ -235,11 +235,11 @@ impl ClientRegistry {
     fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<StreamRecord>>> {
         self.records
             .lock()
-            .expect("nobody panics while holding the roster")
+            .expect("no code panics while it holds the registry")
     }
 }
 
-/// One stream's place in the roster. Leaves it when dropped.
+/// A stream's entry in the registry. Unregisters it on drop.
 #[derive(Debug)]
 pub(crate) struct StreamHandle {
     registry: Arc<ClientRegistry>,
@@ -253,18 +253,18 @@ impl StreamHandle {
         &self.record.client.node
     }
 
-    /// What the client calls itself.
+    /// Returns the client's user agent.
     pub(crate) fn agent(&self) -> &str {
         &self.record.client.agent
     }
 
-    /// Whether the stream was called since it last asked. Whoever calls it from now on wakes this task.
+    /// Consumes a pending notification, and registers `waker` to be woken by the next.
     pub(crate) fn take_notified(&self, waker: &Waker) -> bool {
         self.record.waker.register(waker);
         self.record.notified.swap(false, Ordering::AcqRel)
     }
 
-    /// Takes over where the stream stands, once there is nothing more to say. It wants to be called at `call_at`.
+    /// Records the session's progress once it has nothing more to send, and its next wake-up time.
     pub(crate) fn update(&self, session: &Session, now: Instant, wake_at: Instant) {
         let (acks, nack) = (session.acks(), session.nack());
         let clean = session.is_idle() && nack.is_none();
@@ -285,14 +285,14 @@ impl StreamHandle {
         progress.wake_at = wake_at;
     }
 
-    /// Notes that the connection gets something to send.
+    /// Records that the connection was handed data to send.
     pub(crate) fn mark_sending(&self, now: Instant) {
         let mut progress = self.record.progress();
         progress.sending_since = Some(now);
         progress.lagging_since.get_or_insert(now);
     }
 
-    /// Counts bytes of resources that were sent.
+    /// Adds to the count of resource bytes sent.
     pub(crate) fn record_sent(&self, bytes: u64) {
         self.record.progress().resource_bytes += bytes;
     }
@@ -337,7 +337,7 @@ mod tests {
         assert!(take_notified());
         assert!(!take_notified());
         registry.tick(Instant::now(), SEND_TIMEOUT);
-        assert!(take_notified(), "it is time");
+        assert!(take_notified(), "its timer is due");
         assert_eq!(registry.shed(1), 1);
         assert!(take_notified() && drain.is_draining());
     }
@@ -348,7 +348,10 @@ mod tests {
         let (handle, drain) = register(&registry);
         let now = Instant::now();
         let tick = |after: Duration| registry.tick(now + after, SEND_TIMEOUT);
-        assert!(tick(SEND_TIMEOUT * 2).is_empty(), "it has got nothing");
+        assert!(
+            tick(SEND_TIMEOUT * 2).is_empty(),
+            "nothing has been sent yet"
+        );
         handle.mark_sending(now);
         assert!(tick(SEND_TIMEOUT).is_empty());
         assert!(!drain.is_draining());

@@ -1,4 +1,4 @@
-//! What a stream's subscriptions lead to: a graph from the names that were asked for to all that they need, counted.
+//! The reference-counted dependency graph of a stream's subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use super::cache::with_prefix;
 use super::invalidation::NamePattern;
 use super::translate::ResourceRef;
 
-/// One name that is reached.
+/// A reachable resource.
 #[derive(Debug, Default, Clone)]
 struct GraphNode {
-    /// Subscriptions and other nodes that lead here.
+    /// The number of subscriptions and nodes that refer to this one.
     ref_count: usize,
     links: Arc<[ResourceRef]>,
 }
 
-/// What is reached. Names that do not exist are in it too: they may come to be.
+/// All resources reachable from the subscriptions, including missing ones that may appear later.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct DependencyGraph {
     nodes: [BTreeMap<Arc<str>, GraphNode>; TypeUrl::ALL.len()],
 }
 
-/// Where links are looked up: what a resource refers to at present.
+/// Looks up the resources that a resource currently refers to.
 pub(crate) trait LinkSource {
     fn links(&self, kind: TypeUrl, name: &Arc<str>) -> Arc<[ResourceRef]>;
 }
@@ -33,7 +33,7 @@ impl DependencyGraph {
         self.nodes[kind.index()].contains_key(name)
     }
 
-    /// About how many bytes it takes beside the names' texts.
+    /// Returns the approximate memory use in bytes, excluding the name strings.
     pub(crate) fn size(&self) -> usize {
         let nodes: usize = self.nodes.iter().map(BTreeMap::len).sum();
         nodes * size_of::<(Arc<str>, GraphNode)>()
@@ -43,7 +43,7 @@ impl DependencyGraph {
         self.nodes[kind.index()].keys()
     }
 
-    /// Adds a way to a name. `moved` gets every name that is reached now and was not.
+    /// Adds a reference. Appends newly reachable resources to `changed`.
     pub(crate) fn add(
         &mut self,
         link: &ResourceRef,
@@ -62,7 +62,7 @@ impl DependencyGraph {
         found.iter().for_each(|next| self.add(next, links, changed));
     }
 
-    /// Takes a way to a name back. `moved` gets every name that is not reached any more.
+    /// Removes a reference. Appends resources that become unreachable to `changed`.
     pub(crate) fn release(&mut self, link: &ResourceRef, changed: &mut Vec<ResourceRef>) {
         let (kind, name) = link;
         let table = &mut self.nodes[kind.index()];
@@ -81,7 +81,7 @@ impl DependencyGraph {
         links.iter().for_each(|next| self.release(next, changed));
     }
 
-    /// Looks a name's links up again. `moved` gets every name that is newly or no longer reached.
+    /// Reloads a resource's links. Appends resources whose reachability changes to `changed`.
     pub(crate) fn refresh(
         &mut self,
         link: &ResourceRef,
@@ -97,12 +97,12 @@ impl DependencyGraph {
             return;
         }
         let old = std::mem::replace(&mut node.links, new.clone());
-        // The new ones first: what stays reached must not go and come back.
+        // Add before releasing, so that a resource in both sets never becomes unreachable.
         new.iter().for_each(|next| self.add(next, links, changed));
         old.iter().for_each(|next| self.release(next, changed));
     }
 
-    /// Which of these names are reached.
+    /// Returns the reachable resources that match a pattern.
     pub(crate) fn matching<'a>(
         &'a self,
         (kind, pattern): &'a (TypeUrl, NamePattern),
@@ -116,7 +116,7 @@ impl DependencyGraph {
         found.map(|(name, _)| (*kind, name.clone()))
     }
 
-    /// Everything that is reached.
+    /// Returns all reachable resources.
     pub(crate) fn all(&self) -> Vec<ResourceRef> {
         let of_kind = |kind: TypeUrl| self.names(kind).map(move |name| (kind, name.clone()));
         TypeUrl::ALL.into_iter().flat_map(of_kind).collect()

@@ -1,4 +1,4 @@
-//! One hash a type over all that could be served, to compare controllers by.
+//! Per-type hashes of all servable resources, for comparing controllers.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use super::scope::{ClientContext, Dialect, Scope};
 use super::translate::{ResourceRef, envoy, relevant_location, routing_service, workload_location};
 use crate::model::Mesh;
 
-/// SHA-256 over name and version of every resource, by type: those of the native dialect under the type's name, Envoy's under `envoy <type>`, those of
-/// gRPC programs under `grpc <type>`.
+/// Returns a SHA-256 of all resource names and versions per type. The keys are `<type>` for the
+/// native dialect, `envoy <type>` and `grpc <type>`.
 pub(crate) fn resource_hashes(
     cache: &ResourceCache,
     published: &MeshSnapshot,
@@ -88,7 +88,7 @@ pub(crate) fn resource_hashes(
     native.into_iter().chain(envoy).chain(grpc).collect()
 }
 
-/// The namespaces whose clients see routes of their own under this name.
+/// Returns the namespaces with consumer routes for this resource.
 fn consumer_namespaces<'a>(mesh: &'a Mesh, kind: TypeUrl, name: &str) -> BTreeSet<&'a str> {
     let Some(service) = routing_service(mesh, kind, name, None) else {
         return BTreeSet::new();
@@ -101,7 +101,7 @@ fn consumer_namespaces<'a>(mesh: &'a Mesh, kind: TypeUrl, name: &str) -> BTreeSe
         .collect()
 }
 
-/// Where the clients of a dialect are.
+/// Returns the localities of a dialect's clients.
 fn client_localities(mesh: &Mesh, dialect: Dialect) -> BTreeSet<Cow<'_, str>> {
     let registered = mesh.instances().iter();
     let matching = registered.filter(|(_, entry)| entry.instance.mesh() == dialect.mode());
@@ -110,7 +110,8 @@ fn client_localities(mesh: &Mesh, dialect: Dialect) -> BTreeSet<Cow<'_, str>> {
         .collect()
 }
 
-/// What gRPC programs can ask for; a server at one address for all that it may be bound to.
+/// Returns the names that proxyless gRPC apps can request. One address represents all of a server's
+/// bind addresses.
 pub(crate) fn grpc_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
     if kind != TypeUrl::Listener {
         return all_names(mesh, kind);
@@ -129,7 +130,7 @@ pub(crate) fn grpc_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
     names.map(|name| name.resource()).collect()
 }
 
-/// Everything that one Envoy or another is served, and what any would be.
+/// Returns all resources reachable from the shared wildcard set or from any Envoy's own.
 fn envoy_resources(
     cache: &ResourceCache,
     published: &MeshSnapshot,

@@ -1,4 +1,5 @@
-//! Which resources a change of the mesh may touch. Too many is harmless (versions are hashes), too few would be a bug.
+//! Cache invalidation: maps a mesh change to the resources that it may affect. Invalidating too
+//! much is harmless, because versions are content hashes. Invalidating too little is a bug.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,26 +11,26 @@ use super::names::{self, ListenerName};
 use super::scope::Dialect;
 use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey, Rollout};
 
-/// Resources that have their inputs in common.
+/// A group of resources that are built from the same inputs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum InvalidationKey {
-    /// A service's clusters, its `host/…` and its listeners by name.
+    /// A service's clusters, its `host/…` listener and its named listeners.
     Service(Name),
     /// The listeners at a virtual address.
     Address(IpAddr),
-    /// What is called by a pod's own address; the pod is of this namespace.
+    /// The resources addressed by the IP of a pod in this namespace.
     Pod(String, IpAddr),
     /// A service's routes.
     Routes(Name),
     /// A service's endpoints.
     Endpoints(Name),
-    /// A workload's `in/…`, and what else is an Envoy's or a gRPC program's own.
+    /// A workload's `in/…` listener, and its Envoy- or gRPC-specific resources.
     Workload(Name),
     /// The trust roots.
     TrustRoots,
 }
 
-/// How the names of a unit's resources of one type are found.
+/// Matches resource names of one type.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NamePattern {
     Exact(String),
@@ -37,7 +38,7 @@ pub(crate) enum NamePattern {
 }
 
 impl InvalidationKey {
-    /// The names of its resources in a dialect, by type.
+    /// Returns the patterns of this key's resources in a dialect, by type.
     pub(crate) fn names(&self, dialect: Dialect) -> Vec<(TypeUrl, NamePattern)> {
         match self {
             Self::Service(service) => {
@@ -91,7 +92,7 @@ impl InvalidationKey {
             Self::Endpoints(service) => {
                 let ports = || NamePattern::Prefix(names::service_prefix(service));
                 let peers = match dialect {
-                    // Whom to expect behind a service stands in its clusters.
+                    // For gRPC, a service's expected peer identities are in its clusters.
                     Dialect::Grpc => (TypeUrl::Cluster, ports()),
                     _ => {
                         let peers = names::peers_secret(service);
@@ -140,12 +141,12 @@ impl InvalidationKey {
     }
 }
 
-/// What may be touched.
+/// The resources that a change may affect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Invalidation {
-    /// Anything.
+    /// All resources.
     All,
-    /// Only this.
+    /// Only the resources under these keys.
     Keys(BTreeSet<InvalidationKey>),
 }
 
@@ -160,7 +161,8 @@ impl Invalidation {
         }
     }
 
-    /// Whether it may have moved where Envoys begin (`roots`): at services' addresses, and at those of the pods behind headless ones. `mesh` is the newer one.
+    /// Returns whether Envoy's wildcard set (`roots`) may have changed. It covers service addresses
+    /// and the pod addresses of headless services. `mesh` is the newer mesh.
     pub(crate) fn affects_wildcard(&self, mesh: &Mesh) -> bool {
         let Self::Keys(keys) = self else {
             return true;
@@ -182,25 +184,25 @@ impl Invalidation {
     }
 }
 
-/// Names by type.
 type PatternsByType = Vec<(TypeUrl, NamePattern)>;
 
-/// What one change may have touched, as streams look for it: by name. Every stream asks for the same names, so they are made once.
+/// One change's invalidation, with name patterns that are computed once and shared by all streams.
 #[derive(Debug)]
 pub(crate) struct ChangeSet {
     invalidation: Invalidation,
     names: [OnceLock<AffectedIndex>; Dialect::ALL.len()],
 }
 
-/// Whom the names of a change concern.
+/// A change's patterns for one dialect, split by audience.
 #[derive(Debug, Default)]
 struct AffectedIndex {
     shared: PatternsByType,
-    /// What is one workload's own is served nobody else: of ten thousand clients one has to look for it, and makes the names for itself.
+    /// The affected workloads. Only one client receives a workload's resources, so it computes
+    /// those patterns itself.
     workloads: BTreeSet<Name>,
 }
 
-/// What of a change may concern one client.
+/// The patterns of a change that may affect one client.
 #[derive(Debug)]
 pub(crate) struct AffectedNames<'a> {
     shared: &'a [(TypeUrl, NamePattern)],
@@ -208,12 +210,12 @@ pub(crate) struct AffectedNames<'a> {
 }
 
 impl AffectedNames<'_> {
-    /// Whether it is about the client's own workload.
+    /// Returns whether the change affects the client's own workload.
     pub(crate) fn includes_workload(&self) -> bool {
         !self.workload.is_empty()
     }
 
-    /// The names, by type.
+    /// Iterates over all patterns, with their types.
     pub(crate) fn names(&self) -> impl Iterator<Item = &(TypeUrl, NamePattern)> {
         self.shared.iter().chain(&self.workload)
     }
@@ -231,7 +233,7 @@ impl ChangeSet {
         &self.invalidation
     }
 
-    /// How much it has to remember.
+    /// Returns the number of keys, as a measure of memory use.
     pub(crate) fn key_count(&self) -> usize {
         match &self.invalidation {
             Invalidation::All => 0,
@@ -239,7 +241,7 @@ impl ChangeSet {
         }
     }
 
-    /// What of it may concern the client that is this workload; `None`: it may be anything.
+    /// Returns the patterns that may affect `workload`'s client, or `None` if everything may.
     pub(crate) fn affected_names(
         &self,
         dialect: Dialect,
@@ -272,8 +274,8 @@ impl ChangeSet {
     }
 }
 
-/// What may differ between the resources of two states of the mesh, whoever looks: a client may also pass from what everybody sees to what is rolled
-/// out, or back.
+/// Returns the resources that may differ between two meshes for any client, including one that
+/// moves into or out of a rollout.
 pub(crate) fn invalidate(older: &Mesh, newer: &Mesh) -> Invalidation {
     let mut result = diff_keys(older, newer);
     let (before, after) = (older.rollout(), newer.rollout());
@@ -294,13 +296,13 @@ fn rollout_mesh(mesh: &Mesh) -> &Mesh {
 
 fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     let mut keys = BTreeSet::new();
-    // What refers to services is looked for once all of them are known: each look goes through the whole mesh.
+    // Collect the services first, because each search for references scans the whole mesh.
     let (mut changed, mut routed) = (BTreeSet::new(), BTreeSet::new());
     let meshes = [older, newer];
     for change in older.diff(newer) {
         match change {
             MeshChange::Incarnation | MeshChange::Level => return Invalidation::All,
-            // It stands in the trust of all, in every Envoy's rules, and among endpoints.
+            // Revocations appear in all trust bundles, in every Envoy's rules, and in endpoints.
             MeshChange::Revocations => return Invalidation::All,
             MeshChange::Object(key) if key.kind() == Kind::MeshSettings => {
                 return Invalidation::All;
@@ -339,7 +341,7 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut BTreeSet<Invalida
                 keys.extend([
                     InvalidationKey::Service(target.clone()),
                     InvalidationKey::Routes(target.clone()),
-                    // Whether near ones come first depends on how it is balanced.
+                    // Locality priorities depend on the load-balancing policy.
                     InvalidationKey::Endpoints(target.clone()),
                 ]);
                 add_headless_pods(meshes, &target, keys);
@@ -347,13 +349,13 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut BTreeSet<Invalida
         }
         Kind::AuthorizationPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
         Kind::Workload => add_workload(meshes, name, keys),
-        // `between` sees to the others.
+        // `diff_keys` handles the other kinds.
         _ => {}
     }
 }
 
-/// Services that have changed: all of their own, the routes that send to them, and the workloads behind them where they say something else
-/// of their ports. And those whose routes have: what these decide on.
+/// Adds keys for `changed` services: their own resources, the routes that target them, and their
+/// backends if the ports changed. Also adds what the routes of `routed` services affect.
 fn add_services(
     meshes: &[&Mesh; 2],
     changed: BTreeSet<Name>,
@@ -385,7 +387,7 @@ fn add_services(
         add_namespace_workloads(meshes, namespace, keys);
     }
     let mut listening = changed;
-    // An Envoy's listeners have a filter for it, where it is asked for.
+    // Envoy listeners include CORS and L4 route filters only where a route needs them.
     let have_filters = |service: &&Name| {
         let [before, after] = meshes.map(|mesh| mesh.namespaces_with_cors(service));
         before != after || meshes.iter().any(|mesh| mesh.has_l4_routes(service))
@@ -395,7 +397,7 @@ fn add_services(
     keys.extend(routed.into_iter().map(InvalidationKey::Routes));
 }
 
-/// Services' listeners, explicit ones too.
+/// Adds the services' listeners, including explicit upstream listeners.
 fn add_listeners(
     meshes: &[&Mesh; 2],
     services: &BTreeSet<Name>,
@@ -436,7 +438,7 @@ fn add_service_addresses(
     }
 }
 
-/// The pods of a headless service are called by their own addresses, and how is said by the service.
+/// Adds the pods of a headless service, which are addressed by IP but configured by the service.
 fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     for mesh in meshes {
         let pods = mesh.headless_pods(service);
@@ -445,7 +447,7 @@ fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<In
     }
 }
 
-/// Whoever else was seen with an address has it now, or has it no more.
+/// Adds a pod's addresses, and all other pods with those addresses, since ownership may have moved.
 fn add_pod_addresses(mesh: &Mesh, name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     let entry = mesh.instances().get(name);
     let pod = entry.filter(|entry| entry.instance.source.is_some());
@@ -487,7 +489,7 @@ fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
         .any(|(_, _, backend)| services.contains(&backend.service(&route.name)))
 }
 
-/// The workloads behind a service are told what it declares of their ports, and what policies say that target it.
+/// Adds a service's backend workloads, which receive its port declarations and its policies.
 fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     let declared = meshes.map(|mesh| {
         let spec = &mesh.services().get(service)?.object.spec;
@@ -507,14 +509,14 @@ fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<Invalid
     }
 }
 
-/// A workload or its sidecar: its own resource, and the endpoints of every service that did or does select it.
+/// Adds a workload's own resources, and the endpoints of services that select or selected it.
 fn add_workload(meshes: &[&Mesh; 2], name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
     keys.insert(InvalidationKey::Workload(name.clone()));
     for mesh in meshes {
         add_endpoints(mesh, name, keys);
         add_pod_addresses(mesh, name, keys);
     }
-    // A node's ports are known from its first pod to its last.
+    // A node's ports exist only while the node has at least one pod.
     let entries = meshes.iter().filter_map(|mesh| mesh.instances().get(name));
     let nodes = entries.flat_map(|entry| entry.instance.node_ips());
     let changed = nodes.filter(|ip| meshes[0].is_node(ip) != meshes[1].is_node(ip));

@@ -1,6 +1,8 @@
-//! Load reports (LRS): what clients counted of their calls, kept for a few minutes in this controller's memory and nowhere else.
+//! Load reporting (LRS): clients' request counts, kept for a few minutes in this controller's
+//! memory.
 //!
-//! `report` reads a message, `table` keeps what it says, both without IO; `service` lets clients in, `stream` hears one. What is pushed to clients knows nothing of it.
+//! `report` parses a message and `table` stores it, both without IO. `service` authenticates
+//! clients and `stream` receives from one. Load reports never affect the config sent to clients.
 
 mod report;
 mod service;
@@ -14,9 +16,8 @@ pub use service::LoadReportService;
 
 use std::time::Duration;
 
-/// What was reported longer ago than this is forgotten: the widest window that can be asked for.
+/// How long reports are retained, which is also the largest query window.
 const RETENTION: Duration = Duration::from_secs(300);
-/// The narrowest: some reports at the usual interval.
+/// The smallest query window: a few reports at the usual interval.
 const MIN_WINDOW: Duration = Duration::from_secs(10);
-/// The window where nobody names one.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The names of resources.
+//! xDS resource names: parsing and formatting.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
 
-/// One port of a service: what routes, clusters and endpoints are named after.
+/// A service port, which names routes, clusters and endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ServicePortRef {
     pub(crate) service: Name,
@@ -23,7 +23,7 @@ impl ServicePortRef {
         }
     }
 
-    /// Reads `<namespace>/<service>:<port>`.
+    /// Parses `<namespace>/<service>:<port>`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (namespace, rest) = text.split_once('/')?;
         let (service, port) = rest.rsplit_once(':')?;
@@ -32,7 +32,7 @@ impl ServicePortRef {
             .then(|| Self::new(namespace, service, port))
     }
 
-    /// `<namespace>/<service>:<port>`, as a resource name.
+    /// Returns the resource name, `<namespace>/<service>:<port>`.
     pub(crate) fn resource(&self) -> Arc<str> {
         self.to_string().into()
     }
@@ -44,8 +44,8 @@ impl fmt::Display for ServicePortRef {
     }
 }
 
-/// One port of one pod, called by the pod's own address: `<namespace>/<ip>:<port>`. Its routes, cluster and endpoints are named so, as a service's are
-/// after it; no service has an address for a name.
+/// A pod port addressed by IP: `<namespace>/<ip>:<port>`. Names the pod's routes, cluster and
+/// endpoints. It cannot clash with a service, whose name is never an IP address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodPort {
     pub(crate) namespace: String,
@@ -69,10 +69,10 @@ impl fmt::Display for PodPort {
     }
 }
 
-/// What the names of services end in where they are names of hosts.
+/// The suffix of service hostnames.
 const MESH_DOMAIN: &str = ".mesh";
 
-/// What a listener's name means.
+/// A parsed listener name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ListenerName {
     /// `in/<namespace>/<workload>`.
@@ -83,18 +83,18 @@ pub(crate) enum ListenerName {
     Port(ServicePortRef),
     /// `host/<service>.<namespace>`.
     Host(Name),
-    /// `outbound/<namespace>/<workload>`: what an Envoy's redirected connections arrive at.
+    /// `outbound/<namespace>/<workload>`: receives an Envoy's redirected connections.
     Outbound(Name),
     /// `up/<namespace>/<workload>/<ip>:<port>`: an explicit listener of an Envoy.
     Upstream(Name, SocketAddr),
-    /// `<service>.<namespace>.mesh:<port>`: what a gRPC program calls.
+    /// `<service>.<namespace>.mesh:<port>`: the target of a proxyless gRPC client.
     Target(ServicePortRef),
-    /// `serve/<namespace>/<workload>/<ip>:<port>`: what a gRPC server is bound to.
+    /// `serve/<namespace>/<workload>/<ip>:<port>`: the listener of a proxyless gRPC server.
     Serving(Name, SocketAddr),
 }
 
 impl ListenerName {
-    /// Reads a listener's name; only the one spelling that is written here is one.
+    /// Parses a listener name. Only the canonical spelling is accepted.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once('/').unwrap_or(("", text));
         let parsed = match kind {
@@ -138,7 +138,7 @@ impl ListenerName {
         (*parsed.resource() == *text).then_some(parsed)
     }
 
-    /// The name.
+    /// Returns the resource name.
     pub(crate) fn resource(&self) -> Arc<str> {
         match self {
             Self::Inbound(workload) => format!("in/{workload}"),
@@ -158,7 +158,7 @@ impl ListenerName {
     }
 }
 
-/// The workload whose own a resource is; `None` where it is everybody's.
+/// Returns the workload that a resource belongs to, or `None` if it is shared.
 pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
     match kind {
         TypeUrl::Listener => match ListenerName::parse(name)? {
@@ -175,7 +175,7 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
     }
 }
 
-/// `app/<namespace>/<workload>:<port>`: the cluster of an Envoy's own application.
+/// `app/<namespace>/<workload>:<port>`: the cluster of an Envoy's local application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppClusterName {
     pub(crate) workload: Name,
@@ -198,7 +198,8 @@ impl fmt::Display for AppClusterName {
     }
 }
 
-/// `authz/<namespace>/<workload>:<port>/<http or tcp>/<deny or allow>`: half of the rules of an Envoy's port.
+/// `authz/<namespace>/<workload>:<port>/<http or tcp>/<deny or allow>`: the deny or allow rules of
+/// an Envoy's port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AuthzName {
     pub(crate) workload: Name,
@@ -236,8 +237,8 @@ impl fmt::Display for AuthzName {
     }
 }
 
-/// `split/<namespace>/<service>:<port>`: how an Envoy shares the connections to a port out; with `/<namespace>/<route>` after it, those that a `TLSRoute` is
-/// about.
+/// `split/<namespace>/<service>:<port>`: an Envoy's traffic split for connections to a port. With
+/// the suffix `/<namespace>/<route>`, the split for one `TLSRoute`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SplitName {
     pub(crate) port: ServicePortRef,
@@ -268,7 +269,8 @@ impl fmt::Display for SplitName {
     }
 }
 
-/// `callers/<namespace>/<workload>:<port>`: whom an Envoy's port takes opaque connections from.
+/// `callers/<namespace>/<workload>:<port>`: the peers that may open opaque connections to an
+/// Envoy's port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AllowedPeersName {
     pub(crate) workload: Name,
@@ -291,7 +293,7 @@ impl fmt::Display for AllowedPeersName {
     }
 }
 
-/// The name of the roots and the identities behind a service, for an Envoy that calls it.
+/// Returns the name of the secret with a service's trust roots and identities, for Envoy clients.
 pub(crate) fn peers_secret(service: &Name) -> Arc<str> {
     format!("peers/{service}").into()
 }
@@ -307,37 +309,37 @@ fn parse_port(text: &str) -> Option<u16> {
     if digits { text.parse().ok() } else { None }
 }
 
-/// The name under which the roots of a trust domain are served.
+/// Returns the name of the secret with a trust domain's roots.
 pub(crate) fn roots_secret(trust_domain: &str) -> Arc<str> {
     format!("roots/{trust_domain}").into()
 }
 
-/// What the names of a service's routes, clusters and endpoints begin with.
+/// Returns the name prefix of a service's routes, clusters and endpoints.
 pub(crate) fn service_prefix(service: &Name) -> String {
     format!("{service}:")
 }
 
-/// What the names of a service's splits begin with.
+/// Returns the name prefix of a service's traffic splits.
 pub(crate) fn split_prefix(service: &Name) -> String {
     format!("split/{service}:")
 }
 
-/// What the names of a service's explicit listeners begin with.
+/// Returns the name prefix of a service's explicit listeners.
 pub(crate) fn port_prefix(service: &Name) -> String {
     format!("out/{}.{}:", service.name, service.namespace)
 }
 
-/// What a service's names for gRPC programs begin with.
+/// Returns the name prefix of a service's gRPC targets.
 pub(crate) fn target_prefix(service: &Name) -> String {
     format!("{}.{}{MESH_DOMAIN}:", service.name, service.namespace)
 }
 
-/// What the names of the listeners at an address begin with.
+/// Returns the name prefix of the listeners at an address.
 pub(crate) fn address_prefix(address: IpAddr) -> String {
     format!("out/{}", host_prefix(address))
 }
 
-/// What the names of a pod's routes, clusters and endpoints begin with.
+/// Returns the name prefix of a pod's routes, clusters and endpoints.
 pub(crate) fn pod_prefix(namespace: &str, address: IpAddr) -> String {
     format!("{namespace}/{}", host_prefix(address))
 }

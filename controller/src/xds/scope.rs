@@ -1,22 +1,22 @@
-//! What decides which form of the mesh a client sees. Clients of one dialect share resources, and so bytes.
+//! Client scopes, which determine the view of the mesh that a client receives.
 
 use std::borrow::Cow;
 
 pub(crate) use crate::capabilities::Dialect;
 use crate::model::{Mesh, Name, Rollout};
 
-/// A form of the mesh: clients of one scope share resources, and so bytes.
+/// A view of the mesh. Clients in the same scope share resources and their encoded bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Scope {
     pub(crate) dialect: Dialect,
-    /// Whether what is being rolled out has reached the client.
+    /// Whether the current rollout includes the client.
     pub(crate) in_rollout: bool,
-    /// The feature level whose messages the client reads, where the mesh's is a later one.
+    /// The client's feature level, if it is lower than the mesh's.
     pub(crate) older_level: Option<u32>,
 }
 
 impl Scope {
-    /// Of the clients that see what everybody sees.
+    /// Returns the scope of up-to-date clients outside any rollout.
     pub(crate) fn stable(dialect: Dialect) -> Self {
         Self {
             dialect,
@@ -25,7 +25,7 @@ impl Scope {
         }
     }
 
-    /// The mesh as its clients see it.
+    /// Returns the mesh that this scope's clients see.
     pub(crate) fn mesh(self, mesh: &Mesh) -> &Mesh {
         match mesh.rollout() {
             Some(rollout) if self.in_rollout => rollout.mesh(),
@@ -33,7 +33,7 @@ impl Scope {
         }
     }
 
-    /// The same, to be said in words that they know.
+    /// Like `mesh`, but downgraded to the clients' feature level.
     pub(crate) fn mesh_at_level(self, mesh: &Mesh) -> Cow<'_, Mesh> {
         let mesh = self.mesh(mesh);
         match self.older_level {
@@ -43,34 +43,35 @@ impl Scope {
     }
 }
 
-/// What of a client decides on what it is served in place of what is everybody's.
+/// The client properties that select a variant of a shared resource.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientContext<'a> {
-    /// Whose routes hold for it.
+    /// The namespace whose consumer routes apply.
     pub(crate) namespace: &'a str,
-    /// Where it is (`translate/nearness`); empty where that is unknown.
+    /// The client's locality, or empty if unknown.
     pub(crate) locality: &'a str,
 }
 
-/// What is one client's own and nobody else's.
+/// An xDS client's authenticated identity and capabilities.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClientIdentity {
-    /// How the mesh is told to it.
+    /// The xDS dialect that the client speaks.
     pub(crate) dialect: Dialect,
-    /// The highest feature level whose messages it reads; `None`: it takes whatever the mesh's level says.
+    /// The highest feature level that the client supports. `None` means the mesh's level.
     pub(crate) max_level: Option<u32>,
-    /// Whether it takes a listener with an access log. An Envoy of before 1.40 refuses the whole of it, and gets `envoy::unlogged`.
+    /// Whether the client accepts listeners with an access log. Envoy before 1.40 rejects the whole
+    /// listener, so it gets `envoy::legacy_inbound`.
     pub(crate) supports_access_log: bool,
-    /// The workload that the client says it is, checked against its certificate.
+    /// The workload that the client claims to be, checked against its certificate.
     pub(crate) workload: Name,
-    /// The SPIFFE id that it proved.
+    /// The authenticated SPIFFE ID.
     pub(crate) identity: String,
-    /// SHA-256 of the certificate that it proved it with.
+    /// SHA-256 of the client certificate.
     pub(crate) certificate: [u8; 32],
 }
 
 impl ClientIdentity {
-    /// The scope that the client is in.
+    /// Returns the client's scope.
     pub(crate) fn scope(&self, mesh: &Mesh) -> Scope {
         let includes_client = |rollout: &Rollout| rollout.includes(&self.workload);
         Scope {
@@ -80,7 +81,7 @@ impl ClientIdentity {
         }
     }
 
-    /// The feature level in whose words the client is told everything, where the mesh's is a later one.
+    /// Returns the client's feature level, if it is lower than the mesh's.
     pub(crate) fn older_level(&self, mesh: &Mesh) -> Option<u32> {
         self.max_level.filter(|level| *level < mesh.level())
     }

@@ -1,8 +1,9 @@
-//! xDS over gRPC, in deltas and by the state of the world, all types on one stream or each on its own: `open` admits a
-//! stream, `stream` serves it. What concerns all of them is written once, and then they are called through the roster.
+//! The xDS gRPC server: delta and state-of-the-world, aggregated (ADS) or per type. `open` admits a
+//! stream and `stream` serves it. Shared state is written once, and streams are then notified
+//! through the client registry.
 //!
-//! The response side is written by hand, as an HTTP body of shared bytes: a resource that goes to a thousand streams is
-//! encoded once, and a large one is not even copied.
+//! Responses are hand-written HTTP bodies of shared bytes. A resource sent to a thousand streams is
+//! encoded once, and a large one is never copied.
 
 pub(super) mod auth;
 mod memory_quota;
@@ -51,32 +52,34 @@ use crate::quota::Quota;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
-/// The pause between two published states: a first change goes out at once, a storm of them is taken together.
+/// The minimum interval between published snapshots. The first change goes out at once, and a burst
+/// is batched.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);
-/// Between two looks at the clock for all streams: a sign of life, and the end with a certificate, may be so much late.
+/// The timer resolution for all streams. Heartbeats and closing on certificate expiry may be this
+/// late.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The xDS side of a controller. Cheap to clone.
+/// The controller's xDS server. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct XdsServer {
     shared: Arc<XdsShared>,
 }
 
-/// What is known of all resources at a mesh index.
+/// The hashes of all resources at a mesh index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResourceHashes {
-    /// The hashes.
+    /// The hashes, by dialect and type.
     Ready(BTreeMap<String, String>),
-    /// The xDS side has not come so far.
+    /// The server has not reached the index yet.
     Behind,
-    /// It has moved on.
+    /// The server is already past the index.
     Ahead,
 }
 
-/// What every stream shares.
+/// State shared by all streams.
 #[derive(Debug)]
 struct XdsShared {
-    /// Cancelled once this controller stops; every link is told to leave then, too.
+    /// Cancelled on shutdown, which also drains all connections.
     stopping: CancellationToken,
     cache: ResourceCache,
     published: watch::Sender<Arc<MeshSnapshot>>,
@@ -85,17 +88,17 @@ struct XdsShared {
     controller: String,
     clients: Arc<ClientRegistry>,
     read_barrier: ReadBarrier,
-    /// Of what all streams of one workload take.
+    /// The per-workload memory quota for streams.
     memory: Arc<Quota>,
     metrics: XdsMetrics,
-    /// There while this controller is cut off from the others.
+    /// Set while this controller is partitioned from the others.
     partition: Mutex<Option<PartitionState>>,
-    /// The hashes that were made last, and of what.
+    /// The most recently computed hashes, and their mesh version.
     hashes: Mutex<Option<(MeshVersion, BTreeMap<String, String>)>>,
 }
 
 impl XdsServer {
-    /// Begins to follow the agreed state. `controller` is this controller's name.
+    /// Starts following the committed state. `controller` is this controller's name.
     pub fn start(
         stage: &Stage,
         consensus: Arc<dyn Consensus>,
@@ -131,7 +134,8 @@ impl XdsServer {
         Self { shared }
     }
 
-    /// A port's service: what is not xDS goes on to `others`. Requests must carry a [`crate::tls::Caller`] and a [`crate::tls::Link`] in their extensions.
+    /// Returns a port's service, which passes non-xDS requests to `fallback`. Each request needs
+    /// [`crate::tls::Caller`] and [`crate::tls::DrainHandle`] extensions.
     pub fn service(&self, fallback: Routes) -> DiscoveryService {
         DiscoveryService {
             shared: self.shared.clone(),
@@ -139,18 +143,19 @@ impl XdsServer {
         }
     }
 
-    /// Every client that has a stream at this controller.
+    /// Returns the clients connected to this controller.
     pub fn proxies(&self) -> Vec<Proxy> {
         self.shared.clients.proxies()
     }
 
-    /// What a command would send to the clients of this controller, tried on the state that is served, once that is of this mesh index or later.
+    /// Dry-runs `command` on the served state, once that has reached `index`, and returns the
+    /// updates that this controller's clients would receive.
     pub async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {
         preview::preview(&self.shared, command, index).await
     }
 
-    /// What the clients of this controller were sent and said to it, for those whose node (`<namespace>/<workload>`) is chosen, with the resources themselves
-    /// if `contents`; and how many streams did not answer.
+    /// Returns the CSDS status of the clients whose node (`<namespace>/<workload>`) matches
+    /// `filter`, and the number of streams that did not respond. `contents` includes the resources.
     pub async fn client_status(
         &self,
         filter: impl Fn(&str) -> bool + Send + Sync + 'static,
@@ -159,24 +164,24 @@ impl XdsServer {
         csds::client_status(&self.shared, Box::new(filter), contents).await
     }
 
-    /// How many streams are open.
+    /// Returns the number of open streams.
     pub fn streams(&self) -> usize {
         self.shared.clients.len()
     }
 
-    /// How many of them somebody should look at, and why.
+    /// Counts the streams that need attention, by reason.
     pub fn unhealthy(&self) -> UnhealthyStreams {
         self.shared.clients.unhealthy()
     }
 
-    /// Sends the clients of so many streams to other controllers, those first that have been here longest.
+    /// Moves `count` streams to other controllers, oldest first.
     pub fn shed(&self, count: usize) {
         let count_shed = self.shared.clients.shed(count);
         self.shared.metrics.moved.inc_by(count_shed as u64);
     }
 
-    /// Sends clients to the others, from which this controller is cut off, as long as they seem to find a better one there: at most `pace` at once. To be called
-    /// once a second; answers how many streams went.
+    /// Sheds up to `max_count` streams during a partition, for as long as clients seem to find a
+    /// better controller. Call it once a second. Returns the number shed.
     pub fn shed_partitioned(&self, max_count: usize) -> usize {
         let mut partition = self.shared.partition();
         let count = partition
@@ -187,13 +192,14 @@ impl XdsServer {
         count
     }
 
-    /// This controller is not cut off, or not any more.
+    /// Records that this controller is not partitioned.
     pub fn end_partition(&self) {
         *self.shared.partition() = None;
     }
 
-    /// SHA-256 over name and version of every resource, by dialect and type (`CDS`, `envoy CDS`, …), hexadecimal, at a mesh index. Translates what nobody
-    /// has asked for yet, once an index and one call at a time: call it off the async threads.
+    /// Returns hex SHA-256 hashes of all resource names and versions at a mesh index, by dialect
+    /// and type (`CDS`, `envoy CDS`, …). This translates all uncached resources, once per index and
+    /// under a lock, so call it on a blocking thread.
     pub fn resource_hashes(&self, index: u64) -> ResourceHashes {
         let mut cached = self
             .shared
@@ -227,7 +233,7 @@ impl XdsShared {
     }
 }
 
-/// Passes new states on to the streams.
+/// Publishes new states to the streams.
 async fn publish(
     shared: Arc<XdsShared>,
     mut states: watch::Receiver<Arc<State>>,
@@ -247,7 +253,8 @@ async fn publish(
     }
 }
 
-/// Calls streams when it is time for something, and at last all, so that each tells its client that this controller stops.
+/// Wakes streams when their timers are due. On shutdown it wakes all, so that each notifies its
+/// client.
 async fn tick_loop(shared: Arc<XdsShared>, stopping: CancellationToken) {
     let mut ticker = interval(TICK_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,5 +1,5 @@
-//! One stream's state: its half of the conversation, what its subscriptions reach, and where it stands in the mesh's
-//! history. Pure: no clock, no IO.
+//! The state of one xDS stream: its protocol state, the dependencies of its subscriptions, and its
+//! current snapshot. Pure: no clock and no IO.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::translate::{ResourceRef, TranslatedResource, envoy, identity, workloa
 use super::wildcard::WildcardSet;
 use crate::model::{Mesh, Name};
 
-/// The mesh as one client may see it.
+/// The mesh as one client is allowed to see it.
 struct ClientView<'a> {
     cache: &'a ResourceCache,
     published: &'a MeshSnapshot,
@@ -40,12 +40,12 @@ impl<'a> ClientView<'a> {
         }
     }
 
-    /// The mesh with what is rolled out to the client.
+    /// Returns the mesh, including the rollout if it covers the client.
     fn mesh(&self) -> &Mesh {
         self.scope.mesh(&self.published.mesh)
     }
 
-    /// Where the client is.
+    /// Returns the client's locality.
     fn locality(&self) -> Cow<'_, str> {
         workload_location(self.mesh(), &self.client.workload)
     }
@@ -54,7 +54,7 @@ impl<'a> ClientView<'a> {
         if names::owner(kind, name).is_some_and(|owner| !self.is_owner(&owner)) {
             return None;
         }
-        // Nobody else gets that listener, so it needs no place in the cache.
+        // Only this client gets that listener, so it is not cached.
         if kind == TypeUrl::Listener
             && !self.client.supports_access_log
             && let Some(inbound) = envoy::legacy_inbound(self.mesh(), name)
@@ -63,7 +63,7 @@ impl<'a> ClientView<'a> {
         }
         let locality = match kind {
             TypeUrl::Endpoints => self.locality(),
-            // It decides on nothing else.
+            // Locality affects only endpoints.
             _ => Cow::default(),
         };
         let context = ClientContext {
@@ -74,7 +74,8 @@ impl<'a> ClientView<'a> {
             .get_for(context, self.scope, self.published, kind, name)
     }
 
-    /// What is a workload's own is for the workload alone: for the certificate that it must have, under its own name.
+    /// Returns whether the client may see `owner`'s resources: it must have that workload's name
+    /// and identity.
     fn is_owner(&self, owner: &Name) -> bool {
         let workload = &self.client.workload;
         owner == workload && identity(self.mesh(), workload).as_ref() == Some(&self.client.identity)
@@ -93,12 +94,12 @@ impl LinkSource for ClientView<'_> {
     }
 }
 
-/// What the conversation asks: names that exist and are reached.
+/// The protocol's view of the mesh: resources that exist and that the subscriptions reach.
 struct SubscribedView<'a> {
     view: ClientView<'a>,
     graph: &'a DependencyGraph,
     listeners_open: bool,
-    /// The client goes by routes that it has from an earlier stream.
+    /// Whether the client still uses routes from an earlier stream.
     old_routes: bool,
 }
 
@@ -131,30 +132,31 @@ impl View for SubscribedView<'_> {
         }
     }
 
-    /// Where listeners are asked for by name, nothing is reached until they are known, and all that a returning client holds would look superfluous.
+    /// If listeners are subscribed by name, nothing is reachable until they are known, and all of a
+    /// reconnecting client's resources would appear unused.
     fn ready(&self, kind: TypeUrl) -> bool {
         !self.is_native()
             || self.listeners_open
             || matches!(kind, TypeUrl::Listener | TypeUrl::Secret)
     }
 
-    /// Those routes may lead to clusters that nothing leads to any more.
+    /// Old routes may refer to clusters that are otherwise unreachable.
     fn may_remove(&self, kind: TypeUrl) -> bool {
         !self.old_routes || kind != TypeUrl::Cluster
     }
 }
 
-/// One stream.
+/// The state of one stream.
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     client: ClientIdentity,
     server: Server,
     graph: DependencyGraph,
-    /// Where the reach begins without having been asked for: what `*` leads to. The client's own, and everybody's.
+    /// The roots of the wildcard (`*`) subscription: the client's own set and the shared one.
     wildcards: [WildcardSet; 2],
     published: Arc<MeshSnapshot>,
     acks: AckProgress,
-    /// The client is a proxy that came with resources from an earlier stream.
+    /// Whether the client is a native proxy that has resources from an earlier stream.
     is_resuming: bool,
 }
 
@@ -177,53 +179,52 @@ impl Session {
         session
     }
 
-    /// Who the client is.
+    /// Returns the client's identity.
     pub(crate) fn client(&self) -> &ClientIdentity {
         &self.client
     }
 
-    /// How the mesh is told to the client.
     pub(crate) fn dialect(&self) -> Dialect {
         self.client.dialect
     }
 
-    /// The state of the mesh that responses are made from now.
+    /// Returns the mesh version that responses are built from.
     pub(crate) fn version(&self) -> MeshVersion {
         self.published.version
     }
 
-    /// How far the client has answered what it was sent.
+    /// Returns the client's ACK progress.
     pub(crate) fn acks(&self) -> &AckProgress {
         &self.acks
     }
 
-    /// What the client refuses of what it holds, in its words.
+    /// Returns the client's current NACK, if any, with its message.
     pub(crate) fn nack(&self) -> Option<String> {
         let (kind, name, message) = self.server.refusal()?;
         Some(format!("{} {name}: {message}", kind.short()))
     }
 
-    /// The feature level in whose words the client is told everything, where the mesh's is a later one.
+    /// Returns the client's feature level, if it is lower than the mesh's.
     pub(crate) fn older_level(&self) -> Option<u32> {
         self.client.older_level(&self.published.mesh)
     }
 
-    /// How many resources the client holds.
+    /// Returns the number of resources that the client has.
     pub(crate) fn resource_count(&self) -> usize {
         self.server.held()
     }
 
-    /// About how many bytes it takes to know what the client has asked for, and what that leads to.
+    /// Returns the approximate memory use of the subscriptions and their dependencies, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.server.size() + self.graph.size()
     }
 
-    /// Whether every response was answered and nothing is due.
+    /// Returns whether every response has been answered and no update is pending.
     pub(crate) fn is_idle(&self) -> bool {
         self.server.is_idle()
     }
 
-    /// Takes a request.
+    /// Handles a delta request.
     pub(crate) fn request(
         &mut self,
         cache: &ResourceCache,
@@ -252,7 +253,7 @@ impl Session {
         Ok(outcome.verdict)
     }
 
-    /// Moves on to a newer state of the mesh.
+    /// Advances to a newer snapshot.
     pub(crate) fn advance(&mut self, cache: &ResourceCache, published: Arc<MeshSnapshot>) {
         let previous = std::mem::replace(&mut self.published, published);
         let (dialect, workload) = (self.client.dialect, &self.client.workload);
@@ -292,7 +293,7 @@ impl Session {
         self.sync_wildcards(cache);
     }
 
-    /// Begins the reach where the mesh says that it begins for this client.
+    /// Updates the dependency graph with the client's current wildcard resources.
     fn sync_wildcards(&mut self, cache: &ResourceCache) {
         if self.client.dialect != Dialect::Envoy {
             return;
@@ -315,14 +316,14 @@ impl Session {
         }
     }
 
-    /// The next response that may go out now.
+    /// Returns the next response that may be sent.
     pub(crate) fn next(&mut self, cache: &ResourceCache) -> Option<Response> {
         let client_view = ClientView::new(cache, &self.published, &self.client);
         let subscribed = SubscribedView {
             view: client_view,
             graph: &self.graph,
             listeners_open: self.server.is_open(TypeUrl::Listener),
-            // A proxy asks for routes last.
+            // A proxy subscribes to routes last.
             old_routes: self.is_resuming && !self.server.is_open(TypeUrl::Route),
         };
         let response = self.server.next(&subscribed);
@@ -330,7 +331,7 @@ impl Session {
         response
     }
 
-    /// Notes what goes out, or that nothing does any more.
+    /// Records a response being sent, or that there is nothing to send.
     fn track_progress(&mut self, response: Option<&Response>) {
         let index = self.published.version.index;
         match response {
@@ -339,7 +340,8 @@ impl Session {
         }
     }
 
-    /// An empty listener response, where none is under way and the client knows what it means.
+    /// Returns an empty listener response as a heartbeat, if the client is native and none is in
+    /// flight.
     pub(crate) fn heartbeat(&mut self) -> Option<Response> {
         if self.client.dialect != Dialect::Native {
             return None;

@@ -1,4 +1,4 @@
-//! From the mesh to resources: one folder a dialect, over what the dialects share.
+//! Translation of the mesh into xDS resources: shared code, plus one folder per dialect.
 
 mod action;
 mod any;
@@ -39,8 +39,9 @@ pub(super) use pods::PodTarget;
 pub(crate) use policy::CONNECT_TIMEOUT;
 pub(crate) use workload::{identity, mtls_at};
 
-/// The resource of this name in a dialect; `None` where the mesh has nothing of that name. `client`: the namespace whose clients it is for, where that has
-/// routes of its own to the service that it is about.
+/// Translates the named resource for a dialect. Returns `None` if the mesh has no such resource.
+///
+/// `client` is the clients' namespace, if it has consumer routes for the resource's service.
 pub(crate) fn translate(
     dialect: Dialect,
     mesh: &Mesh,
@@ -55,8 +56,10 @@ pub(crate) fn translate(
     }
 }
 
-/// The service whose routes decide on a resource. On listeners, and on what Envoy's say by ECDS, only those of connections do, and those that tell browsers
-/// of other sites. `client`: only where this namespace has routes of its own to the service.
+/// Returns the service whose routes affect a resource. Only L4 routes and routes with a CORS filter
+/// affect listeners and Envoy's ECDS resources.
+///
+/// If `client` is set, that namespace must have consumer routes for the service.
 pub(crate) fn routing_service(
     mesh: &Mesh,
     kind: TypeUrl,
@@ -73,7 +76,7 @@ pub(crate) fn routing_service(
         TypeUrl::Extension => SplitName::parse(name)?.port.service,
         TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Secret => return None,
     };
-    // First: every stream asks, and the rules of all routes are long to look through.
+    // Check this first: every stream calls this function, and scanning all route rules is slow.
     if client.is_some_and(|client| !mesh.has_consumer_routes(client, &service)) {
         return None;
     }
@@ -83,7 +86,7 @@ pub(crate) fn routing_service(
     depends_on_routes.then_some(service)
 }
 
-/// The endpoints of a port as clients of a place see them.
+/// Translates a port's endpoints, prioritized for clients in the given locality.
 pub(crate) fn locality_endpoints(
     dialect: Dialect,
     mesh: &Mesh,
@@ -101,10 +104,10 @@ pub(crate) fn locality_endpoints(
 #[cfg(test)]
 mod tests;
 
-/// A resource that another one makes the client need.
+/// A reference to a resource that another resource depends on.
 pub(crate) type ResourceRef = (TypeUrl, Arc<str>);
 
-/// A resource and what it refers to.
+/// An xDS resource and its dependencies.
 #[derive(Debug, Clone)]
 pub(crate) struct TranslatedResource {
     pub(crate) resource: Arc<Resource>,

@@ -1,5 +1,6 @@
-//! Where every Envoy's view of the mesh begins, found once for all of them, and anew only after a change that may have moved it: that goes through all services.
-//! It is the same value for as long as nothing comes or goes there, so that a stream sees at a glance whether it has to look.
+//! Envoy's wildcard resource set, shared by all Envoys. Computing it scans all services, so this
+//! happens only after a change that may affect it. An unchanged set keeps its `Arc`, so a stream
+//! can check it by pointer.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -7,19 +8,19 @@ use std::sync::{Arc, OnceLock};
 use super::translate::{ResourceRef, envoy};
 use crate::model::Mesh;
 
-/// Names that are reached without having been asked for.
+/// The resources that a client receives without subscribing by name.
 pub(super) type WildcardSet = Arc<BTreeSet<ResourceRef>>;
 
-/// The roots of one state, once somebody has asked for them.
+/// One snapshot's wildcard set, computed on first use.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LazyWildcardSet {
     current: OnceLock<WildcardSet>,
-    /// Of the last state before for which somebody asked.
+    /// The set of the latest earlier snapshot for which it was computed.
     previous: Option<WildcardSet>,
 }
 
 impl LazyWildcardSet {
-    /// Those of the next state.
+    /// Returns the uncomputed set for the next snapshot.
     pub(super) fn successor(&self) -> Self {
         Self {
             current: OnceLock::new(),
@@ -27,7 +28,7 @@ impl LazyWildcardSet {
         }
     }
 
-    /// `mesh`: the state whose roots these are.
+    /// Returns the set, computing it if needed from `mesh`, which must be this snapshot's.
     pub(super) fn get_or_compute(&self, mesh: &Mesh) -> WildcardSet {
         let compute = || {
             let computed = envoy::wildcard_resources(mesh);

@@ -1,4 +1,4 @@
-//! The admin API of each controller, as an administrator calls it.
+//! Admin API clients for the controllers under test.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tonic::transport::{Channel, Endpoint};
 use xds_api::maille::v1::admin_client::AdminClient;
 
-/// Past the ten seconds that a controller gives a write.
+/// Longer than the controller's ten-second write timeout.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// For answers made from the whole mesh, unoptimised and beside other tests.
+/// For responses built from the whole mesh, in a debug build alongside other tests.
 pub const SLOW_CALL_TIMEOUT: Duration = Duration::from_secs(90);
-/// A whole mesh in one answer.
+/// Large enough for the whole mesh in one response.
 const MAX_RESPONSE_SIZE: usize = 512 << 20;
 
-/// A client that connects when it is used, and again after a kill.
+/// A client that connects lazily and reconnects after a kill.
 pub type Client = AdminClient<Channel>;
 
-/// The administrator whom `init` made in `directory`.
+/// Builds a TLS connector with the administrator credentials that `init` wrote to `directory`.
 pub fn connector(directory: &Path) -> anyhow::Result<Connector> {
     let read =
         |name: &str| std::fs::read(directory.join(name)).with_context(|| format!("reading {name}"));
@@ -46,7 +46,7 @@ pub fn connector(directory: &Path) -> anyhow::Result<Connector> {
     ))
 }
 
-/// A client of the admin port at `address`, whose calls take no longer than `limit`.
+/// Creates a client for the admin port at `address`, with the call timeout `timeout`.
 pub fn client(connector: &Connector, address: &str, timeout: Duration) -> anyhow::Result<Client> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?
         .timeout(timeout)

@@ -1,4 +1,5 @@
-//! The three cases: the product as it is, and twice with the flaw that the check must find.
+//! The crash test cases: one for the real controller, and two with an injected bug that the check
+//! must detect.
 
 use std::time::{Duration, Instant};
 
@@ -11,28 +12,28 @@ use crate::evidence::LossReport;
 use crate::variant::Variant;
 use crate::writers::Writers;
 
-/// Kills in the long case, and acknowledged writes among them.
+/// Kill rounds and acknowledged writes in the main case.
 const SHORT_RUN: (u64, u64) = (8, 6_000);
-/// The same under `make test-all`.
+/// Kill rounds and acknowledged writes under `make test-all`.
 const FULL_RUN: (u64, u64) = (30, 50_000);
-/// Controllers that are replaced, one after the other, by the middle of the rounds. Each must take a snapshot from another; how many others have to is a
-/// matter of the machine's pace.
+/// Controllers replaced in sequence during the first half of the rounds. Each must install a
+/// snapshot. Whether others must too depends on the machine's speed.
 const REPLACEMENTS: u64 = 3;
 const WRITERS: usize = 64;
-/// How long a killed controller stays away.
+/// How long a killed controller stays down.
 const DOWNTIME_MILLIS: std::ops::RangeInclusive<u64> = 50..=900;
-/// One controller's disk holds back so long what the others' have written …
+/// Extra write latency of one controller's disk.
 const SLOW_DISK: Duration = Duration::from_millis(15);
-/// … and where a flaw is to show.
+/// Extra write latency in the cases with an injected bug.
 const SLOWEST_DISK: Duration = Duration::from_millis(100);
-/// Kills, or kills of all, in one try to show a flaw …
+/// Kill rounds in one attempt to expose an injected bug.
 const FAULT_ROUNDS: u64 = 4;
-/// … with so many writes between two of them.
+/// Acknowledged writes between two of those rounds.
 const FAULT_WRITES: u64 = 200;
-/// Tries in which a flaw must have been found.
+/// Attempts within which an injected bug must be detected.
 const FAULT_ATTEMPTS: u64 = 3;
 
-/// A case.
+/// A crash test case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Case {
     NoLoss,
@@ -43,7 +44,7 @@ pub enum Case {
 impl Case {
     pub const ALL: [Self; 3] = [Self::NoLoss, Self::LeaderRestore, Self::EarlyFlush];
 
-    /// A sentence about behaviour.
+    /// Returns the test name.
     pub fn name(self) -> &'static str {
         match self {
             Self::NoLoss => "nothing_acknowledged_is_lost_by_kills",
@@ -52,7 +53,7 @@ impl Case {
         }
     }
 
-    /// Answers the figures.
+    /// Runs the case and returns a summary.
     pub fn run(self) -> anyhow::Result<String> {
         let seed = env_number("KILLS_SEED").unwrap_or_else(rand::random);
         eprintln!("{}: KILLS_SEED={seed}", self.name());
@@ -60,7 +61,7 @@ impl Case {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
-        // On this thread, which outlives every controller that it starts.
+        // Run on this thread, which outlives every controller that it starts.
         runtime.block_on(async {
             match self {
                 Self::NoLoss => many_kills(rng).await,
@@ -75,16 +76,17 @@ fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The product, unless a flaw is asked for: then the long case must fail.
+/// Returns the variant in `KILLS_VARIANT`, or the real controller. With a bug, the main case must
+/// fail.
 fn variant() -> anyhow::Result<Variant> {
     match std::env::var("KILLS_VARIANT") {
         Ok(name) => Variant::from_name(&name)
-            .with_context(|| format!("KILLS_VARIANT: there is no `{name}`")),
+            .with_context(|| format!("KILLS_VARIANT: unknown variant `{name}`")),
         Err(_) => Ok(Variant::Correct),
     }
 }
 
-/// Whom a round kills.
+/// The controllers that a round kills.
 #[derive(Debug, Clone, Copy)]
 enum Victim {
     Leader,
@@ -100,7 +102,7 @@ fn victim(rng: &mut StdRng) -> Victim {
     }
 }
 
-/// Whether a controller is replaced after this round.
+/// Returns whether a controller is replaced after this round.
 fn should_replace(round: u64, rounds: u64) -> bool {
     let due_by = |round: u64| (round * REPLACEMENTS / rounds.div_ceil(2)).min(REPLACEMENTS);
     due_by(round + 1) > due_by(round)
@@ -142,7 +144,7 @@ async fn many_kills(mut rng: StdRng) -> anyhow::Result<String> {
     writers.wait_for(writes).await?;
     let counts = writers.stop().await?;
     eprintln!(
-        "{:?}: {} acknowledged, looking for them",
+        "{:?}: {} acknowledged, verifying them",
         started.elapsed(),
         counts.total()
     );
@@ -155,7 +157,7 @@ async fn many_kills(mut rng: StdRng) -> anyhow::Result<String> {
     ensure!(evidence.is_clean(), "{summary}");
     ensure!(
         snapshots >= replacements,
-        "too few snapshots to show anything: {summary}"
+        "fewer snapshots than replacements: {summary}"
     );
     Ok(summary)
 }
@@ -173,7 +175,7 @@ async fn random_sleep(rng: &mut StdRng, millis: std::ops::RangeInclusive<u64>) {
     tokio::time::sleep(Duration::from_millis(rng.random_range(millis))).await;
 }
 
-/// One round; answers how many processes it killed.
+/// Runs one round and returns the number of processes killed.
 async fn kill_and_restart(cluster: &mut Cluster, rng: &mut StdRng) -> anyhow::Result<usize> {
     let count = cluster.controllers.len();
     let victims = match victim(rng) {
@@ -192,7 +194,7 @@ async fn kill_and_restart(cluster: &mut Cluster, rng: &mut StdRng) -> anyhow::Re
     Ok(victims.len())
 }
 
-/// Kills where the flaw shows, and looks whether the check finds it; a few times, for it is a matter of milliseconds.
+/// Checks that an injected bug is detected. Retries, because the window lasts only milliseconds.
 async fn detect_fault(variant: Variant) -> anyhow::Result<String> {
     let mut summary = Vec::new();
     for _ in 0..FAULT_ATTEMPTS {
@@ -216,7 +218,7 @@ async fn run_with_fault(variant: Variant) -> anyhow::Result<LossReport> {
     let mut writers = start_writers(&cluster);
     for _ in 0..FAULT_ROUNDS {
         if variant == Variant::LeaderRestore {
-            // Its disk is slow: the others have synced what it has not written yet.
+            // Node 0 has the slow disk, so the followers sync entries before it writes them.
             cluster.transfer_leadership(0).await?;
         }
         writers.wait_for(writers.total() + FAULT_WRITES).await?;

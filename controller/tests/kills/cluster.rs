@@ -1,4 +1,4 @@
-//! Three controllers as processes, with their directories; started, killed, replaced.
+//! A cluster of three controller processes that tests start, kill and replace.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,31 +17,30 @@ use crate::admin::{self, Client};
 use crate::variant::{self, Variant};
 
 const TRUST_DOMAIN: &str = "mesh.test";
-/// Founding takes about a second, an election less; other tests may hold both cores.
+/// Bootstrap takes about a second and an election less, but other tests may occupy both cores.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at what is awaited.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// What a controller logs for each snapshot that it took from a peer.
+/// The log message of a controller that has installed a peer's snapshot.
 const SNAPSHOT_INSTALLED: &str = "installed a snapshot from a peer";
-/// Of a log, what stands in an error.
+/// Log lines to include in an error.
 const TAIL_LINES: usize = 20;
 
-/// What the controllers are given.
+/// Settings for the controllers.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterOptions {
     pub variant: Variant,
-    /// The first controller's disk takes so much longer.
+    /// Extra sync latency of the first controller's disk.
     pub delay: Duration,
     pub snapshot_every: u64,
     pub keep_log: u64,
 }
 
-/// One controller, running or not.
+/// One controller, running or stopped.
 #[derive(Debug)]
 pub struct Controller {
     pub name: String,
     pub client: Client,
-    /// For answers that take their time.
+    /// A client with a longer timeout, for slow calls.
     pub slow_client: Client,
     data: PathBuf,
     config: Value,
@@ -49,7 +48,7 @@ pub struct Controller {
     process: Option<Child>,
 }
 
-/// All of them. What runs ends with it, and every file goes.
+/// The test cluster. Dropping it kills the processes and deletes their files.
 #[derive(Debug)]
 pub struct Cluster {
     pub controllers: Vec<Controller>,
@@ -58,7 +57,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Founds a cluster of three.
+    /// Bootstraps a three-node cluster.
     pub async fn bootstrap(options: ClusterOptions) -> anyhow::Result<Self> {
         let temp_dir = tempfile::Builder::new().prefix("maille-kills-").tempdir()?;
         let administrator = AdminCertificateSpec {
@@ -74,7 +73,8 @@ impl Cluster {
             None,
         )?;
         let connector = admin::connector(&administrator.directory)?;
-        // Addresses of our own: no other process takes a port there while its controller is down.
+        // Use a private loopback subnet, so that no other process takes a port while its controller
+        // is down.
         let net = format!(
             "127.{}.{}",
             rand::random_range(16..=254),
@@ -124,7 +124,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one that does not run.
+    /// Starts a stopped controller.
     pub fn start(&mut self, index: usize) -> anyhow::Result<()> {
         let (file, log) = (self.file(index, "yaml"), self.file(index, "log"));
         let node = &mut self.controllers[index];
@@ -141,26 +141,36 @@ impl Cluster {
         Ok(())
     }
 
-    /// `kill -9`.
+    /// Kills a controller with SIGKILL.
     pub async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         self.check_alive()?;
         let process = self.controllers[index].process.take();
-        Ok(process.context("it runs")?.kill().await?)
+        Ok(process
+            .context("the controller is not running")?
+            .kill()
+            .await?)
     }
 
-    /// `kill -9` of all at once: each signal is sent before any end is waited for.
+    /// Kills all controllers at once: sends every SIGKILL before waiting for any exit.
     pub async fn kill_all(&mut self) -> anyhow::Result<()> {
         self.check_alive()?;
         for node in &mut self.controllers {
-            node.process.as_mut().context("it runs")?.start_kill()?;
+            node.process
+                .as_mut()
+                .context("the controller is not running")?
+                .start_kill()?;
         }
         for node in &mut self.controllers {
-            node.process.take().context("it runs")?.wait().await?;
+            node.process
+                .take()
+                .context("the controller is not running")?
+                .wait()
+                .await?;
         }
         Ok(())
     }
 
-    /// Nothing may end but by our hand.
+    /// Fails if a controller has exited without being killed.
     pub fn check_alive(&mut self) -> anyhow::Result<()> {
         for index in 0..self.controllers.len() {
             let process = self.controllers[index].process.as_mut();
@@ -175,7 +185,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills one, removes it as an operator does whose disk has died, and has a new one with an empty directory join in its place.
+    /// Simulates a disk failure: kills a controller, removes the member, and joins a new one with
+    /// an empty data directory.
     pub async fn replace(&mut self, index: usize) -> anyhow::Result<()> {
         self.kill(index).await?;
         let name = self.controllers[index].name.clone();
@@ -185,7 +196,7 @@ impl Cluster {
         let goal = format!("{name} is removed");
         self.call_others(index, &goal, async |mut client| {
             match client.remove_member(removal.clone()).await {
-                // It was done when it was asked before, and the answer was lost.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(status) if status.code() == Code::NotFound => {
                     Ok(tonic::Response::new(api::RemoveMemberResponse::default()))
                 }
@@ -229,7 +240,7 @@ impl Cluster {
         .await
     }
 
-    /// Asks the others in turn until one says yes.
+    /// Calls the other controllers in turn until one succeeds.
     async fn call_others<T>(
         &mut self,
         except: usize,
@@ -248,13 +259,13 @@ impl Cluster {
             self.check_alive()?;
             ensure!(
                 Instant::now() < deadline,
-                "{goal}: not within {TIMEOUT:?}; last heard: {errors:?}"
+                "{goal}: timed out after {TIMEOUT:?}; last errors: {errors:?}"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits for a leader that all who run know; answers its index.
+    /// Waits until all running controllers agree on a leader, and returns its index.
     pub async fn leader(&mut self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -271,7 +282,7 @@ impl Cluster {
                 let leader = members.into_iter().find(|member| member.leader);
                 leaders.push(leader.map(|member| member.name));
             }
-            // A member that has not described itself yet has no name of ours.
+            // A member has no known name until it has published its details.
             let index_of = |name: &Option<String>| {
                 self.controllers
                     .iter()
@@ -291,28 +302,28 @@ impl Cluster {
         }
     }
 
-    /// Has one lead.
+    /// Transfers leadership to a controller.
     pub async fn transfer_leadership(&mut self, index: usize) -> anyhow::Result<()> {
         let request = api::TransferLeadershipRequest {
             member: self.controllers[index].name.clone(),
         };
         let deadline = Instant::now() + TIMEOUT;
         while self.leader().await? != index {
-            // It may be refused while the one is behind; then it is asked again.
+            // The transfer may be rejected while the target is lagging, so retry.
             let response = self.controllers[index]
                 .client
                 .transfer_leadership(request.clone())
                 .await;
             ensure!(
                 Instant::now() < deadline,
-                "{} does not come to lead: {response:?}",
+                "{} did not become the leader: {response:?}",
                 request.member
             );
         }
         Ok(())
     }
 
-    /// Snapshots that controllers took from each other.
+    /// Returns the number of snapshots that controllers installed from peers.
     pub fn snapshots_installed(&self) -> anyhow::Result<usize> {
         let mut count = 0;
         for index in 0..self.controllers.len() {
@@ -322,7 +333,7 @@ impl Cluster {
         Ok(count)
     }
 
-    /// The last lines of a log.
+    /// Returns the last lines of a controller's log.
     pub fn tail(&self, index: usize) -> String {
         let log =
             fs::read_to_string(self.file(index, "log")).unwrap_or_else(|error| error.to_string());

@@ -1,4 +1,4 @@
-//! A log that breaks its word: it answers an append at once and writes it a while later.
+//! A faulty log that acknowledges an append immediately and writes it later.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -9,22 +9,22 @@ use maille_controller::store::log::{
     Completion, Entry, LogEngine, LogState, Position, SegmentLog, Vote,
 };
 
-/// How long entries are held back that were reported as durable.
+/// How long acknowledged entries stay in memory.
 const WRITE_DELAY: Duration = Duration::from_millis(200);
 
-/// The log.
+/// A log that acknowledges appends before they are durable.
 #[derive(Debug)]
 pub struct EarlyLog(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     log: SegmentLog,
-    /// Acknowledged, not yet given to the log; they follow what is in it.
+    /// Entries that are acknowledged but not yet written. They follow those in the log.
     entries: Mutex<Vec<Entry>>,
 }
 
 impl EarlyLog {
-    /// Breaks the word of `log`.
+    /// Wraps `log` and starts the thread that writes to it.
     pub fn new(log: SegmentLog) -> Self {
         let shared = Arc::new(Shared {
             log,
@@ -51,14 +51,14 @@ impl Shared {
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
         self.entries
             .lock()
-            .expect("no holder of the entries panics")
+            .expect("the entries mutex is not poisoned")
     }
 
     fn flush(&self, entries: &mut Vec<Entry>) -> Result<(), StoreError> {
         if entries.is_empty() {
             return Ok(());
         }
-        // Whoever waited was answered long ago.
+        // The appends are already acknowledged, so ignore the completion.
         self.log.append(std::mem::take(entries), Box::new(drop))
     }
 }
@@ -81,7 +81,7 @@ impl LogEngine for EarlyLog {
             .iter()
             .filter(|entry| range.contains(&entry.position.index));
         for entry in wanted {
-            // Whatever the limit left out, there must be no hole.
+            // The byte limit may have cut the read short, and the result must have no gap.
             let follows = found
                 .last()
                 .is_none_or(|last| last.position.index + 1 == entry.position.index);

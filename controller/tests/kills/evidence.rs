@@ -1,4 +1,4 @@
-//! What is found on every controller after the kills.
+//! Verification of every controller's state after the kills.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -12,24 +12,25 @@ use crate::admin::Client;
 use crate::cluster::{Cluster, POLL_INTERVAL};
 use crate::writers::AckCounts;
 
-/// A controller that was just started has a whole log to apply, and makes every resource once to hash it.
+/// A restarted controller must apply its whole log and build every resource once to hash it.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Of what is missing, what is shown.
+/// Missing objects to list in a report.
 const MAX_EXAMPLES: usize = 5;
 
 /// The outcome of a run.
 #[derive(Debug, Default)]
 pub struct LossReport {
-    /// By controller: acknowledged, and not there.
+    /// Acknowledged objects that are missing, by controller.
     pub missing: BTreeMap<String, Vec<(String, String)>>,
-    /// The controllers' views at the same entry of the log, where they differ.
+    /// Each controller's state at the same log entry, if they differ.
     pub diverged: Vec<String>,
-    /// The resources' types that were compared.
+    /// The number of resource types compared.
     pub types: usize,
 }
 
 impl LossReport {
-    /// Compares every controller's objects with what was acknowledged, and the controllers with each other.
+    /// Compares each controller's objects with the acknowledged writes and with the other
+    /// controllers.
     pub async fn collect(cluster: &mut Cluster, counts: &AckCounts) -> anyhow::Result<Self> {
         let statuses = wait_for_convergence(cluster).await?;
         let mut report = Self::default();
@@ -38,7 +39,7 @@ impl LossReport {
         if views.iter().any(|view| *view != views[0]) {
             report.diverged = views.iter().map(ToString::to_string).collect();
         }
-        // All at once: each is busy for seconds.
+        // Query concurrently, because each call takes seconds.
         let calls = cluster.controllers.iter();
         let found = try_join_all(calls.map(|node| objects(node.slow_client.clone()))).await?;
         for (node, present) in cluster.controllers.iter().zip(found) {
@@ -53,7 +54,7 @@ impl LossReport {
         Ok(report)
     }
 
-    /// Acknowledged writes that at least one controller does not have.
+    /// Returns the number of acknowledged writes that at least one controller lacks.
     pub fn lost(&self) -> usize {
         self.missing
             .values()
@@ -62,7 +63,7 @@ impl LossReport {
             .len()
     }
 
-    /// Whether nothing is lost and all are equal.
+    /// Returns whether no write is lost and all controllers have the same state.
     pub fn is_clean(&self) -> bool {
         self.missing.is_empty() && self.diverged.is_empty()
     }
@@ -90,7 +91,7 @@ impl fmt::Display for LossReport {
     }
 }
 
-/// What must be equal.
+/// The state that must be equal on all controllers.
 #[derive(Debug, PartialEq, Eq)]
 struct StateDigest {
     applied: u64,
@@ -127,7 +128,7 @@ impl fmt::Display for StateDigest {
     }
 }
 
-/// Has every controller apply what was acknowledged, as any reader has that asks for no old answer.
+/// Makes every controller apply all acknowledged writes, by issuing a linearizable read.
 async fn catch_up(cluster: &Cluster) {
     let calls = cluster.controllers.iter().map(|node| {
         let mut client = node.slow_client.clone();
@@ -137,14 +138,14 @@ async fn catch_up(cluster: &Cluster) {
         };
         async move { client.get(request).await }
     });
-    // Where something was lost one may never come to that. What it has is seen all the same.
+    // After data loss, a read may never succeed. The controller's state is checked anyway.
     join_all(calls).await;
 }
 
-/// Waits until every controller has applied the same entry, the last that is committed.
+/// Waits until every controller has applied the last committed entry.
 async fn wait_for_convergence(cluster: &mut Cluster) -> anyhow::Result<Vec<api::StatusResponse>> {
     cluster.leader().await?;
-    // Each look has every controller make hashes of its whole mesh: the first is to be the last.
+    // Each status call hashes the whole mesh, so catch up first to need only one round.
     catch_up(cluster).await;
     let deadline = Instant::now() + CONVERGE_TIMEOUT;
     loop {
@@ -175,14 +176,14 @@ async fn wait_for_convergence(cluster: &mut Cluster) -> anyhow::Result<Vec<api::
         }
         ensure!(
             Instant::now() < deadline,
-            "not settled within {CONVERGE_TIMEOUT:?}: {}",
+            "no convergence within {CONVERGE_TIMEOUT:?}: {}",
             descriptions.join("\n")
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Everything that one controller has applied.
+/// Returns all objects that a controller has applied.
 async fn objects(mut client: Client) -> anyhow::Result<HashSet<(String, String)>> {
     let request = api::GetRequest {
         kind: "all".to_owned(),

@@ -1,8 +1,10 @@
-//! Controllers are killed, and what was acknowledged is looked for: `kill -9` at random under many writers, on real disks.
+//! Crash test: kills controllers with SIGKILL at random under many writers, on real disks, and
+//! checks that no acknowledged write is lost.
 //!
-//! This program is also the controller that it kills: started as `kills controller …` it runs the product's own `app` over the engine of a
-//! variant. Without arguments it runs every case; a word runs the cases that have it in their name. `KILLS_SEED` repeats a run's choices,
-//! `KILLS_ROUNDS` and `KILLS_WRITES` change the length of the long case, and `KILLS_VARIANT=early-flush` makes it fail.
+//! This binary is also the controller under test: `kills controller …` runs the real `app` with a
+//! variant's Raft options. Without arguments it runs every case; an argument filters cases by name.
+//! `KILLS_SEED` repeats a run's random choices, `KILLS_ROUNDS` and `KILLS_WRITES` set the length of
+//! the main case, and `KILLS_VARIANT=early-flush` makes it fail.
 
 #![allow(unreachable_pub)]
 
@@ -40,27 +42,28 @@ fn main() -> ExitCode {
         selected.for_each(|case| println!("{}: test", case.name()));
         return ExitCode::SUCCESS;
     }
-    // Those that must find a flaw have slow disks, and wait for most of their time: they do it at the same time. The long one takes the whole machine.
+    // The injected-bug cases mostly wait for slow disks, so they run concurrently. The main case
+    // needs the whole machine.
     let (long, faulty): (Vec<Case>, Vec<Case>) = selected.partition(|case| *case == Case::NoLoss);
     let passed = [long, faulty].map(run_concurrently);
     ExitCode::from(u8::from(passed.contains(&false)))
 }
 
-/// Runs cases at the same time, each on a thread of its own; answers whether all have passed.
+/// Runs each case on its own thread and returns whether all passed.
 fn run_concurrently(cases: Vec<Case>) -> bool {
     std::thread::scope(|scope| {
         let running: Vec<_> = cases
             .into_iter()
             .map(|case| scope.spawn(move || run_case(case)))
             .collect();
-        // Behind one that has failed the scope waits for the others.
+        // After a failure, the scope still waits for the remaining threads.
         running
             .into_iter()
             .all(|thread| thread.join().unwrap_or(false))
     })
 }
 
-/// Runs a case, and prints what came of it.
+/// Runs a case, prints the outcome and returns whether it passed.
 fn run_case(case: Case) -> bool {
     let started = Instant::now();
     let outcome = case.run();

@@ -1,4 +1,4 @@
-//! What a controller of this test runs on: the product's engine, or one of two that must lose writes.
+//! Controller variants: the real one, and two with an injected bug that loses writes.
 
 use std::fs::File;
 use std::io;
@@ -15,26 +15,26 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::early_log::EarlyLog;
 
-/// The word that makes this program a controller.
+/// The argument that makes this binary run as a controller.
 pub const CONTROLLER: &str = "controller";
-/// Small, so that segments are begun and removed all the time.
+/// Small, so that segments are created and purged constantly.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// The engine under the controllers.
+/// The Raft and log behaviour of the controllers under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Variant {
-    /// The product's.
+    /// The production behaviour.
     Correct,
-    /// A restarted leader leads on without an election, which the product forbids.
+    /// A restarted leader resumes leadership without an election, which production disables.
     LeaderRestore,
-    /// The log answers before it has written.
+    /// The log acknowledges appends before it writes them.
     EarlyFlush,
 }
 
 impl Variant {
     const ALL: [Self; 3] = [Self::Correct, Self::LeaderRestore, Self::EarlyFlush];
 
-    /// Its name on the command line.
+    /// Returns the variant's command-line name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Correct => "sound",
@@ -43,7 +43,7 @@ impl Variant {
         }
     }
 
-    /// The variant of this name.
+    /// Parses a command-line name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|variant| variant.name() == name)
     }
@@ -51,7 +51,8 @@ impl Variant {
     fn engine(self, disk: SlowDisk) -> RaftOptions {
         let timing = match self {
             Self::Correct | Self::EarlyFlush => Timing::default(),
-            // The restart must come before the election: on a busy machine a process takes its time to start.
+            // The restart must finish before an election, and a busy machine starts processes
+            // slowly.
             Self::LeaderRestore => Timing {
                 election_min: Duration::from_secs(5),
                 election_max: Duration::from_secs(8),
@@ -80,7 +81,7 @@ impl Variant {
     }
 }
 
-/// A disk that takes its time for each sync of the log: what it holds back is what a kill takes away.
+/// A disk that delays each log sync, which widens the window in which a kill loses data.
 #[derive(Debug, Clone, Copy)]
 struct SlowDisk {
     delay: Duration,
@@ -97,7 +98,7 @@ impl FileSystem for SlowDisk {
     }
 }
 
-/// The arguments behind `controller`.
+/// Returns the arguments that start this binary as a controller.
 pub fn arguments(config: &Path, variant: Variant, delay: Duration) -> [String; 4] {
     [
         CONTROLLER.to_owned(),
@@ -107,20 +108,20 @@ pub fn arguments(config: &Path, variant: Variant, delay: Duration) -> [String; 4
     ]
 }
 
-/// The life of a controller.
+/// Runs a controller until it exits.
 pub fn run_controller(arguments: &[String]) -> ExitCode {
-    // It must not outlive the test, however that ends.
+    // The controller must not outlive the test, however the test exits.
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        eprintln!("cannot be tied to the test's life: {error}");
+        eprintln!("cannot set the parent death signal: {error}");
         return ExitCode::FAILURE;
     }
     let [config, variant, delay] = arguments else {
-        eprintln!("three arguments belong behind `{CONTROLLER}`");
+        eprintln!("`{CONTROLLER}` takes three arguments");
         return ExitCode::FAILURE;
     };
     let variant = Variant::from_name(variant);
     let (Some(variant), Ok(delay)) = (variant, delay.parse()) else {
-        eprintln!("no such variant, or no number of milliseconds: {arguments:?}");
+        eprintln!("invalid variant or delay in milliseconds: {arguments:?}");
         return ExitCode::FAILURE;
     };
     let delay = Duration::from_millis(delay);

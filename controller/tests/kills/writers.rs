@@ -1,4 +1,5 @@
-//! Writers without pause: each writes one new object after another, through whichever controller answers, and counts what was acknowledged.
+//! Load generator: each writer continuously creates objects through any controller that responds,
+//! and counts the acknowledged writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,19 +13,19 @@ use xds_api::maille::v1::{ApplyRequest, Document};
 use crate::admin::Client;
 use crate::cluster::TIMEOUT;
 
-/// One write in so many is a service, so that there are resources of every type.
+/// Every Nth write is a service, so that resources of every type exist.
 const SERVICE_EVERY: u64 = 50;
-/// After a controller that does not answer, before the next is asked.
+/// Delay before trying the next controller after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The writers, at work.
+/// The running writer tasks.
 #[derive(Debug)]
 pub struct Writers {
     counts: Arc<AckCounts>,
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
-/// What was acknowledged: of each writer's objects the first so many.
+/// The acknowledged writes: for each writer, the number of its first objects.
 #[derive(Debug)]
 pub struct AckCounts {
     acknowledged: Vec<AtomicU64>,
@@ -32,7 +33,7 @@ pub struct AckCounts {
 }
 
 impl AckCounts {
-    /// All together.
+    /// Returns the sum over all writers.
     pub fn total(&self) -> u64 {
         self.acknowledged
             .iter()
@@ -40,7 +41,7 @@ impl AckCounts {
             .sum()
     }
 
-    /// Namespace and name of every object that was acknowledged.
+    /// Returns the namespace and name of every acknowledged object.
     pub fn objects(&self) -> impl Iterator<Item = (String, String)> + '_ {
         self.acknowledged
             .iter()
@@ -53,7 +54,7 @@ impl AckCounts {
 }
 
 impl Writers {
-    /// Sets so many to work.
+    /// Starts `count` writers.
     pub fn start(count: usize, clients: &[Client]) -> Self {
         let counts = Arc::new(AckCounts {
             acknowledged: (0..count).map(|_| AtomicU64::new(0)).collect(),
@@ -66,18 +67,18 @@ impl Writers {
         Self { counts, tasks }
     }
 
-    /// All acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub fn total(&self) -> u64 {
         self.counts.total()
     }
 
-    /// Waits until so many are acknowledged.
+    /// Waits until `total` writes are acknowledged.
     pub async fn wait_for(&mut self, total: u64) -> anyhow::Result<()> {
         let mut progress = (self.total(), Instant::now());
         while self.total() < total {
             if let Some(result) = self.tasks.try_join_next() {
                 result??;
-                bail!("a writer has ended before its time");
+                bail!("a writer exited early");
             }
             if self.total() > progress.0 {
                 progress = (self.total(), Instant::now());
@@ -91,7 +92,7 @@ impl Writers {
         Ok(())
     }
 
-    /// Lets each finish the write that it is at.
+    /// Stops the writers once their current writes finish.
     pub async fn stop(mut self) -> anyhow::Result<Arc<AckCounts>> {
         self.counts.is_stopped.store(true, Ordering::SeqCst);
         while let Some(result) = self.tasks.join_next().await {
@@ -117,7 +118,7 @@ async fn write(
     Ok(())
 }
 
-/// Writes one object. It is the same write however often it is sent: client and sequence say so.
+/// Writes one object. Retries are idempotent because they reuse the client ID and sequence number.
 async fn put(
     clients: &mut [Client],
     writer: usize,
@@ -145,7 +146,7 @@ async fn put(
             status.code(),
             Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition
         );
-        ensure!(!is_final, "a good write was refused: {status:?}");
+        ensure!(!is_final, "a valid write was rejected: {status:?}");
         if counts.is_stopped.load(Ordering::SeqCst) {
             return Ok(());
         }
@@ -168,7 +169,7 @@ fn name(number: u64) -> String {
 
 fn object(writer: usize, number: u64) -> String {
     let (namespace, name) = (namespace(writer), name(number));
-    // A service selects the workload that comes after it; the others need no labels.
+    // A service selects the next workload. Other workloads need no labels.
     let (selected, labels) = match number % SERVICE_EVERY {
         0 => (self::name(number + 1), String::new()),
         1 => (String::new(), format!(r#","labels":{{"app":"{name}"}}"#)),

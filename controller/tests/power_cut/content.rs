@@ -1,12 +1,12 @@
-//! What is written, made from its number alone, so that whoever reads it knows what it must be.
+//! Deterministic test data, derived from an index so that a reader can verify it.
 
 use bytes::Bytes;
 use maille_controller::store::log::{Entry, Position};
 
-/// The node that leads every term.
+/// The leader of every term.
 const LEADER: u64 = 1;
 
-/// The entry at `index` in `term`.
+/// Returns the entry at `index` in `term`.
 pub fn entry(term: u64, index: u64) -> Entry {
     Entry {
         position: position(term, index),
@@ -15,7 +15,7 @@ pub fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-/// Its position.
+/// Returns the position of the entry at `index` in `term`.
 pub fn position(term: u64, index: u64) -> Position {
     Position {
         term,
@@ -24,12 +24,12 @@ pub fn position(term: u64, index: u64) -> Position {
     }
 }
 
-/// The row with this number.
+/// Returns the value of a table row.
 pub fn row(number: u64) -> Bytes {
     bytes(number, 100 + number as usize % 200)
 }
 
-/// The body of the snapshot at `index`.
+/// Returns the body of the snapshot at `index`.
 pub fn snapshot(index: u64) -> Bytes {
     bytes(index, 50_000 + index as usize % 10_000)
 }

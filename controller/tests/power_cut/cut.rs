@@ -1,4 +1,4 @@
-//! A store's life: written to, cut, looked at, written to again.
+//! The power cut cycle: write to a store, cut the power, verify, and write again.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -18,21 +18,21 @@ use crate::fault::SyncFault;
 use crate::image::{ImageDir, MountedImage};
 use crate::writer::{self, Store};
 
-/// Opening a store takes milliseconds; other tests may hold both cores.
+/// Opening a store takes milliseconds, but other tests may occupy both cores.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it is written to before a cut.
+/// How long the writer runs before a cut.
 const RUN_MILLIS: std::ops::RangeInclusive<u64> = 20..=1200;
 
-/// What a cut has shown.
+/// The result of one power cut.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Every promise is kept; so many acknowledgements were made since the last cut.
+    /// Nothing was lost. Holds the number of acknowledgements since the last cut.
     Intact { promises: usize },
-    /// What is not.
+    /// The durability violations found.
     Violated(Vec<String>),
 }
 
-/// One store from its making on.
+/// One store, across successive power cuts.
 #[derive(Debug)]
 pub struct StoreUnderTest<'a> {
     images: &'a ImageDir,
@@ -43,7 +43,7 @@ pub struct StoreUnderTest<'a> {
 }
 
 impl<'a> StoreUnderTest<'a> {
-    /// A store on an empty disk.
+    /// Starts with an empty disk.
     pub fn new(images: &'a ImageDir, fault: SyncFault) -> anyhow::Result<Self> {
         let disk = images
             .create(&format!("life-{:08x}", rand::random::<u32>()))?
@@ -57,11 +57,12 @@ impl<'a> StoreUnderTest<'a> {
         })
     }
 
-    /// Writes for a while, cuts, and looks. The next cut goes on with what this one left.
+    /// Writes for a while, cuts the power and verifies the store. The next cut continues from the
+    /// resulting disk.
     pub fn cut(&mut self, rng: &mut StdRng) -> anyhow::Result<Outcome> {
         self.cuts += 1;
         let before = self.expected.acknowledged;
-        let disk = self.disk.take().context("a life has a disk")?;
+        let disk = self.disk.take().context("no disk is mounted")?;
         let mut writer = WriterProcess::start(&disk.data(), self.fault)?;
         self.expected.record(writer.first_line()?);
         std::thread::sleep(Duration::from_millis(rng.random_range(RUN_MILLIS)));
@@ -96,7 +97,7 @@ impl<'a> StoreUnderTest<'a> {
     }
 }
 
-/// The child; killed when dropped.
+/// The writer child process, which is killed on drop.
 struct WriterProcess {
     child: Child,
     lines: Receiver<String>,
@@ -111,7 +112,10 @@ impl WriterProcess {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()?;
-        let out = child.stdout.take().context("its output is piped")?;
+        let out = child
+            .stdout
+            .take()
+            .context("the writer's stdout is not piped")?;
         Ok(Self {
             child,
             lines: read_lines(out),
@@ -122,26 +126,26 @@ impl WriterProcess {
         match self.lines.recv_timeout(STARTUP_TIMEOUT) {
             Ok(line) => line.parse(),
             Err(_) => bail!(
-                "the writer says nothing; its end: {:?}",
+                "the writer printed nothing; exit status: {:?}",
                 self.child.try_wait()?
             ),
         }
     }
 
-    /// Returns once not one of its threads runs any more.
+    /// Stops the process with SIGSTOP and waits until none of its threads runs.
     fn freeze(&mut self) -> anyhow::Result<()> {
         if let Some(status) = self.child.try_wait()? {
-            bail!("the writer ended by itself: {status}");
+            bail!("the writer exited unexpectedly: {status}");
         }
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::STOP)?;
         let (_, status) =
-            waitpid(Some(pid), WaitOptions::UNTRACED)?.context("it was waited for")?;
+            waitpid(Some(pid), WaitOptions::UNTRACED)?.context("waitpid returned no status")?;
         anyhow::ensure!(status.stopped(), "the writer did not stop: {status:?}");
         Ok(())
     }
 
-    /// Kills it; answers all that it had said.
+    /// Kills the process and returns its remaining output.
     fn kill_and_drain(mut self) -> anyhow::Result<Vec<WriterEvent>> {
         self.child.kill()?;
         self.child.wait()?;
@@ -151,13 +155,13 @@ impl WriterProcess {
 
 impl Drop for WriterProcess {
     fn drop(&mut self) {
-        // It may be dead already; then there is nothing to do.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The lines of the writer. A last one that was cut off by its death has no end and is left out.
+/// Reads the writer's lines on a thread. Drops a final line that the kill truncated.
 fn read_lines(out: ChildStdout) -> Receiver<String> {
     let (sender, lines) = channel();
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! What the writer said, and whether a store keeps it.
+//! The writer's events, and verification of a store against them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,27 +10,27 @@ use maille_controller::store::table::Table;
 use crate::content;
 use crate::writer::Store;
 
-/// Of what is broken, what is shown.
+/// Lost entries to list in a report.
 const MAX_EXAMPLES: usize = 3;
 
-/// One line of the writer.
+/// One line of the writer's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriterEvent {
-    /// Acknowledged: this entry.
+    /// An entry was acknowledged.
     Entry { term: u64, index: u64 },
-    /// Acknowledged: the vote of this term.
+    /// The vote of this term was acknowledged.
     Voted(u64),
-    /// Begun: entries from here on may be gone, of terms before this one.
+    /// A truncation started: entries of earlier terms from this index on may be gone.
     Truncating { from: u64, term: u64 },
-    /// Acknowledged: they are.
+    /// The truncation was acknowledged.
     Truncated(u64),
-    /// Begun: entries up to here may be gone.
+    /// A purge started: entries up to this index may be gone.
     Purging(u64),
-    /// Acknowledged: they are.
+    /// The purge was acknowledged.
     Purged(u64),
-    /// Acknowledged: the snapshot at this entry.
+    /// The snapshot at this index was acknowledged.
     Snapshot(u64),
-    /// Acknowledged: this row.
+    /// A row was acknowledged.
     Row(u64),
 }
 
@@ -69,36 +69,36 @@ impl FromStr for WriterEvent {
             ["purged", upto] => Self::Purged(upto.parse()?),
             ["snapshot", index] => Self::Snapshot(index.parse()?),
             ["row", number] => Self::Row(number.parse()?),
-            _ => anyhow::bail!("no line of the writer's: {text}"),
+            _ => anyhow::bail!("invalid writer event: {text}"),
         })
     }
 }
 
-/// All that a store owes.
+/// The state that a store must contain after a power cut.
 #[derive(Debug, Default)]
 pub struct ExpectedState {
-    /// Index and term of entries that must be there.
+    /// The term of each entry that must exist, by index.
     entries: BTreeMap<u64, u64>,
-    /// The last truncation: from which index, before which term.
+    /// The last truncation: its first index, and the term whose predecessors it removes.
     truncation: (u64, u64),
     vote: u64,
     purged: u64,
     snapshot: u64,
-    /// Rows below this number must be there.
+    /// Rows below this number must exist.
     rows: u64,
-    /// Acknowledgements, all in all.
+    /// The total number of acknowledgements.
     pub acknowledged: usize,
 }
 
 impl ExpectedState {
-    /// Takes down one line.
+    /// Updates the expected state with one event.
     pub fn record(&mut self, event: WriterEvent) {
         self.acknowledged += usize::from(!matches!(
             event,
             WriterEvent::Truncating { .. } | WriterEvent::Purging(_)
         ));
         match event {
-            // Acknowledged on its way out: it may be gone by now.
+            // This entry was acknowledged after its truncation started, so it may be gone.
             WriterEvent::Entry { term, index }
                 if index >= self.truncation.0 && term < self.truncation.1 => {}
             WriterEvent::Entry { term, index } => drop(self.entries.insert(index, term)),
@@ -115,7 +115,7 @@ impl ExpectedState {
         }
     }
 
-    /// Everything that a store does not keep.
+    /// Returns every way in which a store differs from the expected state.
     pub fn verify(&self, store: &Store) -> anyhow::Result<Vec<String>> {
         let mut violations = Vec::new();
         let found = store.log.read(0..u64::MAX, usize::MAX)?;

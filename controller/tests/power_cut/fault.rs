@@ -1,4 +1,4 @@
-//! The disk, and one that says of a file that it is synced when it is not.
+//! Fault injection: a disk that reports a sync as done without performing it.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use maille_controller::store::file_system::{Disk, FileSystem};
 
-/// Of what a sync is left out.
+/// The files whose syncs are skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncFault {
-    /// Of nothing: the product.
+    /// No files: the production behaviour.
     None,
-    /// The segments of the log.
+    /// The log segments.
     Log,
     /// sled's file.
     Tables,
@@ -21,7 +21,7 @@ pub enum SyncFault {
 impl SyncFault {
     const ALL: [Self; 3] = [Self::None, Self::Log, Self::Tables];
 
-    /// Its name on the command line.
+    /// Returns the fault's command-line name.
     pub fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -30,7 +30,7 @@ impl SyncFault {
         }
     }
 
-    /// The lie of this name.
+    /// Parses a command-line name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|fault| fault.name() == name)
     }

@@ -1,4 +1,4 @@
-//! Disk images with ext4 in them, mounted by the kernel's loop device. Guards take down what they put up, however the test ends.
+//! ext4 disk images, mounted on loop devices. Guards clean up however the test exits.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-/// Room for the log's segments, sled's file and two snapshots, many times over.
+/// Many times the space needed for the log segments, sled's file and two snapshots.
 const IMAGE_BYTES: u64 = 96 << 20;
 
-/// Where images are made. Its directory goes last.
+/// A temporary directory of disk images. It must outlive their mounts.
 #[derive(Debug)]
 pub struct ImageDir {
     temp_dir: TempDir,
@@ -22,7 +22,7 @@ pub struct Image {
     path: PathBuf,
 }
 
-/// A mounted image; unmounted when dropped, and its loop device with it.
+/// A mounted image. Dropping it unmounts the image and releases its loop device.
 #[derive(Debug)]
 pub struct MountedImage {
     point: PathBuf,
@@ -30,14 +30,15 @@ pub struct MountedImage {
 }
 
 impl ImageDir {
-    /// Makes the first image and mounts it, to see that this works here.
+    /// Creates the template image and checks that mounting works on this machine.
     ///
-    /// # Errors
-    /// It does not: no right to mount, no loop device, no `mkfs.ext4`.
+    /// Fails without permission to mount, a loop device or `mkfs.ext4`.
     pub fn open() -> anyhow::Result<Self> {
-        // On the disk, not in a tmpfs: beside the test's own program.
+        // Use the test binary's directory, which is on a real disk rather than a tmpfs.
         let exe = std::env::current_exe()?;
-        let exe_dir = exe.parent().context("a program lies in a directory")?;
+        let exe_dir = exe
+            .parent()
+            .context("the executable has no parent directory")?;
         let temp_dir = tempfile::Builder::new()
             .prefix("power-cut-")
             .tempdir_in(exe_dir)?;
@@ -53,12 +54,12 @@ impl ImageDir {
         self.temp_dir.path().join("template.img")
     }
 
-    /// An empty file system.
+    /// Creates an image with an empty file system.
     pub fn create(&self, name: &str) -> anyhow::Result<Image> {
         self.copy(&self.template(), name)
     }
 
-    /// The block device under a mounted file system, as it is now.
+    /// Simulates a power cut by copying the block device under a mounted file system.
     pub fn cut(&self, mounted: &MountedImage, name: &str) -> anyhow::Result<Image> {
         self.copy(&mounted.image, name)
     }
@@ -78,12 +79,12 @@ impl ImageDir {
 }
 
 impl Image {
-    /// Mounts it; ext4 replays its journal.
+    /// Mounts the image, which makes ext4 replay its journal.
     pub fn mount(self) -> anyhow::Result<MountedImage> {
         let point = self.path.with_extension("mount");
         fs::create_dir_all(&point)?;
         let (image, mount_point) = (self.path.to_string_lossy(), point.to_string_lossy());
-        // The loop device is taken down by the kernel at the unmounting.
+        // The kernel releases the loop device on unmount.
         run("mount", &["-t", "ext4", "-o", "loop", &image, &mount_point])?;
         Ok(MountedImage {
             point,
@@ -93,7 +94,7 @@ impl Image {
 }
 
 impl MountedImage {
-    /// The data directory in it.
+    /// Returns the store's data directory.
     pub fn data(&self) -> PathBuf {
         self.point.join("data")
     }

@@ -1,10 +1,13 @@
-//! Power is cut, and what was acknowledged is looked for: the store on a disk image that is copied while it is written.
+//! Power loss test: checks that the store keeps all acknowledged writes when its disk image is
+//! copied mid-write.
 //!
-//! A child writes through the store on ext4 in a loop image and reports each acknowledgement. At a random instant it is frozen and the image is
-//! copied while it is mounted: the copy has what reached the block device and nothing of what stood in memory. It is mounted (ext4 replays its
-//! journal), the store is opened, and everything acknowledged must be there. A device's own volatile cache and torn sectors are not modelled.
+//! A child process writes to the store on ext4 in a loop image and reports each acknowledgement. At
+//! a random moment the child is frozen and the mounted image is copied. The copy has what reached
+//! the block device, and nothing from the page cache. The test mounts the copy (ext4 replays its
+//! journal), opens the store and verifies every acknowledged write. Volatile device caches and torn
+//! sectors are not modelled.
 //!
-//! The child is this program itself. `POWER_CUT_SEED` repeats a run's choices.
+//! The child is this binary. `POWER_CUT_SEED` repeats a run's random choices.
 
 #![allow(unreachable_pub)]
 
@@ -26,10 +29,10 @@ use cut::{Outcome, StoreUnderTest};
 use fault::SyncFault;
 use image::ImageDir;
 
-/// Cuts that the product must stand, in lives of a few: a store that was cut must stand the next cut too.
+/// Stores to test. Each is cut several times, because a recovered store must survive the next cut.
 const STORES: usize = 10;
 const CUTS_PER_STORE: usize = 3;
-/// Cuts after which a missing sync must have been found.
+/// Cuts within which a missing sync must be detected.
 const FAULT_CUTS: usize = 8;
 
 const CASES: [(&str, SyncFault); 3] = [
@@ -89,7 +92,7 @@ fn run(fault: SyncFault) -> anyhow::Result<String> {
         Err(reason) => {
             ensure!(
                 std::env::var("CI").as_deref() != Ok("true"),
-                "needed in CI: {reason:#}"
+                "this test is required in CI: {reason:#}"
             );
             return Ok(format!("SKIPPED: {reason:#}"));
         }
@@ -131,5 +134,5 @@ fn detect_fault(images: &ImageDir, rng: &mut StdRng, fault: SyncFault) -> anyhow
             return Ok(format!("found at cut {cut}: {}", violations.join("; ")));
         }
     }
-    bail!("{FAULT_CUTS} cuts, and nothing was found")
+    bail!("the fault was not detected in {FAULT_CUTS} cuts")
 }

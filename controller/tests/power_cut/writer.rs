@@ -1,4 +1,5 @@
-//! The child: writes through the store as Raft does, and says on its standard output what it is about to take back and what was acknowledged.
+//! The child process: writes to the store as Raft does, and prints pending removals and
+//! acknowledgements to stdout.
 
 use std::io::Write;
 use std::path::Path;
@@ -21,22 +22,21 @@ use crate::content;
 use crate::expected::WriterEvent;
 use crate::fault::SyncFault;
 
-/// The word that makes this program a writer.
+/// The argument that makes this binary run as the writer.
 pub const WRITER: &str = "writer";
-/// Small, so that segments are begun and removed all the time.
+/// Small, so that segments are created and purged constantly.
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// Writes on their way at once, as in Raft.
+/// Maximum writes in flight, as in Raft.
 const IN_FLIGHT: usize = 32;
-/// Entries between two truncations; as many as it takes back …
+/// Entries between truncations, and entries that each one removes.
 const TRUNCATE_EVERY: u64 = 700;
 const TRUNCATED_ENTRIES: u64 = 5;
-/// … between two votes, and left behind a snapshot.
+/// Entries between votes, and entries retained behind a snapshot.
 const VOTE_EVERY: u64 = 150;
 const RETAINED_ENTRIES: u64 = 300;
-/// Between two snapshots.
 const SNAPSHOT_EVERY: Duration = Duration::from_millis(100);
 
-/// The store of a data directory.
+/// The stores in a data directory.
 #[derive(Debug)]
 pub struct Store {
     _directory: DataDirectory,
@@ -46,7 +46,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens or makes it, as `raft` does.
+    /// Opens or creates the stores, as `raft` does.
     pub fn open(path: &Path, media: Arc<dyn FileSystem>) -> Result<Self, StoreError> {
         let directory = DataDirectory::open(path, media.clone())?;
         let on_failure = OnFailure(Arc::new(|error| {
@@ -69,13 +69,13 @@ impl Store {
     }
 }
 
-/// Says each line in one write, so that a cut leaves none in part.
+/// Prints each event in a single write, so that a cut never leaves a partial line.
 #[derive(Debug, Clone, Default)]
 struct Reporter(Arc<Mutex<()>>);
 
 impl Reporter {
     fn emit(&self, line: &WriterEvent) {
-        let _guard = self.0.lock().expect("no speaker panics");
+        let _guard = self.0.lock().expect("the stdout mutex is not poisoned");
         let result = std::io::stdout().write_all(format!("{line}\n").as_bytes());
         if result.is_err() {
             std::process::exit(1);
@@ -83,19 +83,19 @@ impl Reporter {
     }
 }
 
-/// Writes until it is killed.
+/// Writes until the process is killed.
 pub fn run(arguments: &[String]) -> ExitCode {
     if let Err(error) =
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
     {
-        eprintln!("cannot be tied to the test's life: {error}");
+        eprintln!("cannot set the parent death signal: {error}");
         return ExitCode::FAILURE;
     }
     let [path, fault] = arguments else {
-        eprintln!("two arguments belong behind `{WRITER}`");
+        eprintln!("`{WRITER}` takes two arguments");
         return ExitCode::FAILURE;
     };
-    let fault = SyncFault::from_name(fault).expect("the parent names a lie");
+    let fault = SyncFault::from_name(fault).expect("the parent passes a valid fault name");
     let store = match Store::open(Path::new(path), Arc::new(fault)) {
         Ok(store) => Arc::new(store),
         Err(error) => {
@@ -125,7 +125,7 @@ pub fn run(arguments: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// An answer that says `line` and lets the next write begin.
+/// Takes an in-flight slot and returns a callback that prints `line` and then runs `after`.
 fn acknowledge(
     report: &Reporter,
     line: WriterEvent,
@@ -133,7 +133,9 @@ fn acknowledge(
     after: impl FnOnce() + Send + 'static,
 ) -> Completion {
     let (report, slots) = (report.clone(), slots.clone());
-    slots.send(()).expect("the room outlives its writer");
+    slots
+        .send(())
+        .expect("the slot receiver outlives the writer");
     Box::new(move |result: Result<(), StoreError>| {
         match result {
             Ok(()) => report.emit(&line),
@@ -143,10 +145,13 @@ fn acknowledge(
     })
 }
 
-/// One write fewer is on its way.
+/// Frees one in-flight slot.
 fn release_slot(used: &Mutex<Receiver<()>>) {
-    let used = used.lock().expect("no holder panics").try_recv();
-    used.expect("each answer is of a write that took its room");
+    let used = used
+        .lock()
+        .expect("the slot mutex is not poisoned")
+        .try_recv();
+    used.expect("each completed write holds a slot");
 }
 
 fn write_log(store: &Store, report: &Reporter, durable: &Arc<AtomicU64>) {
@@ -175,7 +180,7 @@ fn write_log(store: &Store, report: &Reporter, durable: &Arc<AtomicU64>) {
             vote(term);
         }
         if next.is_multiple_of(TRUNCATE_EVERY) {
-            // What follows is of a later term, as after a change of leaders.
+            // Continue in a later term, as after a leader change.
             term += 1;
             vote(term);
             next -= TRUNCATED_ENTRIES;
@@ -241,7 +246,7 @@ fn write_snapshots(store: &Store, report: &Reporter, durable: &AtomicU64) {
     loop {
         std::thread::sleep(SNAPSHOT_EVERY);
         let latest = durable.load(Ordering::SeqCst);
-        // Entries that may yet be taken back are not committed.
+        // Entries that may still be truncated do not count as committed.
         let (term, index) = (
             latest >> 32,
             (latest & 0xffff_ffff).saturating_sub(2 * TRUNCATED_ENTRIES),

@@ -1,4 +1,4 @@
-//! Objects over the admin API: what is written, shown and refused.
+//! Tests of the apply, get and delete RPCs.
 #![allow(clippy::unwrap_used)]
 
 use prost::Message;
@@ -157,7 +157,7 @@ async fn documents_are_applied_atomically_at_one_index() {
     assert_eq!(
         fixture.consensus.current().mesh().services().len(),
         2,
-        "a refused apply writes nothing"
+        "a rejected apply writes nothing"
     );
 }
 
@@ -176,7 +176,7 @@ async fn invalid_documents_report_every_position() {
     assert_eq!(
         fixture.consensus.writes().len(),
         writes,
-        "what cannot be read costs no log entry"
+        "invalid input adds no log entry"
     );
 }
 

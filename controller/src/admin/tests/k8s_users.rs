@@ -1,4 +1,4 @@
-//! People whom Kubernetes knows: its rules are asked at each call, and whoever lacks a right is told which.
+//! Kubernetes users: RBAC is checked on every RPC, and a denial names the missing permission.
 
 use futures_util::future::BoxFuture;
 
@@ -7,7 +7,7 @@ use crate::admin::documents;
 use crate::model::Proposal;
 use crate::peer_ca::{AccessRequest, K8sUser};
 
-/// Rules that permit this much: verb, resource, namespace.
+/// Fake RBAC that allows the listed verb, resource and namespace triples.
 #[derive(Debug)]
 struct AllowList(&'static [(&'static str, &'static str, &'static str)]);
 
@@ -23,7 +23,6 @@ impl K8sRbac for AllowList {
     }
 }
 
-/// An API server that is away.
 #[derive(Debug)]
 struct UnreachableApiServer;
 
@@ -61,7 +60,7 @@ async fn every_rpc_denies_a_user_without_permissions_and_names_the_missing_one()
         ($($call:ident($request:expr) $right:literal;)*) => {$(
             let answer = site.service.$call(from($request, ann())).await;
             let Err(refused) = answer else {
-                panic!("{} is answered", stringify!($call));
+                panic!("{} was not denied", stringify!($call));
             };
             assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
             let expected = concat!("Kubernetes user ann may not ", $right, ";");

@@ -1,4 +1,4 @@
-//! Whose socket file may be taken over.
+//! Replacement of a stale admin socket.
 
 use std::os::unix::net;
 
@@ -14,7 +14,7 @@ async fn socket_is_replaced_only_if_no_process_listens() {
     owner.bind(&SockAddr::unix(&path).unwrap()).unwrap();
     owner.listen(0).unwrap();
     let _queued = net::UnixStream::connect(&path).unwrap();
-    // There is no room for another one in the queue.
+    // The backlog is full at this point.
     let error = LocalListener::bind(&path).await.unwrap_err();
     assert!(matches!(error, LocalSocketError::InUse { .. }), "{error}");
     assert!(path.exists());

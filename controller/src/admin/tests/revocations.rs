@@ -1,4 +1,4 @@
-//! Revoking by everything that an operator may have at hand, and what is said of what that does not reach.
+//! Revocation by SHA-256, serial number and identity, and its warnings.
 
 use super::*;
 
@@ -75,7 +75,7 @@ async fn certificate_is_revoked_by_any_identifier_and_successors_are_listed() {
         assert!(warning.contains(&second.serial), "{warning}");
         let entry = revoked.revocation.unwrap();
         assert_eq!((&entry.subject, &*entry.author), (&digest, "local user 0"));
-        // For as long as it could still renew.
+        // The revocation lasts as long as the certificate could be renewed.
         assert!(entry.ends_at > first.validity.not_after + 7200);
         let error = certify(&fixture, "", Some(&first)).await.unwrap_err();
         assert!(error.contains("was revoked: stolen"), "{error}");

@@ -1,4 +1,4 @@
-//! The change of the root, as an administrator begins it and looks at it.
+//! Root CA rotation through the admin API.
 
 use super::*;
 
@@ -23,7 +23,7 @@ async fn rotation_starts_once_reports_progress_and_can_be_aborted() {
     assert_eq!(rotation(&fixture, Caller::local(0)).await.other, None);
     let index = rotate(&fixture, "cli-1", false).await.unwrap();
     let again = rotate(&fixture, "cli-1", false).await.unwrap();
-    assert_eq!(again, index, "a repeated call is answered as the first one");
+    assert_eq!(again, index, "a retried request gets the first response");
     let error = rotate(&fixture, "cli-2", false).await.unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition, "{error}");
 
@@ -33,7 +33,7 @@ async fn rotation_starts_once_reports_progress_and_can_be_aborted() {
     assert_eq!(
         progress.trust.unwrap().unseen,
         1,
-        "whom it may not see is counted"
+        "clients that the viewer may not see are counted"
     );
     rotate(&fixture, "cli-3", true).await.unwrap();
     assert_eq!(rotation(&fixture, Caller::local(0)).await.other, None);

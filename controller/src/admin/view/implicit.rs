@@ -30,7 +30,7 @@ impl ImplicitObject {
     }
 }
 
-/// Lists the implicit objects of a kind whose names are `wanted`.
+/// Lists the implicit objects of a kind whose names match the filter.
 pub(super) fn list(
     mesh: &Mesh,
     kind: Kind,

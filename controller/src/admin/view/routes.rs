@@ -1,4 +1,4 @@
-//! Routes as they are shown: each parent with its conditions, found out when it is asked. Nothing of it is stored.
+//! Route status for `maille get`: each parent's conditions, computed on request and never stored.
 
 use serde_json::{Value, json};
 
@@ -12,10 +12,9 @@ use crate::model::{
     },
 };
 
-/// Whose conditions they are.
+/// The `controllerName` of the conditions.
 const CONTROLLER_NAME: &str = "maille.dev/mesh";
 
-/// A condition as it is shown.
 pub(super) fn condition_json(condition: &RouteCondition, changed_at: u64) -> Value {
     json!({
         "type": condition.kind,
@@ -26,7 +25,7 @@ pub(super) fn condition_json(condition: &RouteCondition, changed_at: u64) -> Val
     })
 }
 
-/// A route of any kind.
+/// Builds the view of a route of any kind.
 pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> ObjectView {
     let faults = route_errors(mesh, key);
     let parents = mesh.parents_of(key);
@@ -82,7 +81,7 @@ fn rule_text(backends: &[BackendRef], kind: Kind) -> String {
     }
 }
 
-/// A parent as short as it can be said: with its namespace where that is another, with its port where one is named.
+/// Formats a parent, with its namespace only if it differs and its port only if specified.
 fn parent_text(parent: &ParentRef, route: &Name) -> String {
     let service = parent.service(route);
     let mut text = match service.namespace == route.namespace {

@@ -1,4 +1,4 @@
-//! What is shown of an object that not all clients keep.
+//! Views of objects that some clients do not fully support, and of mTLS modes.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -22,7 +22,7 @@ fn settings_that_some_clients_do_not_support_are_reported() {
             ..Default::default()
         };
         let [listed] = &list(log.state.mesh(), &request).unwrap()[..] else {
-            panic!("there is one {kind}");
+            panic!("expected exactly one {kind}");
         };
         let warnings = listed.columns.iter().position(|item| item == "warnings");
         let warnings = &listed.cells[warnings.unwrap()];
@@ -62,7 +62,7 @@ fn service_status_shows_which_endpoints_accept_plaintext() {
     };
     check("{mode: Permissive}", "Permissive");
     check("{mode: Strict}", "Strict");
-    // The Service's own port is another one.
+    // The override applies to the target port, not to the Service port.
     let permissive_port = |port: u16| {
         format!(
             "{{mode: Strict, overrides: [{{namespace: default, ports: [{port}], mode: Permissive}}]}}"

@@ -21,7 +21,7 @@ pub(super) struct Constraints {
     pub(super) pod_max: Option<u64>,
     /// Whether a container without a request is rejected, or gets a default meant for applications.
     pub(super) needs_request: bool,
-    /// The same for a limit.
+    /// Like `needs_request`, for a limit.
     pub(super) needs_limit: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The settings, one row each: reading, checking, the answer to Linkerd's names and the page in `docs/reference/annotations.md` come of these rows.
+//! The table of settings. Parsing, validation, Linkerd compatibility and
+//! `docs/reference/annotations.md` are derived from it.
 
 use std::time::Duration;
 
@@ -12,36 +13,37 @@ use super::values::{
 use crate::model::kinds::AccessLog;
 use crate::telemetry::check_level;
 
-/// What the proxy takes as `drainTimeout`.
+/// The proxy's limit for `drainTimeout`.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// What the proxy takes as `workers`.
+/// The proxy's limit for `workers`.
 const MAX_WORKERS: u32 = 64;
 
 /// One setting.
 pub(super) struct Setting {
-    /// What stands after `config.maille.dev/`.
+    /// The name after `config.maille.dev/`.
     pub(super) name: &'static str,
-    /// Linkerd's names for the same, after `linkerd.io/` and whatever stands before that.
+    /// The equivalent Linkerd annotations, without their prefix.
     pub(super) linkerd: &'static [&'static str],
-    /// What is written.
+    /// The value syntax, for the docs.
     pub(super) form: &'static str,
-    /// What holds without it.
+    /// The default, for the docs.
     pub(super) default: &'static str,
-    /// What it does.
+    /// The description, for the docs.
     pub(super) meaning: &'static str,
-    /// Takes a value, or says what is wrong with it.
+    /// Validates and applies a value.
     pub(super) read: fn(&mut SidecarSettings, &str) -> Result<(), String>,
 }
 
-/// What Linkerd has and this mesh does not.
+/// Linkerd annotations that have no equivalent.
 pub(super) struct UnsupportedSetting {
-    /// Linkerd's names, as in a `Setting`; whole where they do not begin with `config.`, and then all under one prefix.
+    /// The names as in a `Setting`, or `<prefix>/*` for a prefix that does not start with
+    /// `config.`.
     pub(super) linkerd: &'static [&'static str],
-    /// Why, and what to do instead.
+    /// The reason, and the alternative.
     pub(super) reason: &'static str,
 }
 
-/// Keeps a value that is good.
+/// Stores a value if it is valid.
 fn assign<T>(target: &mut T, value: Result<T, String>) -> Result<(), String> {
     *target = value?;
     Ok(())
@@ -93,7 +95,7 @@ macro_rules! native_only {
     };
 }
 
-/// All of them, in the order of the page.
+/// All settings, in the order of the reference page.
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "proxy-image",
@@ -434,7 +436,6 @@ pub(super) const SETTINGS: &[Setting] = &[
     ),
 ];
 
-/// What has no counterpart.
 pub(super) const UNSUPPORTED: &[UnsupportedSetting] = &[
     UnsupportedSetting {
         linkerd: &["proxy-image", "proxy-version"],
@@ -545,20 +546,20 @@ pub(super) const UNSUPPORTED: &[UnsupportedSetting] = &[
     },
 ];
 
-/// Linkerd's name without `config.linkerd.io/`, `config.alpha.linkerd.io/` and their like.
+/// Strips a prefix such as `config.linkerd.io/` or `config.alpha.linkerd.io/`.
 fn strip_linkerd_prefix(name: &str) -> Option<&str> {
     let (prefix, name) = name.split_once('/')?;
     let is_linkerd = prefix.starts_with("config.") && prefix.ends_with("linkerd.io");
     is_linkerd.then_some(name)
 }
 
-/// Ours for an annotation of Linkerd's.
+/// Returns the setting that corresponds to a Linkerd annotation.
 pub(super) fn linkerd_equivalent(annotation: &str) -> Option<&'static Setting> {
     let name = strip_linkerd_prefix(annotation)?;
     SETTINGS.iter().find(|entry| entry.linkerd.contains(&name))
 }
 
-/// Why there is none; nothing of what Linkerd does not read.
+/// Returns why a Linkerd annotation has no equivalent, or `None` if it is not Linkerd's.
 pub(super) fn unsupported_reason(annotation: &str) -> Option<&'static str> {
     let (prefix, _) = annotation.split_once('/')?;
     let (name, wildcard) = (strip_linkerd_prefix(annotation), format!("{prefix}/*"));
@@ -570,7 +571,7 @@ pub(super) fn unsupported_reason(annotation: &str) -> Option<&'static str> {
     reason.or(name.map(|_| "unknown annotation"))
 }
 
-/// What to say of a name that is none of ours.
+/// Returns the error message for an unknown setting.
 pub(super) fn unknown_setting_error(name: &str) -> String {
     if let Some(unsupported) = UNSUPPORTED
         .iter()

@@ -1,4 +1,4 @@
-//! Every value is checked, Linkerd's names are answered, and the page says what the table says.
+//! Value validation, coverage of Linkerd's annotations, and the generated reference page.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;
@@ -6,7 +6,8 @@ use std::fmt::Write;
 use super::table::{SETTINGS, UNSUPPORTED, linkerd_equivalent, unsupported_reason};
 use super::values;
 
-/// The annotations of Linkerd's own reference, as of August 2026, after `config.linkerd.io/` and its alpha and beta forms.
+/// The annotations of Linkerd's own reference, as of August 2026, after `config.linkerd.io/` and
+/// its alpha and beta forms.
 const LINKERD_CONFIG_NAMES: &str = "proxy-image proxy-version image-pull-policy debug-image debug-image-version debug-image-pull-policy enable-debug-sidecar \
     inbound-port outbound-port admin-port control-port pod-inbound-ports opaque-ports skip-inbound-ports skip-outbound-ports skip-subnets \
     proxy-cpu-request proxy-cpu-limit proxy-cpu-ratio-limit proxy-memory-request proxy-memory-limit proxy-ephemeral-storage-request \
@@ -16,7 +17,7 @@ const LINKERD_CONFIG_NAMES: &str = "proxy-image proxy-version image-pull-policy 
     proxy-disable-outbound-protocol-detect-timeout proxy-disable-inbound-protocol-detect-timeout proxy-log-level proxy-log-format \
     proxy-log-http-headers access-log proxy-metrics-hostname-labels enable-external-profiles enable-gateway proxy-additional-env admission-webhooks";
 
-/// Those that have another prefix: a pod's attributes in traces, and what is said of Services and routes.
+/// Linkerd's annotations with other prefixes: trace attributes, and Service and route settings.
 const LINKERD_OTHER_NAMES: &str = "resource.opentelemetry.io/service.name retry.linkerd.io/http timeout.linkerd.io/request balancer.linkerd.io/failure-accrual \
     balancer.alpha.linkerd.io/load-bias mirror.linkerd.io/exported multicluster.linkerd.io/remote-discovery";
 

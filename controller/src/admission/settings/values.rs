@@ -1,10 +1,10 @@
-//! What stands in annotations: texts that are checked before they come into a pod.
+//! Parsers that validate annotation values before they reach a pod.
 
 use std::time::Duration;
 
 use ipnet::IpNet;
 
-/// `enabled` or `disabled`; Linkerd's `true` and `false` are understood.
+/// Parses `enabled` or `disabled`, or Linkerd's `true` or `false`.
 pub(super) fn toggle(text: &str) -> Result<bool, String> {
     match text {
         "enabled" | "true" => Ok(true),
@@ -15,7 +15,7 @@ pub(super) fn toggle(text: &str) -> Result<bool, String> {
     }
 }
 
-/// One of several words.
+/// Accepts one of several words.
 pub(super) fn one_of(text: &str, words: &[&str]) -> Result<String, String> {
     if words.contains(&text) {
         return Ok(text.to_owned());
@@ -26,7 +26,7 @@ pub(super) fn one_of(text: &str, words: &[&str]) -> Result<String, String> {
     ))
 }
 
-/// An image's name: no spaces, not empty. What it names only the node can tell.
+/// Accepts a non-empty image reference without whitespace. Only the node can resolve it.
 pub(super) fn image(text: &str) -> Result<String, String> {
     if text.is_empty() || text.contains(char::is_whitespace) {
         return Err(format!("`{text}` is not a valid image reference"));
@@ -34,7 +34,7 @@ pub(super) fn image(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// A user or group that is not root.
+/// Parses a non-root user or group ID.
 pub(super) fn id(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(id @ 1..=2_147_483_647) => Ok(id),
@@ -57,7 +57,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     }
 }
 
-/// `22`, `8000-8100`, or several with commas between them; empty for none.
+/// Normalizes a possibly empty, comma-separated list of ports and ranges such as `8000-8100`.
 pub(super) fn ports(text: &str) -> Result<String, String> {
     comma_list(text, |item| {
         let (first, last) = item.split_once('-').unwrap_or((item, item));
@@ -71,7 +71,7 @@ pub(super) fn ports(text: &str) -> Result<String, String> {
     })
 }
 
-/// `10.0.0.0/8`, an address, or several with commas between them; empty for none.
+/// Normalizes a possibly empty, comma-separated list of CIDRs and addresses.
 pub(super) fn networks(text: &str) -> Result<String, String> {
     comma_list(text, |item| {
         let address = || item.parse().map(|ip: std::net::IpAddr| IpNet::from(ip));
@@ -90,7 +90,7 @@ fn comma_list(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Resu
     Ok(read?.join(","))
 }
 
-/// A quantity as Kubernetes writes it (`resource.Quantity`), not below zero.
+/// Accepts a non-negative Kubernetes `resource.Quantity`.
 pub(super) fn quantity(text: &str) -> Result<String, String> {
     match amount(text) {
         Some(_) => Ok(text.to_owned()),
@@ -121,7 +121,7 @@ fn factor(suffix: &str) -> Option<f64> {
     decimal_factor.or_else(|| position(&binary).map(|position| 1024_f64.powi(position as i32 + 1)))
 }
 
-/// `30s`, `2m` and their like.
+/// Parses a duration such as `30s` or `2m`, up to a maximum.
 pub(super) fn bounded_duration(text: &str, max: Duration) -> Result<Duration, String> {
     let duration = crate::manifest::duration::parse_setting(text);
     let duration = duration.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;

@@ -1,4 +1,4 @@
-//! Pods of many shapes, with fields that nobody knows, empty lists and nothings.
+//! Proptest strategies for pods, including unknown fields, empty lists and nulls.
 
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use serde_json::{Map, Value, json};
 
-/// A small value of any kind.
+/// Generates a small JSON value of any type.
 fn any_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -22,7 +22,7 @@ fn any_value() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Some of these fields, and some that no version of Kubernetes has.
+/// Generates an object with a subset of these fields, plus some unknown ones.
 fn object(known: Vec<(&'static str, BoxedStrategy<Value>)>) -> BoxedStrategy<Value> {
     let fields: Vec<_> = known
         .into_iter()
@@ -98,7 +98,7 @@ fn containers(prefix: &'static str, count: std::ops::Range<usize>) -> BoxedStrat
     named.boxed()
 }
 
-/// Lists and maps that are there, empty, or nothing.
+/// Generates a list or map that is populated, empty or null.
 fn maybe_empty(full: BoxedStrategy<Value>, empty: Value) -> BoxedStrategy<Value> {
     prop_oneof![2 => full, 1 => Just(empty), 1 => Just(Value::Null)].boxed()
 }

@@ -1,4 +1,4 @@
-//! Certifying one caller: who asks, what they may have, the leaf, its record.
+//! Certificate issuance: authenticates and authorizes the caller, then signs and records the leaf.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,68 +18,72 @@ use crate::identity::{controller_identity, now};
 use crate::model::{InvalidToken, Mesh, Name, State, TokenPurpose};
 use crate::pki::{self, CertificateInfo};
 
-/// `<namespace>/<workload>`: two DNS labels' worth, generously.
+/// A generous limit for `<namespace>/<workload>`.
 const MAX_WORKLOAD_LEN: usize = 320;
-/// Certificates that one pod, workload or join token may have at once: each is a record that all controllers keep. A container that cannot
-/// stay up is started some five times before the kubelet's pauses are longer than [`PACE`].
+/// Rate limit burst per pod, workload or join token: every certificate is a replicated record. A
+/// crash-looping container starts about five times before the kubelet's backoff exceeds
+/// [`REFILL_INTERVAL`].
 pub(super) const BURST: u32 = 32;
-/// After so long it may have another, or after a hundredth of a certificate's life where that is shorter: it is renewed about twice in its life.
+/// Rate limit refill interval, capped at 1% of the leaf lifetime. A leaf is renewed about twice per
+/// lifetime.
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a caller sent.
+/// A certificate request with the caller's credentials.
 #[derive(Debug, Clone, Copy)]
 pub struct CertifyInput<'a> {
     /// PKCS#10, DER.
     pub csr: &'a [u8],
-    /// The join token's text, or empty.
+    /// The join token, or empty.
     pub token: &'a str,
-    /// A pod's service account token, or empty. Both empty: a renewal.
+    /// A pod's service account token, or empty. A renewal has neither token.
     pub account_token: &'a str,
-    /// The connection's leaf, whose chain was verified in the handshake.
+    /// The client certificate, whose chain was verified in the handshake.
     pub leaf: Option<&'a CertificateInfo>,
-    /// The certificate that is to be renewed, where it has ended.
+    /// The certificate to renew, if it has expired.
     pub expired: Option<&'a LapsedCertificate>,
-    /// `<namespace>/<workload>`, for the record; may be empty. A renewal keeps that of the certificate before it.
+    /// `<namespace>/<workload>` for the issuance record, or empty. A renewal keeps the previous
+    /// value.
     pub workload: &'a str,
 }
 
-/// A certificate that is on record.
+/// A certificate that has been issued and recorded.
 #[derive(Debug, Clone)]
 pub struct IssuedCertificate {
-    /// Whose.
     pub spiffe_id: String,
     /// The leaf, then the issuing certificate.
     pub chain: Vec<CertificateDer<'static>>,
-    /// The first second of its life, Unix.
+    /// Start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// The last.
+    /// End of the validity period.
     pub not_after: i64,
-    /// When to ask again.
+    /// When the client should renew.
     pub renew_at: i64,
-    /// The state that it was made from, with the roots.
+    /// The state, including the roots, from which the certificate was issued.
     pub state: Arc<State>,
 }
 
-/// Why somebody may have an identity.
+/// The identity that a caller may have, and why.
 struct Entitlement {
-    /// Whose allowance it costs. Nothing in it is for the caller to choose.
+    /// The rate limit key. The caller cannot choose any part of it.
     rate_limit_key: String,
     spiffe_id: String,
-    /// `<namespace>/<workload>`, where that is settled. Who could take another name with each certificate would have another allowance, too.
+    /// `<namespace>/<workload>`, if the credential fixes it. A caller that could change its name
+    /// with each certificate would evade the rate limit.
     workload: Option<String>,
-    /// A pod's UID; empty for a host.
+    /// Empty for a host.
     pod_uid: String,
     reason: String,
     token_id: String,
-    /// SHA-256 of the certificate that is renewed; empty for another right.
+    /// SHA-256 of the certificate being renewed. Empty unless this is a renewal.
     renewed_sha256: Vec<u8>,
 }
 
 impl Authority {
-    /// Makes a leaf for the key in the request and puts it on record.
+    /// Issues a leaf for the CSR's key and records it.
     ///
     /// # Errors
-    /// Whoever asks is nobody, the token or the request is not good, the request names somebody else, or this controller cannot sign or record now.
+    /// The credentials are missing or invalid, the CSR is invalid or names another identity, or
+    /// this controller cannot currently sign or record.
     pub async fn certify(&self, input: CertifyInput<'_>) -> Result<IssuedCertificate, IssueError> {
         let key = VerifiedCsr::parse(input.csr)?;
         validate_workload(input.workload)?;
@@ -88,7 +92,8 @@ impl Authority {
         let Err(IssueError::Token(_)) = issued else {
             return issued;
         };
-        // The token was used since that state, maybe by the same caller at another controller, whose answer was lost.
+        // The token was used after that state was read, perhaps by this caller at another
+        // controller whose response was lost.
         let state = self.inner.consensus.read().await?;
         let entitlement = token_entitlement(&state, input.token, &key)?;
         self.issue(input.workload, &key, entitlement, state).await
@@ -108,7 +113,7 @@ impl Authority {
                 requested: requested.to_owned(),
             });
         }
-        // The record is refused, too; this one has cost no signature yet.
+        // The state machine would reject the record too, but checking here saves a signature.
         if let Some(revocation) = state
             .mesh()
             .revocation(&entitlement.renewed_sha256, &entitlement.spiffe_id)
@@ -138,7 +143,8 @@ impl Authority {
                 &entitlement.renewed_sha256,
             )
             .await;
-        // Whoever waits for a leader asks again and again, and is not to wait longer for that.
+        // Clients retry while there is no leader. Those retries must not count against their rate
+        // limit.
         if let Err(IssueError::Busy | IssueError::Consensus(_)) = recorded {
             limiter.refund(&entitlement.rate_limit_key, interval);
         }
@@ -179,7 +185,7 @@ impl Authority {
             };
         }
         match token_entitlement(&state, input.token, key) {
-            // It may have been made a moment ago, at another controller.
+            // The token may have just been created through another controller.
             Err(TokenError::Invalid(InvalidToken::Unknown(_))) => {
                 let state = self.inner.consensus.read().await?;
                 Ok((token_entitlement(&state, input.token, key)?, state))
@@ -194,7 +200,7 @@ impl Authority {
         state: Arc<State>,
     ) -> Result<(Entitlement, Arc<State>), IssueError> {
         match renewal_entitlement(&state, leaf) {
-            // This controller may have just started, and not know the pod yet.
+            // This controller may have just started and not know the pod yet.
             Err(IssueError::PodGone(_)) => {
                 let state = self.inner.consensus.read().await?;
                 Ok((renewal_entitlement(&state, leaf)?, state))
@@ -203,7 +209,8 @@ impl Authority {
         }
     }
 
-    /// A host that slept past its certificate's end is not locked out, where nobody has taken its place.
+    /// Accepts an expired certificate, so that a host that slept is not locked out, unless the host
+    /// has been replaced.
     async fn authenticate_expired(
         &self,
         input: CertifyInput<'_>,
@@ -212,7 +219,8 @@ impl Authority {
     ) -> Result<(Entitlement, Arc<State>), IssueError> {
         let leaf = expired::verify(expired, input.csr, &self.inner.server_tls)?;
         expired::check_grace_period(&leaf, self.renew_expired_for(), now())?;
-        // A read: its workload may have got another one a moment ago, at another controller.
+        // Linearizable read: another controller may have just issued the workload a newer
+        // certificate.
         let state = self.inner.consensus.read().await?;
         let entitlement = successor_entitlement(&state, &leaf)?;
         let claim = RenewalClaim {
@@ -226,7 +234,7 @@ impl Authority {
 }
 
 impl Authority {
-    /// A pod may have its own service account's identity, and no other.
+    /// Authenticates a pod, which is entitled only to its own service account's identity.
     async fn authenticate_pod(
         &self,
         input: CertifyInput<'_>,
@@ -246,7 +254,7 @@ impl Authority {
             let claimed = input.workload.to_owned();
             return Err(TokenReviewError::IdentityMismatch { proved, claimed }.into());
         }
-        // Its namespace may have been observed a moment ago, by another controller.
+        // Another controller may have just synced the namespace.
         if !state.mesh().is_k8s_namespace(&namespace) {
             state = self.inner.consensus.read().await?;
         }
@@ -274,7 +282,7 @@ impl Authority {
     }
 }
 
-/// What the holder of a join token may have.
+/// Returns the entitlement of a join token's holder.
 fn token_entitlement(
     state: &State,
     token: &str,
@@ -314,7 +322,7 @@ fn renewal_entitlement(
     leaf: Option<&CertificateInfo>,
 ) -> Result<Entitlement, IssueError> {
     let leaf = leaf.ok_or(IssueError::NoCredentials)?;
-    // The handshake checked this once; a connection may have outlived its certificate.
+    // The handshake checked this, but a connection can outlive its certificate.
     if leaf.validity.not_after < now() {
         return Err(IssueError::NotRenewable(
             "it has expired; reconnect without a client certificate, and send it in `lapsed`"
@@ -324,7 +332,7 @@ fn renewal_entitlement(
     successor_entitlement(state, leaf)
 }
 
-/// What the holder of a workload's certificate may have after it.
+/// Returns the entitlement of a workload certificate's holder to its next certificate.
 fn successor_entitlement(state: &State, leaf: &CertificateInfo) -> Result<Entitlement, IssueError> {
     let reject = |reason: String| IssueError::NotRenewable(reason);
     let id = leaf
@@ -353,7 +361,8 @@ fn successor_entitlement(state: &State, leaf: &CertificateInfo) -> Result<Entitl
     })
 }
 
-/// A pod's key is of use for as long as that pod is there, whoever has it by then. The API server is not asked: it may be away.
+/// Checks that the certificate's pod still exists, so that a leaked key is useless after the pod is
+/// gone. Does not query the API server, which may be down.
 fn check_pod_exists(mesh: &Mesh, leaf: &CertificateInfo) -> Result<(), IssueError> {
     let (workload, uid) = (&leaf.common_name, &leaf.unit);
     let find_pod = || {

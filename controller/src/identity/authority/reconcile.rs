@@ -1,4 +1,5 @@
-//! What the authority does by itself, whenever the state, the leadership or the clock says so. Each step can be repeated.
+//! The CA's reconcile loop. Runs when the state or the leader changes, and on a timer. Every step
+//! is idempotent.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,12 +19,13 @@ use crate::model::{Command, Issuer, Mesh, Root, State};
 use crate::pki::{self, CertificatePurpose, P256Key, Validity};
 use crate::telemetry::error_chain;
 
-/// How often the clock is looked at: somebody may set it.
+/// Maximum interval between checks, because the wall clock may jump.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// After a failure, and before there is a certificate. Also how soon a write that found no leader is tried again.
+/// Retry interval after a failure, such as a write that found no leader, and until there is a
+/// certificate.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A step did not come through.
+/// A failed reconcile step.
 #[derive(Debug, thiserror::Error)]
 enum ReconcileError {
     #[error(transparent)]
@@ -50,16 +52,16 @@ impl From<pki::CertificateError> for ReconcileError {
     }
 }
 
-/// What has been done already.
+/// The work that the loop has already done.
 #[derive(Debug, Default)]
 struct ReconcileState {
     roots_changed_at: u64,
-    /// While the clock is in here the own certificate stays, Unix seconds.
+    /// The period, in Unix seconds, in which the server certificate needs no renewal.
     server_fresh: Range<i64>,
 }
 
 impl ReconcileState {
-    /// Until the own certificate is due, at most until the clock is to be looked at.
+    /// Returns the time until the server certificate is due, at most [`POLL_INTERVAL`].
     fn next_delay(&self) -> Duration {
         let remaining = u64::try_from(self.server_fresh.end - now()).unwrap_or(0);
         Duration::from_secs(remaining).clamp(RETRY_INTERVAL, POLL_INTERVAL)
@@ -101,7 +103,7 @@ pub(super) async fn run(inner: Arc<Inner>, stopping: CancellationToken) {
 }
 
 impl Inner {
-    /// `now` is what the clock says, Unix seconds. It may have been set since the last step, forward or back.
+    /// `now` is the wall clock in Unix seconds. It may have jumped either way since the last step.
     async fn reconcile(
         &self,
         state: &State,
@@ -144,7 +146,8 @@ impl Inner {
         configured.map_or(self.settings.leaf_lifetime, |configured| configured.get())
     }
 
-    /// Two leaders in a row may both try: only the first one's write finds trust at revision 0.
+    /// Creates the root CA. If two successive leaders both try, only the first write finds trust
+    /// revision 0.
     async fn init_root(&self, state: &State) -> Result<(), ReconcileError> {
         let files = self.settings.root.as_ref();
         let command = root::bootstrap(state, &self.keyring, files, &self.settings.dns_names)?;
@@ -173,7 +176,8 @@ impl Inner {
             || active != Some(issuing.root_sha256)
     }
 
-    /// A new key and a new certificate; the old pair is dropped. What the old one issued stays valid: leaves carry their chain.
+    /// Replaces the issuing key and certificate. Earlier leaves stay valid, because they carry
+    /// their chain.
     async fn renew_issuer(&self, state: &State, now: i64) -> Result<(), ReconcileError> {
         let key = P256Key::generate()?;
         let term = Validity {
@@ -219,7 +223,8 @@ impl Inner {
         Ok(())
     }
 
-    /// This controller's own leaf for the xDS port, on record like any other. Answers from when until when it is good enough.
+    /// Issues and records this controller's leaf for the xDS port. Returns the period in which it
+    /// needs no renewal.
     async fn renew_server_cert(
         &self,
         state: &State,
@@ -238,19 +243,21 @@ impl Inner {
             reason: "controller".to_owned(),
             controller: &self.settings.controller,
         };
-        // As all others': a record that is kept for longer keeps all later ones in the state.
+        // Same lifetime as workload leaves: a longer-lived record would keep all later ones in the
+        // state.
         let lifetime = self.leaf_lifetime(state.mesh()).as_secs().cast_signed();
         let info = key.spki();
         let draft = issue::sign_leaf(state, &issuing, grant, &key, info, lifetime, now)?;
         self.issuance_writer.record(&draft.record, "", &[]).await?;
         let mut chain = vec![draft.leaf, issuing.certificate.clone()];
-        // Who calls may know only the root before this one: by a token that is older, or from a disk.
+        // A client may know only the previous root, from an older token or from its disk.
         chain.extend(issuing.cross_signed.clone());
         self.server_tls.certificate().set(chain, key);
         Ok(draft.validity.not_before..draft.renew_at)
     }
 
-    /// Once for each new failure: the step is repeated twice a second.
+    /// Logs an error unless it repeats the last one, because a failed step is retried twice a
+    /// second.
     fn log_once(&self, error: &ReconcileError, last: &mut String) {
         let text = error_chain(error);
         if text == *last {
@@ -332,12 +339,19 @@ mod tests {
                 .unwrap();
             let server = inner.server_tls.certificate();
             let presented = ResolvesClientCert::resolve(server, &[], &[]).unwrap();
-            assert_eq!(2, presented.cert.len(), "its own and the issuing one");
+            assert_eq!(
+                2,
+                presented.cert.len(),
+                "expected the leaf and the issuing certificate"
+            );
             for certificate in &presented.cert {
                 let term = pki::parse(certificate).unwrap().validity;
                 let is_valid = (term.not_before..term.not_after).contains(&now);
-                assert!(is_valid, "{term:?}, and it is {now}");
-                assert!(term.not_before <= start, "not yet good by other clocks");
+                assert!(is_valid, "{term:?} does not contain {now}");
+                assert!(
+                    term.not_before <= start,
+                    "not yet valid on hosts with a correct clock"
+                );
             }
         }
         supervisor.stop().await;

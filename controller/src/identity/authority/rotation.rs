@@ -1,4 +1,5 @@
-//! The change of the mesh's root goes on by itself, at whichever controller leads: what has been done stands in the log, and each step can be repeated.
+//! Automatic root CA rotation, driven by the leader. Progress is stored in the Raft log, and every
+//! step is idempotent.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -18,18 +19,19 @@ use crate::model::{Command, State};
 use crate::supervise::Stage;
 use crate::telemetry::error_chain;
 
-/// Between two looks. Every controller is asked for its clients while they are waited for.
+/// While the rotation waits for clients, each poll queries every controller for its clients.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// After everybody has acknowledged the new root, so long until it signs: a gRPC program looks every ten seconds whether its files have changed.
+/// Delay between the last ACK of the new root and its activation. A proxyless gRPC application
+/// reloads its certificate files every ten seconds.
 const SETTLE_DELAY: Duration = Duration::from_secs(15);
 
-/// Who knows how many do not trust the mesh's newest root yet.
+/// Source of the number of clients that do not trust the newest root yet.
 pub trait TrustProgress: Debug + Send + Sync {
-    /// At all controllers.
+    /// Counts those clients across all controllers.
     fn lagging(&self) -> BoxFuture<'_, u32>;
 }
 
-/// A step did not come through; it is tried over.
+/// A failed rotation step, which is retried.
 #[derive(Debug, thiserror::Error)]
 enum RotationStepError {
     #[error(transparent)]
@@ -38,7 +40,8 @@ enum RotationStepError {
     Agreement(#[from] ConsensusError),
 }
 
-/// Since when everybody is known to trust the roots of a revision. Who comes later was told of all of them from the start.
+/// When all clients were first known to trust a revision's roots. Clients that connect later
+/// receive all roots from the start.
 #[derive(Debug, Clone, Copy)]
 struct TrustedSince {
     revision: u64,
@@ -46,24 +49,22 @@ struct TrustedSince {
 }
 
 impl Authority {
-    /// Brings a change of the root to its end, and begins one where the root grows old.
+    /// Starts the task that completes rotations, and begins one when the root nears expiry.
     pub fn start_rotation(&self, stage: &Stage, progress: Arc<dyn TrustProgress>) {
         let task = run(Arc::clone(&self.inner), progress, stage.stopping());
         stage.spawn_critical("roots", task);
     }
 
-    /// What has everybody told of another root: one that is made, or that of the configured files.
+    /// Builds the command that adds a new root, generated or imported, to the trust bundle.
     ///
-    /// # Errors
-    /// One is on its way, or there is none to be had.
+    /// Fails if a rotation is in progress or no new root is available.
     pub fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
         self.inner.prepare_root(state)
     }
 
-    /// What takes that back.
+    /// Builds the command that removes the prepared root.
     ///
-    /// # Errors
-    /// There is no such root, or it signs already.
+    /// Fails if there is none, or if it is already active.
     pub fn cancel_rotation(&self, state: &State) -> Result<SetTrust, RotationError> {
         rotation::cancel(state)
     }
@@ -144,7 +145,7 @@ impl Inner {
     }
 }
 
-/// Whether everybody has trusted the roots of this revision for long enough.
+/// Whether all clients have trusted this revision's roots for long enough.
 async fn is_settled(
     revision: u64,
     progress: &dyn TrustProgress,
@@ -183,13 +184,13 @@ mod tests {
         assert!(!is_settled(7, &FixedProgress(1), &mut trusted).await);
         assert!(trusted.is_none());
         assert!(!is_settled(7, &FixedProgress(0), &mut trusted).await);
-        // Who is behind now has come since.
+        // A client that lags at this point connected afterwards.
         let current = trusted.as_mut().unwrap();
         current.since = current.since.checked_sub(SETTLE_DELAY).unwrap();
         assert!(is_settled(7, &FixedProgress(1), &mut trusted).await);
         assert!(
             !is_settled(8, &FixedProgress(1), &mut trusted).await,
-            "other roots"
+            "a new revision restarts the wait"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The same on a real disk: a controller's whole data directory, log, tables and snapshots, and a backup of it.
+//! Tests that no plaintext key reaches a real data directory (log, tables, snapshots) or a backup.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
 
-/// Everything under a directory, in one piece.
+/// Concatenates all files under a directory.
 fn read_all_files(dir: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -51,7 +51,7 @@ fn raft_settings(cluster: &str) -> RaftSettings {
     }
 }
 
-/// A controller with a root, on a disk.
+/// Starts a controller with on-disk storage and waits for its root.
 async fn start_controller(dir: &Path, supervisor: &mut Supervisor) -> (Raft, Authority) {
     let admin = AdminCertificateSpec {
         name: "ada".to_owned(),

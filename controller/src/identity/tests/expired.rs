@@ -1,4 +1,4 @@
-//! Who gets a certificate in the place of one that has ended, and who does not.
+//! Tests of renewal with an expired certificate.
 
 use xds_api::maille::v1::LapsedCertificate;
 
@@ -10,21 +10,21 @@ use crate::pki::{CertificatePurpose, SubjectNames, Validity};
 const DAY: i64 = 86_400;
 const WEB: &str = "spiffe://mesh.local/ns/shop/sa/web";
 
-/// An authority whose root's key the test has, too: so it can make what ended long ago.
+/// A CA whose root key the test also holds, so that it can forge long-expired certificates.
 struct KnownRootCa {
     ca: TestCa,
     root: CertificateDer<'static>,
     key: P256Key,
 }
 
-/// A workload's certificate, and its key.
+/// A workload's certificate chain and key.
 struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     key: P256Key,
 }
 
 impl Credentials {
-    /// What whoever has it sends with a request.
+    /// Builds the proof of possession that accompanies a CSR.
     fn sign(&self, request: &[u8]) -> LapsedCertificate {
         let signed = xds_api::lapsed::signed(request);
         let signature = rcgen::SigningKey::sign(&self.key, &signed).unwrap();
@@ -47,7 +47,7 @@ impl KnownRootCa {
         Self { ca, root, key }
     }
 
-    /// A certificate of `shop/web-1` that held for a day and ended so many seconds ago, and its issuer's with it.
+    /// Issues a one-day leaf for `shop/web-1` that expired `ago` seconds ago, as did its issuer.
     fn expired_leaf(&self, ago: i64) -> Credentials {
         let validity = Validity {
             not_before: now() - ago - DAY,
@@ -103,7 +103,7 @@ impl KnownRootCa {
         self.ca.authority.certify(input).await
     }
 
-    /// A request for a new key by whoever has this certificate.
+    /// Requests a certificate for a new key, authenticating with `creds`.
     async fn renew(&self, creds: &Credentials) -> Result<IssuedCertificate, IssueError> {
         let request = csr(&P256Key::generate().unwrap());
         let expired = creds.sign(&request);
@@ -200,7 +200,7 @@ async fn disk_copy_cannot_replace_a_running_workload() {
     let first_csr = csr(&P256Key::generate().unwrap());
     let expired = creds.sign(&first_csr);
     for _ in 0..2 {
-        // The second time because the first answer was lost.
+        // The second request simulates a retry after a lost response.
         let renewed = fixture.certify(&first_csr, &expired, "shop/web-1").await;
         renewed.unwrap();
     }

@@ -1,4 +1,4 @@
-//! A request may name whoever sends it, and nobody else.
+//! Tests that a CSR may name only the caller's own identity.
 
 use futures_util::future::BoxFuture;
 
@@ -8,7 +8,7 @@ use crate::model::Observe;
 const WEB: &str = "spiffe://mesh.local/ns/shop/sa/web";
 const OTHER: &str = "spiffe://mesh.local/ns/shop/sa/other";
 
-/// Knows one pod, whose every token is.
+/// A token reviewer that attributes every token to the same pod.
 #[derive(Debug)]
 pub(super) struct OnePod;
 
@@ -55,7 +55,7 @@ async fn renewals_are_rate_limited_whatever_workload_name_is_claimed() {
         matches!(rejection, Some(IssueError::RateLimited(_))),
         "{rejection:?}"
     );
-    // Another of the same identity is not hindered.
+    // Another holder of the same identity is not affected.
     ca.certify(&ca.token(|_| {})).await.unwrap();
     ca.supervisor.stop().await;
 }
@@ -113,7 +113,8 @@ async fn csr_for_another_identity_is_rejected_for_every_credential() {
             let expected = format!("{WEB} ({proof}) requested a certificate for {OTHER:?}");
             assert!(message.starts_with(&expected), "{message}");
         }
-        // A refusal has not used the token up. Its own name is as good as none, and DNS names mean nothing.
+        // Rejections do not consume the token. The caller's own URI SAN is allowed; DNS SANs are
+        // ignored.
         let dns = SanType::DnsName("other.shop".try_into().unwrap());
         let issued = certify(vec![uri(WEB), dns]).await.unwrap();
         assert_eq!(WEB, issued.spiffe_id);

@@ -1,4 +1,4 @@
-//! A pod's key is of use for as long as the pod is there.
+//! Tests that a pod's key is usable only while the pod exists.
 
 use super::names::OnePod;
 use super::*;

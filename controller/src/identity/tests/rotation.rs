@@ -1,4 +1,4 @@
-//! One root after another: who signs when, what can be taken back, and who still finds their way.
+//! Tests of root rotation: activation, cancellation, retirement and cross-signing.
 
 use rustls::RootCertStore;
 
@@ -31,7 +31,7 @@ impl TestCa {
         rotation::next_step(&self.cluster.current(), now())
     }
 
-    /// Waits until a new certificate leads to this root.
+    /// Waits until newly issued certificates chain to `root`.
     async fn wait_until_signing_with(&self, root: &Root) {
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
@@ -78,7 +78,7 @@ async fn new_root_signs_once_active_and_old_root_retires_after_its_last_leaf() {
     assert_eq!(
         ca.next_step(),
         RotationStep::Wait,
-        "certificates of the old one are good"
+        "the old root still has valid certificates"
     );
 
     ca.revoke_leaves_of(&old);
@@ -89,7 +89,11 @@ async fn new_root_signs_once_active_and_old_root_retires_after_its_last_leaf() {
     assert!(state.mesh().roots()[0].certificate == new.certificate);
     let sealed: Vec<&String> = state.sealed().keys().collect();
     let key = format!("root/{}", hex::encode(new.sha256()));
-    assert_eq!(sealed, ["data-key", &key], "the old root's key is gone");
+    assert_eq!(
+        sealed,
+        ["data-key", &key],
+        "the old root's key must be removed"
+    );
     ca.wait_until_signing_with(&new).await;
     ca.supervisor.stop().await;
 }
@@ -129,7 +133,7 @@ async fn client_with_only_the_old_root_accepts_a_controller_under_the_new_one() 
     old.add(root.into()).unwrap();
     ca.prepare();
     ca.set_trust(rotation::activate(&ca.cluster.current(), now()));
-    // Its certificates are of the new root from the start.
+    // This controller's certificates chain to the new root from the start.
     let second_ca = start(&ca.cluster, KEK, settings());
     second_ca.wait_until_ready().await;
     let no_certificate = RotatingCertificate::empty();
@@ -208,7 +212,7 @@ async fn rotation_starts_when_the_root_nears_expiry() {
 async fn controller_on_a_retired_root_issues_nothing() {
     let ca = TestCa::ready().await;
     let old = ca.cluster.current().mesh().roots()[0].clone();
-    // Without the key it cannot follow.
+    // Drop the root keys, so that the controller cannot switch to the new root.
     ca.prepare();
     let mut lost = rotation::activate(&ca.cluster.current(), now());
     lost.sealed.retain(|secret| secret.name == "data-key");

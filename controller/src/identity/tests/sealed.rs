@@ -1,4 +1,5 @@
-//! The root key and the data key are in no byte that leaves the process: not in the log, not in a snapshot.
+//! Tests that the root key and the data key never leave the process in plaintext, in the log or in
+//! a snapshot.
 
 use base64::Engine;
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use super::*;
 use crate::model::State;
 use crate::model::command::SetTrust;
 
-/// The secret in the forms in which a careless program writes it: raw, hex, base64 at any alignment.
+/// Returns the encodings in which a secret might leak: raw, hex, and base64 at every alignment.
 fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let mut encodings = vec![
         secret.to_vec(),
@@ -17,7 +18,7 @@ fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     for shift in 0..3 {
         let padded = [&vec![0; shift][..], secret].concat();
         let text = base64::engine::general_purpose::STANDARD_NO_PAD.encode(padded);
-        // The first and last groups depend on the neighbours.
+        // The first and last groups depend on the surrounding bytes.
         encodings.push(text.as_bytes()[4..text.len() - 4].to_vec());
     }
     encodings
@@ -31,7 +32,7 @@ pub(super) fn contains_secret(haystack: &[u8], secret: &[u8]) -> bool {
     })
 }
 
-/// The private scalar inside PKCS#8: what an attacker wants, in whatever wrapping.
+/// Extracts the private scalar from PKCS#8, to find the key in any container format.
 fn scalar(pkcs8: &[u8]) -> Vec<u8> {
     let offset = pkcs8
         .windows(2)
@@ -60,7 +61,7 @@ fn serialized(proposals: &[Proposal], state: &State) -> Vec<u8> {
     bytes
 }
 
-/// What a proposer that forgot to seal would write.
+/// Builds the secret that a proposer would write if it forgot to seal.
 pub(super) fn unsealed(name: &str, plaintext: &[u8]) -> crate::model::SealedSecret {
     crate::model::SealedSecret {
         name: name.to_owned(),

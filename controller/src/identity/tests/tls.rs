@@ -1,4 +1,4 @@
-//! Who may shake hands at the xDS and identity port.
+//! Tests of client authentication on the xDS and identity port.
 
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -7,7 +7,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::*;
 use crate::tls::RotatingCertificate;
 
-/// What the server sees of a client that trusts these roots, or why there was no handshake.
+/// Runs a handshake from a client that trusts `roots`. Returns the client certificate that the
+/// server sees.
 pub(super) async fn handshake(
     ca: &TestCa,
     roots: rustls::RootCertStore,

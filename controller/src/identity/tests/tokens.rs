@@ -1,4 +1,4 @@
-//! Join tokens: those that are not good, each with its own words, and one whose answer was lost.
+//! Tests of join tokens: rejection messages, and retries after a lost response.
 
 use super::*;
 use crate::identity::tokens::certificate_for;
@@ -45,7 +45,8 @@ async fn invalid_tokens_are_rejected_with_a_remedy() {
     .await;
     let controllers = ca.token(|spec| spec.purpose = TokenPurpose::Controller);
     assert_rejected(controllers, "is for a controller, not for a workload").await;
-    // What the token claims to grant is for people; what it grants is what the cluster recorded.
+    // The identity in the token's text is informational. The cluster's record decides what it
+    // grants.
     let tampered = JoinToken {
         spiffe_id: "spiffe://mesh.local/ns/shop/sa/admin".to_owned(),
         ..valid
@@ -61,7 +62,7 @@ async fn invalid_tokens_are_rejected_with_a_remedy() {
 async fn same_token_and_key_can_retry_until_the_token_expires() {
     let ca = TestCa::ready().await;
     let (token, key) = (ca.token(|_| {}), P256Key::generate().unwrap());
-    // The second request was checked before the first one's record was there.
+    // The second request is checked before the first one's record is committed.
     let (first, second) = tokio::join!(ca.certify_key(&token, &key), ca.certify_key(&token, &key));
     let third = ca.certify_key(&token, &key).await.unwrap();
     for issued in [&first.unwrap(), &second.unwrap(), &third] {

@@ -1,13 +1,13 @@
-//! A kubeconfig, and the environment's proxy where it is for its server. kube takes it for all; this is what kubectl does, and `maille`.
+//! `NO_PROXY` support for kubeconfigs. kube uses the environment's HTTP proxy for every server,
+//! unlike kubectl and `maille`.
 
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use xds_api::no_proxy::is_excepted;
 
-/// What a kubeconfig says of its current context.
+/// Loads the current context of a kubeconfig.
 ///
-/// # Errors
-/// There is none, or it cannot be used.
+/// Fails if there is none or it is unusable.
 pub(super) async fn load_config(file: Kubeconfig) -> Result<Config, KubeconfigError> {
     let is_explicit = kubeconfig_proxy(&file).is_some();
     let mut config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
@@ -19,7 +19,7 @@ pub(super) async fn load_config(file: Kubeconfig) -> Result<Config, KubeconfigEr
     Ok(config)
 }
 
-/// The `proxy-url` of the cluster. It is taken whatever the environment says.
+/// Returns the cluster's `proxy-url`, which overrides the environment.
 fn kubeconfig_proxy(file: &Kubeconfig) -> Option<&String> {
     let name = file.current_context.as_ref()?;
     let context = file.contexts.iter().find(|entry| entry.name == *name)?;
@@ -34,7 +34,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// This machine is called without the environment's proxy, and a tunnel to elsewhere may begin there.
+    /// Localhost bypasses the environment's proxy, but may be the start of a tunnel to another
+    /// host.
     #[tokio::test]
     async fn kubeconfig_proxy_applies_to_every_server() {
         for (extra, expected) in [

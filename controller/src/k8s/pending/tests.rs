@@ -30,7 +30,7 @@ fn key(name: &str) -> ItemKey {
     ItemKey::Pod(Name::new("shop", name))
 }
 
-/// Proposes until there is nothing left to say; answers how often.
+/// Commits batches until no change remains. Returns their number.
 fn commit_all(pending: &mut PendingChanges, log: &mut TestLog) -> usize {
     for round in 0.. {
         let observe = pending.next_batch(1, &log.state);
@@ -49,7 +49,7 @@ fn pods(log: &TestLog) -> Vec<String> {
     names.map(|name| name.name.clone()).collect()
 }
 
-/// A shop of so many pods, agreed on.
+/// Commits the namespace `shop` with `count` pods.
 fn with_pods(count: usize) -> (PendingChanges, TestLog) {
     let (mut pending, mut log) = (PendingChanges::default(), TestLog::new());
     pending.apply_list(WatchedKind::Namespaces, vec![shop()], &log.state);
@@ -79,12 +79,12 @@ fn late_namespace_deletion_spares_objects_of_the_recreated_namespace() {
     pending.upsert(shop());
     assert_eq!(commit_all(&mut pending, &mut log), 0);
     assert_eq!(pods(&log), ["pod-000"]);
-    // It ends after the last that was in it.
+    // The namespace is deleted after its last object.
     pending.delete(deleted());
     pending.delete(key("pod-000"));
     assert_eq!(commit_all(&mut pending, &mut log), 2);
     assert!(!log.state.mesh().is_k8s_namespace("shop"));
-    // What is heard of the next one at the same time as of the end waits for the next one.
+    // A new object that arrives together with the deletion waits for the new namespace.
     pending.upsert(shop());
     assert_eq!(commit_all(&mut pending, &mut log), 1);
     pending.delete(deleted());
@@ -125,7 +125,7 @@ fn no_op_changes_are_not_proposed() {
     assert_eq!(commit_all(&mut pending, &mut log), 0);
     pending.delete(key("nobody"));
     assert_eq!(commit_all(&mut pending, &mut log), 0);
-    // The same name and the same addresses, made anew: it is another pod.
+    // A recreated pod with the same name and addresses is a different pod.
     let ObservedItem::Pod(mut recreated) = pod("pod-000", 10) else {
         unreachable!()
     };
@@ -157,7 +157,7 @@ fn older_versions_take_effect_after_an_etcd_restore() {
         let observe = pending.next_batch(1, &log.state);
         log.run(Command::Observe(observe.clone()));
         assert_eq!(address(&log), moved);
-        // It is said once, whether it was taken or not.
+        // The change is proposed once, whether or not it was accepted.
         pending.mark_committed(&observe);
         assert!(pending.is_empty());
     }
@@ -179,7 +179,7 @@ fn objects_missing_from_a_list_are_deleted() {
 fn object_deleted_before_commit_never_appears() {
     let (mut pending, mut log) = with_pods(1);
     pending.upsert(pod("ghost", 2));
-    // A list of another kind says nothing of it.
+    // A list of another kind does not affect it.
     pending.apply_list(WatchedKind::Slices, Vec::new(), &log.state);
     assert!(!pending.is_empty());
     pending.apply_list(WatchedKind::Pods, vec![pod("pod-000", 1)], &log.state);
@@ -204,17 +204,17 @@ fn mass_deletion_needs_a_second_list() {
     );
     commit_all(&mut pending, &mut log);
     assert_eq!(pods(&log).len(), 40);
-    // One that lacks others is doubted in its turn.
+    // A list that lacks different objects is also unconfirmed.
     let others = (0..20).map(|number| pod(&format!("pod-{number:03}"), 1));
     let outcome = pending.apply_list(WatchedKind::Pods, others.collect(), &log.state);
     assert_eq!(outcome, unconfirmed);
-    // One that lacks no more than the last is believed; what has come back stays.
+    // A list that lacks no more than the previous one is accepted. Objects that reappeared stay.
     let last = (0..22).map(|number| pod(&format!("pod-{number:03}"), 1));
     let outcome = pending.apply_list(WatchedKind::Pods, last.collect(), &log.state);
     assert_eq!(outcome, ListOutcome::Accepted);
     commit_all(&mut pending, &mut log);
     assert_eq!(pods(&log).len(), 22);
-    // A few are believed at once.
+    // Only a few deletions are accepted at once.
     let outcome = pending.apply_list(WatchedKind::Pods, vec![pod("pod-000", 1)], &log.state);
     assert_ne!(outcome, ListOutcome::Accepted);
 }
@@ -269,7 +269,7 @@ fn change_during_a_proposal_is_proposed_again() {
     assert_eq!(pods(&log), ["pod-000"]);
 }
 
-/// A pod behind the service `web`.
+/// Returns a pod that the Service `web_pod` selects.
 fn web_pod(name: &str, zone: &str) -> ObservedItem {
     let ObservedItem::Pod(mut instance) = pod(name, 1) else {
         unreachable!()
@@ -320,17 +320,17 @@ fn service_prefers_local_zone_while_its_endpoints_are_spread() {
     };
     run(&mut pending, &mut log, "one", "eu/a");
     run(&mut pending, &mut log, "two", "eu/b");
-    assert!(!prefers_zone(&log), "nobody knows the nodes yet");
+    assert!(!prefers_zone(&log), "the nodes are not known yet");
     let zones = ["eu/a", "eu/b"].map(|zone| (zone.to_owned(), 4000));
     pending.set_zones(zones.into());
     commit_all(&mut pending, &mut log);
     assert!(prefers_zone(&log));
     run(&mut pending, &mut log, "three", "eu/a");
-    assert!(!prefers_zone(&log), "who is in eu/b has too few");
+    assert!(!prefers_zone(&log), "eu/b has too few endpoints");
     run(&mut pending, &mut log, "four", "eu/b");
     assert!(prefers_zone(&log));
 
-    // Another controller leads, and does not know the nodes yet.
+    // A new leader does not know the nodes yet.
     let mut next = PendingChanges::default();
     next.upsert(ObservedItem::Auto(topology::variants(&service).unwrap()));
     assert_eq!(commit_all(&mut next, &mut log), 0);

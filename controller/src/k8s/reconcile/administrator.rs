@@ -1,4 +1,4 @@
-//! The administrator whom Kubernetes keeps is made anew before its certificate ends.
+//! Renews the administrator certificate in its Kubernetes Secret before it expires.
 
 use std::path::Path;
 
@@ -15,10 +15,11 @@ use crate::peer_ca::{ClusterSecrets, InitError};
 use crate::pki::{self, CertificateError, Validity};
 
 const CERTIFICATE: &str = "client.crt";
-/// Admin ports, one a line, as whoever made the Secret was told them.
+/// Key of the admin addresses, one per line, as configured when the Secret was created.
 const ENDPOINTS: &str = "endpoints";
 
-/// `secrets` is the controller's own copy of the cluster's. Where there is no administrator, somebody wants none: the next controller that starts makes one.
+/// `secrets` is this controller's copy of the cluster's secrets. A missing Secret counts as deleted
+/// on purpose; the next controller that starts recreates it.
 pub(super) async fn reconcile(client: Client, secrets: &Path) -> Result<(), K8sReconcileError> {
     let api: Api<Secret> = Api::default_namespaced(client);
     let Some(found) = api.get_opt(ADMIN_SECRET).await? else {
@@ -35,7 +36,7 @@ pub(super) async fn reconcile(client: Client, secrets: &Path) -> Result<(), K8sR
         &ClusterSecrets::load(secrets).map_err(InitError::from)?,
         &endpoints,
     )?;
-    // Only over what was read: another leader may have been here.
+    // Make the write conditional, because another leader may have renewed it.
     let version = found.metadata.resource_version;
     let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "data": renewed}));
     let parameters = PatchParams {

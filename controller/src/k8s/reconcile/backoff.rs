@@ -1,4 +1,4 @@
-//! Namespaces that do not take what is written there: they are asked again now and then, and keep no other waiting.
+//! Per-namespace backoff after a rejected write, so that such namespaces do not delay the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-/// A namespace that has refused is left alone for so long. Some are the cloud's own (GKE's Autopilot), others have no room for a ConfigMap.
+/// Some namespaces always reject writes: the cloud provider manages them (GKE Autopilot), or they
+/// have no ConfigMap quota.
 const BACKOFF: Duration = Duration::from_secs(60);
 
-/// The namespaces that have refused, and until when they are left alone.
+/// The namespaces that rejected a write, and when to retry each.
 #[derive(Debug, Default)]
 pub(super) struct NamespaceBackoff(Mutex<BTreeMap<String, Instant>>);
 
@@ -18,7 +19,7 @@ impl NamespaceBackoff {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a namespace is left alone for now.
+    /// Whether writes to a namespace are currently skipped.
     pub(super) fn is_backing_off(&self, name: &str) -> bool {
         let deadlines = self.deadlines();
         deadlines
@@ -26,7 +27,8 @@ impl NamespaceBackoff {
             .is_some_and(|until| Instant::now() < *until)
     }
 
-    /// Remembers what became of a write. `what` was written is for the log. Only a failure that is no refusal comes back.
+    /// Records the result of a write, which `what` describes for the log. Returns the error unless
+    /// it is a rejection.
     pub(super) fn record(
         &self,
         name: &str,
@@ -38,7 +40,8 @@ impl NamespaceBackoff {
                 self.deadlines().remove(name);
                 None
             }
-            // 422: what is there cannot be changed. 400: a webhook has refused without a code, as Kyverno does.
+            // 422: the existing object is immutable. 400: a webhook denied the request without a
+            // code, as Kyverno does.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
                 let until = Instant::now() + BACKOFF;
                 let previous = self.deadlines().insert(name.to_owned(), until);

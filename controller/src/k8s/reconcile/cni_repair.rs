@@ -1,5 +1,6 @@
-//! Pods that came to their node before its plugin did: nothing redirects their traffic, and to start their containers again does not help. They make room
-//! for others, which whoever has made them makes in their place.
+//! CNI repair: evicts pods that were created before the CNI plugin was installed on their node.
+//! Their traffic is not redirected, and restarting containers does not help, so their owner must
+//! replace them.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,25 +18,28 @@ use tracing::{debug, info};
 
 use crate::k8s::cache::CachedObjects;
 
-/// The annotation by which a pod asks its node to redirect it.
+/// The annotation with which a pod requests redirection by the CNI plugin.
 const REDIRECTION: &str = "maille.dev/redirection";
-/// Which containers look whether it was done, and what is among their last words where it was not. `maille-init` looks for nothing else there.
+/// Containers that verify the redirection, and the text in their termination message if it is
+/// missing. `maille-init` checks nothing else in such a pod.
 const CHECK_CONTAINERS: [(&str, &str); 2] =
     [("maille-proxy", "is not redirected"), ("maille-init", "")];
-/// Between two evictions: a node whose plugin never comes must not keep the whole cluster busy.
+/// Rate limit, so that a node that never gets the plugin cannot keep the cluster busy.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Whoever makes the next pod has made it by then.
+/// Time within which an owner replaces an evicted pod.
 const REPLACEMENT_WINDOW: SignedDuration = SignedDuration::from_mins(1);
-/// How long an eviction is remembered. Where it never helps all begins anew after that: a few evictions a day.
+/// How long an eviction is remembered. The backoff then restarts, so futile evictions amount to a
+/// few a day.
 const HISTORY_TTL: SignedDuration = SignedDuration::from_hours(24);
-/// Whose events they are.
+/// The reporting controller of eviction events.
 const REPORTER: &str = "maille.dev/redirection";
 const REASON: &str = "the CNI plugin was not installed on the node when this pod was created, and only new pods are redirected (see docs/guides/cni.md)";
 
-/// The uid of whoever makes the pods, and why they may not be redirected: by a runtime class with a kernel of its own on all nodes, else by their node.
+/// The owner's UID, and the likely cause: the runtime class, which may run its own kernel on every
+/// node, or else the node.
 type EvictionKey = (String, Option<String>);
 
-/// Evictions one after another: the next pod was made in the place of the last.
+/// A series of evictions in which each pod replaced the previous one.
 #[derive(Debug)]
 struct EvictionStreak {
     first: Timestamp,
@@ -48,7 +52,7 @@ impl EvictionStreak {
     }
 }
 
-/// What became of earlier pods.
+/// Backoff state of evictions.
 #[derive(Debug, Default)]
 pub(super) struct EvictionBackoff(Mutex<HashMap<EvictionKey, EvictionStreak>>);
 
@@ -57,8 +61,8 @@ impl EvictionBackoff {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a pod is to go by now. One in the place of another that fares no better stays for as long as others went in vain: a plugin that is late is soon
-    /// made use of, and one that never comes keeps nobody busy.
+    /// Whether a pod may be evicted yet. A replacement that also fails waits as long as the streak
+    /// has lasted, so a late plugin is used soon and a missing one causes little churn.
     fn is_due(&self, pod: &Pod, now: Timestamp) -> bool {
         let Some((key, created)) = eviction_key(pod).zip(created_at(pod)) else {
             return true;
@@ -82,13 +86,13 @@ impl EvictionBackoff {
     }
 }
 
-/// Pods that have not begun: among them are all that we look for, and few others.
+/// Selects pending pods, which include all candidates and few others.
 pub(super) fn pending_pods() -> watcher::Config {
     watcher::Config::default().fields("status.phase=Pending")
 }
 
-/// By what such a pod is known; of others nothing is kept, nor of those without a node: nothing has begun there, and where a zone is lost they are tens of
-/// thousands.
+/// Returns the cache key of a scheduled pod that requests redirection. Unscheduled pods are not
+/// cached: they have not started, and losing a zone can create tens of thousands.
 pub(super) fn cache_key(pod: &Pod) -> Option<String> {
     let is_annotated = pod.annotations().contains_key(REDIRECTION);
     let is_scheduled = pod.spec.as_ref()?.node_name.is_some();
@@ -109,7 +113,7 @@ pub(super) async fn reconcile(
     let mut failed = None;
     let candidates = pending.into_iter().filter(|(_, pod)| should_evict(pod));
     let mut candidates: Vec<_> = candidates.collect();
-    // Whoever makes such pods all day holds up nobody else's.
+    // Oldest first, so that a stream of new pods cannot starve the others.
     candidates.sort_by_key(|(_, pod)| created_at(pod));
     for (name, pod) in candidates {
         if !evictions.is_due(&pod, Timestamp::now()) {
@@ -133,16 +137,18 @@ pub(super) async fn reconcile(
                     debug!(%error, "cannot publish an event");
                 }
             }
-            // It has gone, another has its name, or its disruption budget wants it to stay for now.
+            // The pod was deleted or replaced, or its disruption budget forbids the eviction for
+            // now.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => {}
-            // One that may not be evicted keeps no other from it.
+            // One failed eviction must not block the others.
             Err(error) => {
                 debug!(pod = name, %error, "cannot evict the pod");
                 failed.get_or_insert(error);
             }
         }
         tokio::time::sleep(EVICTION_INTERVAL).await;
-        // Others may have begun meanwhile, or another controller leads: the next look knows.
+        // Other pods may have started meanwhile, or the leader may have changed. The next run
+        // checks.
         if is_evicted {
             break;
         }
@@ -150,7 +156,7 @@ pub(super) async fn reconcile(
     failed.map_or(Ok(()), Err)
 }
 
-/// Whether a pod cannot begin since nothing redirects it, and somebody would make another.
+/// Whether a pod cannot start for lack of redirection, and has an owner that would replace it.
 fn should_evict(pod: &Pod) -> bool {
     let has_owner = owner(pod).is_some();
     let status = pod.status.as_ref();
@@ -169,7 +175,7 @@ fn should_evict(pod: &Pod) -> bool {
     has_owner && pod.metadata.deletion_timestamp.is_none() && containers.any(failed_check)
 }
 
-/// Who makes the next one.
+/// Returns the controller that would replace the pod.
 fn owner(pod: &Pod) -> Option<&OwnerReference> {
     let mut owners = pod.owner_references().iter();
     owners.find(|owner| owner.controller == Some(true))
@@ -190,7 +196,7 @@ fn created_at(pod: &Pod) -> Option<Timestamp> {
     created.map(|created| created.0)
 }
 
-/// What its owner gets to know.
+/// Returns the note of the eviction event.
 fn event_note(pod: &Pod) -> String {
     match runtime_class(pod) {
         None => format!("evicted: {REASON}"),
@@ -201,7 +207,7 @@ fn event_note(pod: &Pod) -> String {
     }
 }
 
-/// How a container ended that does not run.
+/// Returns the last termination of a container that is not running.
 fn termination(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     let state = container.state.as_ref()?;
     if state.running.is_some() {
@@ -211,7 +217,8 @@ fn termination(container: &ContainerStatus) -> Option<&ContainerStateTerminated>
     state.terminated.as_ref().or_else(last_state)
 }
 
-/// `Api::evict` writes its options under a name that the API server does not read, and they matter: another pod may have the name by now.
+/// Evicts a pod by UID, because another pod may have taken its name. `Api::evict` serializes its
+/// options under a field name that the API server ignores.
 async fn evict(client: &Client, pod: &Pod) -> Result<(), kube::Error> {
     let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
     let eviction = json!({
@@ -235,11 +242,11 @@ mod tests {
     use super::*;
     use crate::k8s::stub;
 
-    /// The last words of a sidecar that found nothing redirected.
+    /// The termination message of a sidecar whose traffic is not redirected.
     const TERMINATION_MESSAGE: &str =
         "maille-proxy: the traffic here is not redirected to the sidecar: …";
 
-    /// One whose sidecar found nothing redirected, and waits to be started again.
+    /// Returns a pod whose sidecar is crash-looping for lack of redirection.
     fn pod(name: &str, change: impl FnOnce(&mut Value)) -> Pod {
         let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "r", "controller": true});
         let sidecar = json!({
@@ -287,7 +294,7 @@ mod tests {
             |pod| sidecar(pod)["lastState"]["terminated"]["message"] = json!("no such file"),
             false,
         );
-        // Its network was made anew, with the plugin.
+        // The pod's network was recreated with the plugin.
         check(|pod| sidecar(pod)["state"] = json!({"running": {}}), false);
         check(|pod| sidecar(pod)["name"] = json!("migrate"), false);
         check(|pod| pod["metadata"]["ownerReferences"] = json!([]), false);
@@ -304,7 +311,7 @@ mod tests {
         assert_eq!(cache_key(&unscheduled), None);
     }
 
-    /// One of these that was made then.
+    /// Returns such a pod with the given creation time.
     fn pod_created_at(created: Timestamp, change: impl FnOnce(&mut Value)) -> Pod {
         pod("web", |pod| {
             pod["metadata"]["creationTimestamp"] = json!(created.to_string());
@@ -343,9 +350,9 @@ mod tests {
             assert_eq!(found, expected, "{created}: {pod:?}");
         };
         check(15, |_| (), false);
-        // It came with the other.
+        // Created together with the evicted pod.
         check(1, |_| (), true);
-        // Nobody has waited with it since.
+        // Created too late to be its replacement.
         check(600, |_| (), true);
         check(15, |pod| pod["spec"]["nodeName"] = json!("b"), true);
         check(
@@ -354,7 +361,7 @@ mod tests {
             true,
         );
 
-        // Its kernel is the same on every node.
+        // A runtime class has the same kernel on every node.
         let kata = |pod: &mut Value| pod["spec"]["runtimeClassName"] = json!("kata");
         let first = pod_created_at(start, kata);
         assert!(event_note(&first).contains("node-redirection"));
@@ -412,7 +419,7 @@ mod tests {
         let pods = [unowned, created("a-young", "03"), created("b-late", "02")].into_iter();
         let pods = pods.map(|pod| (cache_key(&pod).unwrap(), Arc::new(pod)));
         let (path, eviction) = tokio::select! {
-            result = reconcile(client, pods.collect(), Arc::default()) => panic!("nobody was evicted: {result:?}"),
+            result = reconcile(client, pods.collect(), Arc::default()) => panic!("no pod was evicted: {result:?}"),
             first = requests.recv() => first.unwrap(),
         };
         assert_eq!(path, "/api/v1/namespaces/shop/pods/b-late/eviction");

@@ -1,6 +1,8 @@
-//! Certificates for people: whoever asks for one through Kubernetes gets it in the name that the API server knows him by.
+//! Signer of users' CertificateSigningRequests. Issues a certificate in the name under which the
+//! API server authenticated the requester.
 //!
-//! The API server itself writes that name into each request, whatever a kubeconfig proves it with, and nobody can change it.
+//! The API server writes that name into each request, for any authentication method, and it is
+//! immutable.
 
 use std::path::Path;
 
@@ -21,16 +23,16 @@ use crate::identity::VerifiedCsr;
 use crate::k8s::cache::CachedObjects;
 use crate::peer_ca::{ClusterSecrets, InitError, K8sUser, user_certificate};
 
-/// Whom requests name as their signer.
+/// The `signerName` of these requests.
 pub(super) const SIGNER: &str = "maille.dev/person";
-/// People and their scripts.
+/// Enough for users and their scripts.
 const MAX_CONCURRENT: usize = 16;
 
 const APPROVED: &str = "Approved";
 const DENIED: &str = "Denied";
 const FAILED: &str = "Failed";
 
-/// `secrets` is the controller's own copy of the cluster's.
+/// `secrets` is this controller's copy of the cluster's secrets.
 pub(super) async fn reconcile(
     client: Client,
     secrets: &Path,
@@ -68,7 +70,8 @@ fn has_condition(request: &CertificateSigningRequest, condition: &str) -> bool {
     conditions.any(|item| item.type_ == condition)
 }
 
-/// Approves and signs, or denies with the reason. What somebody else has approved fails instead: it cannot be denied any more.
+/// Approves and signs a request, or denies it with a reason. A request that another party has
+/// approved cannot be denied, so it is marked as failed.
 async fn process(
     api: &Api<CertificateSigningRequest>,
     secrets: &ClusterSecrets,
@@ -86,7 +89,8 @@ async fn process(
         json!({"type": decision, "status": "True", "reason": "Maille", "message": message});
     let update = async {
         let parameters = PatchParams::default();
-        // Only over what was read: what is known here may be a moment old, and a certificate is never replaced.
+        // Make the write conditional: the cache may be stale, and a certificate must never be
+        // replaced.
         let mut version = request.resource_version();
         if !approved {
             let patch = json!({"metadata": {"resourceVersion": version}, "status": {"conditions": [condition]}});
@@ -111,7 +115,7 @@ async fn process(
         Ok::<_, kube::Error>(())
     };
     match update.await {
-        // It has been answered meanwhile, or has gone.
+        // The request was processed or deleted in the meantime.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         Ok(()) => {
             info!(
@@ -170,7 +174,7 @@ mod tests {
     async fn no_request_is_processed_without_the_cluster_secrets() {
         let dir = tempfile::tempdir().unwrap();
         let requests = [request("good", "", json!({}))];
-        let client = stub::client(|path, _| panic!("{path} is called"));
+        let client = stub::client(|path, _| panic!("unexpected request to {path}"));
         let result = reconcile(client, dir.path(), requests.into_iter().collect()).await;
         let text = error_chain(&result.unwrap_err());
         assert!(text.contains("no secrets found"), "{text}");

@@ -1,4 +1,5 @@
-//! A namespace's annotation `maille.dev/inject` as its label, too: the API server chooses by labels whether it asks about a pod.
+//! Mirrors a namespace's `maille.dev/inject` annotation to a label, because the API server selects
+//! the namespaces for a webhook by label.
 
 use std::sync::Arc;
 
@@ -13,10 +14,11 @@ use crate::k8s::cache::CachedObjects;
 
 const INJECT: &str = "maille.dev/inject";
 const LINKERD_INJECT: &str = "linkerd.io/inject";
-/// What is written under this name is known to be ours, and goes with the annotation; a label of a person's own stays.
+/// Marks the labels that are removed with the annotation. Labels that users set are left in place.
 const FIELD_MANAGER: &str = "maille-controller-inject";
 
-/// Where there is no injector nobody reads the labels, and the controllers may not write them.
+/// Does nothing without an injector: the labels are then unused, and controllers may not write
+/// them.
 pub(super) async fn reconcile(
     client: Client,
     namespaces: CachedObjects<Namespace>,
@@ -49,7 +51,7 @@ pub(super) async fn reconcile(
             result => result.map(drop),
         };
         let what = "the label that enables sidecar injection";
-        // One that may not be changed keeps no other out of the mesh.
+        // A namespace that rejects the write must not block the others.
         if let Some(error) = backoff.record(&name, result, what) {
             tracing::debug!(namespace = name, %error, "cannot update the namespace's injection label");
             failed.get_or_insert(error);
@@ -58,7 +60,7 @@ pub(super) async fn reconcile(
     failed.map_or(Ok(()), Err)
 }
 
-/// What the label is to become, where it has to change; `Some(None)`: it goes.
+/// Returns the new label if it must change. `Some(None)` removes it.
 fn label_change(namespace: &Namespace, linkerd: bool) -> Option<Option<&'static str>> {
     let metadata = &namespace.metadata;
     if metadata.deletion_timestamp.is_some() {
@@ -68,7 +70,8 @@ fn label_change(namespace: &Namespace, linkerd: bool) -> Option<Option<&'static 
     let value = annotation(INJECT).or_else(|| annotation(LINKERD_INJECT).filter(|_| linkerd));
     let desired = value.map(|value| match value.as_str() {
         "disabled" => "disabled",
-        // Whatever else stands there, the webhook is to hear of the pods: it refuses what it does not understand.
+        // For any other value, pods must reach the webhook, which rejects values that it does not
+        // know.
         _ => "enabled",
     });
     let label = metadata
@@ -99,7 +102,7 @@ mod tests {
         let (sender, mut requests) = mpsc::unbounded_channel();
         let client = stub::client(move |path, sent| {
             let Some(name) = path.strip_prefix("/api/v1/namespaces/") else {
-                // The injector is there.
+                // The injector is installed.
                 return (StatusCode::OK, json!({}));
             };
             sender.send(name.to_owned()).unwrap();

@@ -1,4 +1,5 @@
-//! The mesh's roots in every namespace: a pod's first trust is mounted from there.
+//! Publishes the mesh's roots as a ConfigMap in every namespace. Pods mount it as their initial
+//! trust bundle.
 
 use std::sync::Arc;
 
@@ -13,11 +14,11 @@ use super::FIELD_MANAGER;
 use super::backoff::NamespaceBackoff;
 use crate::k8s::cache::CachedObjects;
 
-/// The ConfigMap's name.
+/// Name of the ConfigMap.
 pub const ROOTS_CONFIG_MAP: &str = "maille-roots";
-/// Its one key.
+/// Its only key.
 const KEY: &str = "roots.pem";
-/// A thousand namespaces take a second or two, and the API server hardly notices.
+/// A thousand namespaces take a second or two, with little load on the API server.
 const MAX_CONCURRENT: usize = 16;
 
 pub(super) async fn reconcile(
@@ -71,7 +72,7 @@ async fn write(client: Client, namespace: String, bundle: String) -> Result<(), 
         .patch(ROOTS_CONFIG_MAP, &parameters, &Patch::Apply(desired))
         .await
     {
-        // Its namespace has gone meanwhile, or is going.
+        // The namespace was deleted or is terminating.
         Err(kube::Error::Api(status))
             if status.code == 404 || status.message.contains("being terminated") =>
         {

@@ -1,4 +1,5 @@
-//! The API server trusts the webhooks by the mesh's own roots, old and new: a rotation needs nothing more.
+//! Keeps the webhooks' `caBundle` equal to the mesh's roots, old and new, so that root rotation
+//! needs no extra step.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::{
@@ -35,13 +36,13 @@ pub(super) async fn reconcile(client: Client, bundle: String) -> Result<(), kube
     reconcile_one(&client, VALIDATOR, &bundle, validators).await
 }
 
-/// Whether the API server asks about new pods at all.
+/// Whether the injection webhook is installed.
 pub(super) async fn has_injector(client: &Client) -> Result<bool, kube::Error> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
     api.get_opt(INJECTOR).await.map(|found| found.is_some())
 }
 
-/// One that is not there, or not yet, is nobody's fault.
+/// Updates one webhook configuration. A missing one is not an error.
 async fn reconcile_one<K>(
     client: &Client,
     name: &str,

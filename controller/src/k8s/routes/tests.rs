@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-/// Reads a route of the namespace `shop`.
+/// Parses a route in the namespace `shop`.
 fn parse_with(grants: &ReferenceGrants, kind: Kind, spec: &Value) -> RouteOutcome {
     let metadata = Metadata {
         name: "web.canary".to_owned(),
@@ -21,7 +21,8 @@ fn accepted(kind: Kind, spec: &Value) -> AnyObject {
     }
 }
 
-/// What becomes of a route: parents, refused rules and refused backends in a line.
+/// Asserts the one-line summary of a parsed route: its outcome, and its rejected rules and
+/// backends.
 fn check_with(grants: &ReferenceGrants, kind: Kind, spec: &Value, expected: &str) {
     let summary = match parse_with(grants, kind, spec) {
         RouteOutcome::Foreign => "foreign".to_owned(),
@@ -58,13 +59,13 @@ fn check(spec: &Value, expected: &str) {
     check_with(&ReferenceGrants::default(), Kind::HttpRoute, spec, expected);
 }
 
-/// With one parent, the service `web`.
+/// Returns a route spec whose only parent is the Service `web`.
 fn route(rules: Value) -> Value {
     let web = json!({"group": "", "kind": "Service", "name": "web", "port": 80});
     json!({"parentRefs": [web], "rules": rules})
 }
 
-/// As an API server completes it.
+/// Returns a backend reference with the API server's defaults.
 fn backend(name: &str) -> Value {
     json!({"group": "", "kind": "Service", "name": name, "port": 80, "weight": 1})
 }
@@ -145,7 +146,7 @@ fn a_rule_that_http_cannot_express_fails_alone() {
 
 #[test]
 fn malformed_routes_are_rejected() {
-    // Whoever reaches the webhook can ask about it all the same.
+    // The API server would reject these, but any client of the webhook can send them.
     check(&route(json!(["all"])), "refused: spec.rules[0]");
     let mut forged = route(json!([{"backendRefs": [backend("web")]}]));
     forged["rules[7]"] = json!("all");
@@ -207,7 +208,7 @@ fn first_match_on_a_header_wins() {
     }
 }
 
-/// As an API server completes it.
+/// Returns a mirror filter with the API server's defaults.
 fn mirror(to: &Value) -> Value {
     json!({"type": "RequestMirror", "requestMirror": {"backendRef": to, "percent": 10}})
 }
@@ -290,7 +291,7 @@ fn hostnames_matter_only_for_tls_routes() {
     };
     check(Kind::TlsRoute, &spec, "refused: spec.hostnames");
     check(Kind::HttpRoute, &spec, "as written");
-    // An API server lets a name stand twice.
+    // The API server accepts duplicate hostnames.
     spec["hostnames"] = json!(["shop.example", "shop.example"]);
     check(Kind::TlsRoute, &spec, "as written");
     check(Kind::HttpRoute, &spec, "as written");

@@ -11,7 +11,7 @@ use crate::model::{Command, MeshMode, Name, ObservedObject};
 
 const NOW: &str = "2026-12-18T12:00:00Z";
 
-/// What Kubernetes has, what is agreed on, and what stands between.
+/// The resource index, the pending changes and the committed state.
 struct Fixture {
     index: ResourceIndex,
     pending: PendingChanges,
@@ -61,7 +61,7 @@ impl Fixture {
         self.commit_all();
     }
 
-    /// The status that the one object shall have, if it shall change.
+    /// Returns the desired status of the only object, if it differs from the current one.
     fn desired(&self) -> Option<Value> {
         self.desired_with(Some(&[]))
     }
@@ -96,7 +96,7 @@ fn object(spec: &Value, status: &Value) -> DynamicObject {
     serde_json::from_value(object).unwrap()
 }
 
-/// Conditions in a line each.
+/// Formats each condition as one line.
 fn summarize(conditions: &Value) -> Vec<String> {
     let items = conditions.as_array().unwrap().iter();
     let line = |condition: &Value| {
@@ -116,7 +116,7 @@ fn check_route(rules: Value, expected: &[&str]) -> Value {
     let parent = &status["parents"][0];
     assert_eq!(parent["parentRef"], web);
     assert_eq!(summarize(&parent["conditions"]), expected, "{status}");
-    // Once it stands there, there is nothing to write.
+    // Once the status is written, there is nothing more to write.
     fixture.put(Kind::HttpRoute, &spec, &status);
     assert_eq!(fixture.desired(), None);
     status
@@ -199,7 +199,7 @@ fn only_the_first_missing_service_gets_a_suggestion() {
 fn route_oversized_by_its_errors_is_rejected() {
     let mut fixture = Fixture::new();
     let web = json!({"group": "", "kind": "Service", "name": "web"});
-    // Of each a sentence is kept.
+    // Each invalid name adds a message to the stored route.
     let names = vec!["("; 4_000];
     let filter =
         json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": names}});
@@ -290,7 +290,7 @@ fn maille_kinds_report_accepted_and_live() {
         json!({"targetRef": {"name": "web"}, "timeout": "soon"}),
         &["Accepted False UnsupportedValue"],
     );
-    // What was accepted holds until there is something better.
+    // The accepted version stays in effect until a valid one replaces it.
     fixture.put(
         Kind::TrafficPolicy,
         &json!({"timeout": "soon"}),
@@ -322,7 +322,7 @@ fn settings_with_too_few_addresses_are_rejected_until_enough_are_free() {
     settings.metadata.name = Some("default".to_owned());
     settings.metadata.namespace = None;
     let item = fixture.index.put(Kind::MeshSettings, settings).unwrap();
-    // All at once, as a new leader sees them.
+    // All at once, as a new leader observes them.
     let services = too_many_services()
         .objects
         .into_iter()
@@ -399,7 +399,7 @@ fn partial_support_is_reported_while_such_clients_exist() {
     let policy = |field: &str| json!({"targetRef": {"name": "web"}, field: "3s"});
     assert_eq!(actual(Kind::TrafficPolicy, policy("timeout")), [""; 0]);
     let [text] = &actual(Kind::TrafficPolicy, policy("connectTimeout"))[..] else {
-        panic!("it is one condition");
+        panic!("expected one condition");
     };
     assert!(text.starts_with("spec.connectTimeout: "), "{text}");
     let web = json!({"group": "", "kind": "Service", "name": "web"});
@@ -407,7 +407,7 @@ fn partial_support_is_reported_while_such_clients_exist() {
     let rule = json!({"filters": [rewrite], "backendRefs": [{"name": "next", "port": 80}]});
     let route = json!({"parentRefs": [web], "rules": [rule]});
     let [text] = &actual(Kind::HttpRoute, route)[..] else {
-        panic!("it is one condition");
+        panic!("expected one condition");
     };
     assert!(text.starts_with("spec.rules[0].filters[0]: "), "{text}");
 }
@@ -431,7 +431,7 @@ fn objects_from_maille_apply_are_not_overwritten() {
     assert_eq!(deleted.rejection, None);
     fixture.commit_all();
     assert_eq!(fixture.log.state.mesh().traffic_policies().len(), 1);
-    // And now it is the other way round.
+    // Kubernetes manages the kind from here on, so `maille apply` is rejected.
     let rejection = fixture.log.put(theirs).rejection.unwrap();
     assert!(
         rejection.message.contains("with kubectl"),

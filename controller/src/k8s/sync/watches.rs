@@ -1,5 +1,6 @@
-//! The watches of one term, read all the time. A connection hands over one event when it is asked, and fetches the next only then: whoever looked just between
-//! two proposals would find one each time, however many the API server has sent.
+//! Read-ahead for the watches of one term. A connection fetches an event only after the previous
+//! one is taken, so polling only between proposals would yield one event per batch, whatever the
+//! backlog.
 
 use std::pin::pin;
 
@@ -10,24 +11,26 @@ use tokio_stream::StreamMap;
 use crate::k8s::pending::WatchedKind;
 use crate::k8s::watch::WatchEvent;
 
-/// Sights that wait to be taken: the changes of some thousand pods, and as many kilobytes. Where no proposal comes through, the rest waits at the API server.
+/// Buffered events: changes to several thousand pods, at about 1 KB each. While proposals fail,
+/// further events wait at the API server.
 const MAX_READ_AHEAD: usize = 8_192;
 
 /// One watch for each kind.
 #[derive(Default)]
 pub(super) struct WatchSet {
     streams: StreamMap<WatchedKind, BoxStream<'static, Vec<WatchEvent>>>,
-    /// In the order in which they were read.
+    /// Events in the order received.
     buffer: Vec<WatchEvent>,
 }
 
 impl WatchSet {
-    /// Begins to watch a kind, in place of the watch that it had.
+    /// Starts watching a kind, replacing its previous watch.
     pub(super) fn insert(&mut self, kind: WatchedKind, watch: BoxStream<'static, Vec<WatchEvent>>) {
         self.streams.insert(kind, watch);
     }
 
-    /// All that they have said since the last time, or else what they say next. None: all have ended. Nothing is lost where it is given up.
+    /// Returns all buffered events, or waits for the next. `None` once all watches have ended.
+    /// Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<Vec<WatchEvent>> {
         if self.buffer.is_empty() {
             self.read().await?;
@@ -36,7 +39,7 @@ impl WatchSet {
         Some(std::mem::take(&mut self.buffer))
     }
 
-    /// Reads on for as long as some work takes.
+    /// Keeps reading events while `work` runs.
     pub(super) async fn read_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {

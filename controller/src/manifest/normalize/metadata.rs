@@ -1,4 +1,4 @@
-//! The metadata of exported and rendered manifests.
+//! Normalizes the metadata of exported and rendered manifests.
 
 use super::{ignore, values};
 use crate::{

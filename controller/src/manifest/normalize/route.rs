@@ -1,4 +1,4 @@
-//! The parts of a Gateway API route that the mesh does not use.
+//! Removes the parts of a Gateway API route that the mesh does not use.
 
 use serde_json::json;
 
@@ -51,9 +51,10 @@ pub(super) fn normalize(spec: &mut Node, kind: Kind, findings: &mut Findings) ->
     Ok(())
 }
 
-/// Returns whether the parent stays: a Service, or something that validation will reject.
+/// Returns whether to keep the parent: a Service, or something that validation will reject.
 fn normalize_parent(parent: &mut Node, kind: Kind, path: &str, findings: &mut Findings) -> bool {
-    // The API server fills in Gateway API's group, which has no Service: the core group is meant.
+    // The API server defaults the group to Gateway API's, which has no Service, so assume the core
+    // group.
     let default_group = foreign::group(kind.api_version());
     parent.retain(|key, value| key.name != "group" || value.text() != Some(default_group));
     let parent_kind = parent.get("kind").map_or(Some("Gateway"), Node::text);

@@ -1,4 +1,4 @@
-//! The parts of a Kubernetes Service that the mesh does not use.
+//! Removes the parts of a Kubernetes Service that the mesh does not use.
 
 use super::{Skip, ignore, values};
 use crate::{

@@ -1,4 +1,4 @@
-//! Rewrites that follow from the type of a field alone.
+//! Normalization that depends only on a field's type.
 
 use crate::manifest::{
     duration,

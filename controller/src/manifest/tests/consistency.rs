@@ -1,5 +1,5 @@
-//! The tables of fields and the strict types say the same: whatever passes the one reads as the other, and every field
-//! of the types is in a table.
+//! Checks that the schemas match the serde types: whatever passes validation deserializes, and
+//! every field of the types is in a schema.
 
 use proptest::{prelude::*, strategy::BoxedStrategy};
 use serde_json::{Map, Value, json};
@@ -13,7 +13,7 @@ use crate::{
     model::{AnyObject, Kind},
 };
 
-/// Any value that passes a shape.
+/// Generates any value that is valid for a shape.
 fn value(shape: Shape) -> BoxedStrategy<Value> {
     match shape {
         Shape::Object(fields) => object(fields, &[]),
@@ -129,10 +129,10 @@ fn valid_documents_deserialize_and_round_trip() {
     }
 }
 
-/// Fields that only what was observed in Kubernetes has: people do not write them.
+/// Fields that occur only in objects observed in Kubernetes. Users do not write them.
 const OBSERVED: [&str; 4] = ["clusterIPs", "exposure", "internalTrafficPolicy", "refused"];
 
-/// serde names the fields that it knows when it meets another.
+/// Relies on serde listing the known fields in its error for an unknown one.
 #[test]
 fn the_types_have_no_field_that_the_schemas_lack() {
     let known = |kind: Kind, path: &[&str]| -> Vec<String> {
@@ -168,7 +168,7 @@ fn the_types_have_no_field_that_the_schemas_lack() {
         let mut expected: Vec<String> = fields.iter().map(|field| field.name.to_owned()).collect();
         let mut actual = known(kind, path);
         actual.retain(|field| !OBSERVED.contains(&field.as_str()));
-        // A backend has one type in all routes, and of a connection there is nothing to change.
+        // All routes share one backend type, but connection routes have no filters.
         actual.retain(|field| !kind.routes_connections() || field != "filters");
         expected.sort();
         actual.sort();
@@ -178,7 +178,8 @@ fn the_types_have_no_field_that_the_schemas_lack() {
                 Shape::List(item, _) => (format!("{}[]", field.name), *item),
                 shape => (field.name.to_owned(), shape),
             };
-            // A tagged object reads its tag before anything else, so it names no fields here; the other test covers it.
+            // serde reads a tagged object's tag first and lists no fields. The other test covers
+            // those.
             if let Shape::Object(fields) = shape {
                 visit(kind, fields, &[path, &[step.as_str()]].concat(), known);
             }

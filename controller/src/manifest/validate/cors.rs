@@ -1,4 +1,4 @@
-//! `CORS` as a whole.
+//! Cross-field validation of the CORS filter.
 
 use super::ObjectValidator;
 use crate::model::kinds::http_route::{
@@ -6,7 +6,6 @@ use crate::model::kinds::http_route::{
     cors::{Cors, WILDCARD},
 };
 
-/// Browsers ask by this method whether they may send a request.
 const PREFLIGHT_METHOD: &str = "OPTIONS";
 
 pub(super) fn check(cors: &Cors, rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {

@@ -1,4 +1,4 @@
-//! `GRPCRoute` as a whole.
+//! Cross-field validation of `GRPCRoute`.
 
 use super::{
     ObjectValidator,

@@ -1,4 +1,4 @@
-//! `HTTPRoute` as a whole.
+//! Cross-field validation of `HTTPRoute`.
 
 use super::{ObjectValidator, parents};
 use crate::{
@@ -12,11 +12,10 @@ use crate::{
     },
 };
 
-/// Rules of one route, as Gateway API has it.
+/// Gateway API's limit on rules per route.
 const MAX_RULES: usize = 16;
-/// Matches of one rule, as Gateway API has it.
+/// Gateway API's limit on matches per rule.
 const MAX_MATCHES: usize = 64;
-/// Statuses that redirect.
 const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 
 pub(super) fn check(spec: &HttpRouteSpec, namespace: &str, validator: &mut ObjectValidator<'_>) {
@@ -28,7 +27,7 @@ pub(super) fn check(spec: &HttpRouteSpec, namespace: &str, validator: &mut Objec
     }
 }
 
-/// How many rules there are, and how many matches each has.
+/// Checks the limits on rules and matches. `matches` has the match count of each rule.
 pub(super) fn check_counts(matches: &[usize], validator: &mut ObjectValidator<'_>) {
     let rules = matches.len();
     if rules > MAX_RULES {
@@ -238,7 +237,7 @@ fn check_header_names(
         }
     }
     for (field, headers) in [("set", &modifier.set), ("add", &modifier.add)] {
-        // An Envoy would leave the caller's own value there.
+        // Envoy ignores an empty value, which would leave the client's value in place.
         for (index, _) in headers
             .iter()
             .enumerate()
@@ -257,7 +256,7 @@ fn check_header_names(
     validator.reject_duplicates(names, "header");
 }
 
-/// Headers that a route may not change.
+/// Returns the reason why a route may not modify this header, if any.
 fn protected_header(name: &str) -> Option<&'static str> {
     match name {
         "host" => Some("cannot be modified here; use a URLRewrite filter with `hostname`"),
@@ -285,7 +284,7 @@ fn check_redirect(redirect: &Redirect, rule: &Rule, at: &str, validator: &mut Ob
         && redirect.path.is_none()
         && redirect.port.is_none();
     if unchanged {
-        // Behind a POST that is meant at times: a 303 has its client ask the same place by GET.
+        // Only a warning: after a POST, a 303 to the same URL makes the client fetch it with GET.
         validator.warning(
             at,
             "this redirect points to the original URL; set `scheme`, `hostname`, `path` or `port`",
@@ -319,7 +318,7 @@ fn check_prefix(
     }
 }
 
-/// `without`: what becomes of requests where there is no backend.
+/// `consequence` describes what happens to traffic if the rule has no backend.
 pub(super) fn check_backends(
     rule: &Rule,
     at: &str,

@@ -1,4 +1,4 @@
-//! `TLSRoute` and `TCPRoute` as a whole.
+//! Cross-field validation of `TLSRoute` and `TCPRoute`.
 
 use super::{ObjectValidator, http_route::check_backends, parents};
 use crate::model::kinds::{TcpRouteSpec, TlsRouteSpec, http_route::Rule, tcp_route::TcpRule};

@@ -1,4 +1,4 @@
-//! `Service`, `Workload`, `AuthorizationPolicy` and `MeshSettings` as wholes.
+//! Cross-field validation of `Service`, `Workload`, `AuthorizationPolicy` and `MeshSettings`.
 
 use super::{ObjectValidator, traffic_policy};
 use crate::model::kinds::{
@@ -6,10 +6,11 @@ use crate::model::kinds::{
     mesh_settings::VipRange,
 };
 
-/// The range of a leaf's lifetime. Shorter floods the log; longer is cut by its issuer, which lives 72 h and is renewed after 24.
+/// The allowed leaf lifetimes. A shorter one would flood the log. A longer one would be capped by
+/// its issuer, which is valid for 72 h and renewed after 24 h.
 const LEAF_LIFETIME: (Duration, Duration) =
     (Duration::from_secs(600), Duration::from_secs(48 * 3600));
-/// Longer, and a changed address would not be noticed for too long.
+/// With a longer TTL, clients would take too long to see a changed address.
 const MAX_DNS_TTL: Duration = Duration::from_secs(3600);
 
 pub(super) fn service(spec: &ServiceSpec, validator: &mut ObjectValidator<'_>) {

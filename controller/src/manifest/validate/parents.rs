@@ -1,11 +1,11 @@
-//! The parents of a route of any kind.
+//! Validation of `parentRefs` for every route kind.
 
 use std::collections::BTreeMap;
 
 use super::ObjectValidator;
 use crate::model::kinds::http_route::ParentRef;
 
-/// Reports parents that stand twice: wholly, or a port beside the whole service.
+/// Reports duplicate parents, and a port that another parent already covers.
 pub(super) fn check(parents: &[ParentRef], namespace: &str, validator: &mut ObjectValidator<'_>) {
     let service = |parent: &ParentRef| {
         let namespace = parent.namespace.as_deref().unwrap_or(namespace);

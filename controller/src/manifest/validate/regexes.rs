@@ -6,8 +6,8 @@ use xds_api::re2;
 use super::ObjectValidator;
 use crate::model::AnyObject;
 
-/// Regular expressions in one route: as many as Gateway API allows matches. The leader compiles
-/// them before it handles the next change in Kubernetes.
+/// Regular expressions per route, equal to Gateway API's limit on matches. The leader compiles them
+/// before it handles the next Kubernetes change.
 const MAX_REGEXES: usize = 128;
 /// Bytes of one expression's text. The parser allocates about a hundred times as much.
 const MAX_TEXT_BYTES: usize = 64 << 10;

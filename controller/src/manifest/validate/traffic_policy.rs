@@ -1,4 +1,4 @@
-//! `TrafficPolicy` as a whole, and the same fields as defaults in `MeshSettings`.
+//! Cross-field validation of `TrafficPolicy`, and of the same fields in `MeshSettings.defaults`.
 
 use super::ObjectValidator;
 use crate::model::kinds::{

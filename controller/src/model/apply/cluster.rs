@@ -1,4 +1,4 @@
-//! The cluster itself: its name, trust, members and feature level.
+//! Cluster commands: initialization, trust roots, membership and feature level.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ impl State {
         Ok(ApplyResult::default())
     }
 
-    /// One root signs, and none goes that a good certificate leads to.
+    /// Checks that exactly one root is active, and that no removed root has valid certificates.
     fn check_roots(&self, roots: &[Root]) -> Result<(), Rejection> {
         let is_active = |root: &&Root| root.phase() == RootPhase::Active;
         let active = roots.iter().filter(is_active).count();
@@ -62,7 +62,7 @@ impl State {
             return Err(Rejection::new(RejectionCode::Invalid, message));
         }
         let is_retained = |old: &Root| roots.iter().any(|root| root.certificate == old.certificate);
-        // What is prepared has signed nothing.
+        // A prepared root has signed nothing.
         let has_signed = |root: &&Root| root.phase() != RootPhase::Prepared;
         let used = self.mesh.roots.iter().filter(has_signed);
         for root in used.filter(|root| !is_retained(root)) {
@@ -91,7 +91,7 @@ impl State {
         Ok(ApplyResult::default())
     }
 
-    /// There is about one issuer per member and day, so all are looked at.
+    /// Scans all issuers: there is only about one per member and day.
     pub(super) fn expire_issuers(&mut self, now: i64) {
         let expired = self
             .issuers

@@ -1,4 +1,4 @@
-//! Registered sidecars: they come, report health, and go.
+//! Instance commands: registration, health reports and removal.
 
 use std::net::IpAddr;
 
@@ -81,7 +81,7 @@ impl State {
         }
     }
 
-    /// A `Workload` may say which service account its sidecar must have.
+    /// Checks the sidecar's identity against the service account that its `Workload` may require.
     fn check_service_account(&self, instance: &Instance) -> Result<(), Rejection> {
         let workload = self.mesh.workloads.get(&instance.name);
         let required = workload.and_then(|entry| entry.object.spec.service_account.as_deref());
@@ -98,12 +98,14 @@ impl State {
     }
 }
 
-/// Whether the process of this generation may say how an instance is. Of a pod only Kubernetes may.
+/// Whether the process of this generation may update the instance. Only Kubernetes may update a
+/// pod.
 fn is_owned_by(instance: &Instance, generation: u64) -> bool {
     instance.source.is_none() && instance.generation == generation
 }
 
-/// A name belongs to an identity until it is withdrawn or its lease ends; within it, to the newest process.
+/// A name belongs to one identity until it is withdrawn or its lease expires. The newest process
+/// with that identity owns it.
 fn check_takeover(existing: &Instance, new: &Instance) -> Result<(), Rejection> {
     if existing.source.is_some() {
         let message = format!(
@@ -135,7 +137,7 @@ pub(super) fn validate_instance(instance: &Instance) -> Result<(), Rejection> {
     if name.namespace.is_empty() || name.name.is_empty() {
         return invalid("an instance needs a namespace and a name".to_owned());
     }
-    // A pod's sidecar asks who may call it before anybody knows where it is.
+    // A pod's sidecar requests its inbound policy before the pod's address is known.
     let min = usize::from(instance.source.is_none());
     if !(min..=MAX_INSTANCE_ADDRESSES).contains(&instance.addresses.len()) {
         return invalid(format!(

@@ -1,4 +1,4 @@
-//! Certificates go on the record, and the tokens that paid for them are used up, in one step.
+//! Issuance command: records certificates and consumes their join tokens atomically.
 
 use prost::Message;
 
@@ -8,12 +8,12 @@ use crate::model::{
 };
 
 impl State {
-    /// All or none: a certificate that is not on the record must not be handed out.
+    /// All or nothing, because an unrecorded certificate must not be returned to its client.
     pub(super) fn issue(&mut self, command: &Issue) -> Result<ApplyResult, Rejection> {
         let mut next = self.clone();
         let mut first_record = 0;
         let roots = self.mesh.roots.iter();
-        // Not everybody trusts one that is only prepared.
+        // Not every client trusts a prepared root yet.
         let signing = roots.filter(|root| root.phase() != RootPhase::Prepared);
         let signing: Vec<[u8; 32]> = signing.map(Root::sha256).collect();
         for certificate in &command.certificates {

@@ -1,4 +1,5 @@
-//! What not every controller reads is not agreed on: one from before would end, or have another mesh than the others.
+//! Feature level gate. Rejects writes that not every controller supports, because an older
+//! controller would exit or diverge.
 
 use crate::model::{
     Command, Kind, ObjectProblem, Rejection, RejectionCode, State, command::StageObjects,
@@ -6,7 +7,8 @@ use crate::model::{
 };
 
 impl State {
-    /// Where an object, as JSON, says what not every controller reads yet, and what to do about it.
+    /// Returns the path of a field in `json` that needs a higher feature level, and a message with
+    /// the remedy.
     pub fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
         let (path, level) = feature_levels::unsupported_field(kind, json, self.mesh.level)?;
         let members = self.members.values();
@@ -23,10 +25,7 @@ impl State {
         Some((path.to_owned(), message))
     }
 
-    /// Demands that every controller reads what a command writes.
-    ///
-    /// # Errors
-    /// One may not.
+    /// Fails unless every controller supports the objects that a command writes.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         let (Command::WriteObjects(write) | Command::StageObjects(StageObjects { write, .. })) =
             command
@@ -34,7 +33,7 @@ impl State {
             return Ok(());
         };
         let puts = write.puts.iter().map(|put| (&put.key, put.json.as_str()));
-        // Whoever deletes says the kind alone.
+        // A delete depends only on the kind.
         let deletes = write.deletes.iter();
         let deletes = deletes.map(|delete| (&delete.key, r#"{"spec":{}}"#));
         let problems = puts.chain(deletes).filter_map(|(key, json)| {

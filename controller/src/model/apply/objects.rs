@@ -1,4 +1,4 @@
-//! Objects are put and deleted, all or none, and must fit together afterwards.
+//! Object writes: atomic puts and deletes, which must leave all references consistent.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,11 +12,11 @@ use crate::model::{
     vip::RangeFull,
 };
 
-/// What a write would make of the mesh, checked but for virtual addresses.
+/// The mesh after a write, validated except for virtual IP allocation.
 pub(super) struct StagedWrite {
     pub(super) mesh: Mesh,
     pub(super) outcomes: Vec<ObjectOutcome>,
-    /// What is not as it was.
+    /// The objects that the write changed.
     pub(super) changed_keys: Vec<ObjectKey>,
 }
 
@@ -52,7 +52,7 @@ impl State {
         if !staged.changed_keys.is_empty() {
             let mut pool = self.vip_pool.clone();
             let settled = pool.reconcile(&mut mesh, &services, ranges_changed, self.log_index);
-            // What Kubernetes has may go without; that is no reason to refuse anything else.
+            // Kubernetes Services may already lack a virtual IP, which must not block other writes.
             if let Err(full) = settled
                 && mesh.unaddressed_count() > self.mesh.unaddressed_count()
             {
@@ -68,7 +68,7 @@ impl State {
         })
     }
 
-    /// The mesh with a write in it.
+    /// Applies a write to a copy of the mesh and validates the result.
     pub(super) fn stage_write(
         &self,
         command: &WriteObjects,
@@ -99,7 +99,7 @@ impl State {
         })
     }
 
-    /// What is being rolled out is not written beside it, and still fits afterwards.
+    /// Checks that a write changes no object of the current rollout, and is consistent with it.
     fn check_rollout(&self, staged: &StagedWrite) -> Result<(), Rejection> {
         let Some(rollout) = self.mesh.rollout() else {
             return Ok(());
@@ -122,7 +122,7 @@ impl State {
     }
 }
 
-/// No virtual address is left.
+/// Returns the rejection for an exhausted virtual IP range.
 fn range_full(full: RangeFull) -> Rejection {
     let message = format!(
         "MeshSettings {} has too few free virtual IPs for all Services; widen the range, or wait until released addresses can be reused",
@@ -131,7 +131,7 @@ fn range_full(full: RangeFull) -> Rejection {
     Rejection::new(RejectionCode::Exhausted, message)
 }
 
-/// Whether what was touched fits to the rest.
+/// Checks the references of the changed objects.
 fn check_references(
     older: &Mesh,
     newer: &Mesh,
@@ -142,7 +142,7 @@ fn check_references(
     if count == 0 {
         return Ok(());
     }
-    // The answer is remembered.
+    // Bounded, because the response is cached.
     problems.truncate(MAX_PROBLEMS);
     let message = match count > MAX_PROBLEMS {
         true => format!("the objects do not fit together in {count} places; nothing was written"),
@@ -283,7 +283,7 @@ fn check_expected(
     }
 }
 
-/// Only for errors whose cause is one level down.
+/// Formats an error with its direct source only.
 fn with_source(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(source) => format!("{error}: {source}"),

@@ -1,4 +1,4 @@
-//! What was observed in Kubernetes becomes the mesh, and nobody else writes it.
+//! Applies batches of Kubernetes changes, and protects the synced objects from other writers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl State {
         let (changed, skipped) = (next.changed, next.skipped);
         let mut state = next.state;
         let services: Vec<Name> = services.into_iter().collect();
-        // A service for which none is left goes without, and holds up nothing else.
+        // If the range is exhausted, a Service gets no virtual IP rather than blocking the batch.
         state
             .vip_pool
             .reconcile(&mut state.mesh, &services, settings_changed, self.log_index)
@@ -54,7 +54,8 @@ impl State {
         })
     }
 
-    /// Whether no more services are without a virtual address by these `MeshSettings`, as JSON, than now. Others are not taken: somebody would lose theirs.
+    /// Whether these `MeshSettings` (JSON) leave no more Services without a virtual IP than the
+    /// current ones. Other settings are not accepted, because a Service would lose its address.
     pub fn has_enough_vips(&self, json: &str) -> bool {
         let Ok(object) = AnyObject::from_json(Kind::MeshSettings, json) else {
             return false;
@@ -69,7 +70,7 @@ impl State {
         unaddressed(next) <= unaddressed(self.mesh.clone())
     }
 
-    /// What a person writes may not be what Kubernetes says.
+    /// Rejects a user's write to objects that Kubernetes manages.
     pub(super) fn check_not_k8s_managed(&self, write: &WriteObjects) -> Result<(), Rejection> {
         let puts = write.puts.iter().map(|PutObject { key, .. }| key);
         let mut keys = puts.chain(write.deletes.iter().map(|delete| &delete.key));
@@ -93,13 +94,13 @@ impl State {
     }
 }
 
-/// The state as it grows by one observation.
+/// The state while one batch is applied to it.
 struct BatchApplier<'a> {
     state: State,
     author: &'a Arc<str>,
-    /// Services that came, went or changed.
+    /// Services that were added, removed or changed.
     services: BTreeSet<Name>,
-    /// Whether the mesh's settings did.
+    /// Whether `MeshSettings` changed.
     settings_changed: bool,
     changed: bool,
     skipped: u32,
@@ -138,7 +139,7 @@ impl BatchApplier<'_> {
         }
     }
 
-    /// A namespace in which people have written what would be observed stays theirs.
+    /// Marks a namespace as managed by Kubernetes, unless users have applied Services to it.
     fn claim_namespace(&mut self, namespace: &str) {
         let mesh = &mut self.state.mesh;
         if mesh.is_k8s_namespace(namespace) {
@@ -217,7 +218,7 @@ impl BatchApplier<'_> {
         }
     }
 
-    /// A host's sidecar that registered under the name first keeps it.
+    /// Stores a pod, unless a host's proxy registered the name first.
     fn put_pod(&mut self, pod: &Instance) -> Option<()> {
         let source = pod.source.as_ref()?;
         let mesh = &mut self.state.mesh;
@@ -240,7 +241,7 @@ impl BatchApplier<'_> {
     }
 }
 
-/// Whether something newer of the same object is known.
+/// Whether a newer version of the same object is stored.
 fn is_stale(source: &K8sSource, existing: Option<&K8sSource>) -> bool {
     existing.is_some_and(|existing| existing.uid == source.uid && existing.version > source.version)
 }

@@ -1,4 +1,4 @@
-//! Certificates and identities are refused from one entry of the log on, until they are taken back or have ended anyway.
+//! Revocation commands. A certificate or identity stays revoked until it is unrevoked or expires.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use crate::model::{
 };
 
 impl State {
-    /// Said again it changes nothing; with another reason or end it takes the place of what was said. Of an administrator it always does, for it is about
-    /// the certificates until now.
+    /// Adds a revocation, or replaces one with a different reason or expiry. An administrator's is
+    /// always replaced, because it covers the certificates issued up to that time.
     pub(super) fn revoke(
         &mut self,
         revocation: &Revocation,
@@ -35,7 +35,7 @@ impl State {
                 );
                 return Err(Rejection::new(RejectionCode::Exhausted, message));
             }
-            // It has no connections in the mesh that would have to end.
+            // An administrator has no mesh connections that would need to be closed.
             None if revocation.is_administrator() => {}
             None => self.mesh.revoked_at = self.log_index,
         }
@@ -72,7 +72,7 @@ impl State {
         Ok(())
     }
 
-    /// Puts an entry and remembers its end.
+    /// Stores a revocation and indexes its expiry.
     pub(in crate::model) fn put_revocation(&mut self, revocation: Revocation) {
         let subject = revocation.subject.clone();
         if revocation.expires_at != 0 {
@@ -96,7 +96,7 @@ impl State {
         Ok(ApplyResult::default())
     }
 
-    /// What has ended is refused without us.
+    /// Removes expired revocations. Expired certificates are rejected anyway.
     pub(super) fn expire_revocations(&mut self, now: i64) {
         for _ in 0..MAX_EXPIRIES_PER_ENTRY {
             match self.revocations_by_expiry.get_min().cloned() {

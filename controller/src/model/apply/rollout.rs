@@ -1,4 +1,5 @@
-//! A change goes to a part of the clients first, to more of them, and to all or to none.
+//! Staged rollout commands. A change starts on a share of the clients, widens, and is finished or
+//! aborted.
 
 use std::sync::Arc;
 
@@ -45,7 +46,7 @@ impl State {
         let ranges_changed = staged.has_settings();
         pool.reconcile(&mut settled, &services, ranges_changed, self.log_index)
             .ok();
-        // Who went without an address before is not in the way.
+        // Services that already lacked a virtual IP do not block the rollout.
         if settled.vips != self.mesh.vips
             || settled.unaddressed_count() != self.mesh.unaddressed_count()
         {
@@ -113,7 +114,7 @@ impl State {
         Ok(ApplyResult::default())
     }
 
-    /// Makes the rollout's mesh anew where this entry has changed what it stands on.
+    /// Rebuilds the rollout's mesh if this entry changed the base mesh.
     pub(super) fn rebase_rollout(&mut self) {
         if self.mesh.index != self.log_index {
             return;

@@ -1,4 +1,4 @@
-//! Join tokens: made, used once, taken back, forgotten.
+//! Join token commands: create, consume, revoke and expire.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl State {
         Ok(ApplyResult::default())
     }
 
-    /// Uses a token up and gives back what it was.
+    /// Consumes a token and returns its previous state.
     pub(super) fn use_token(
         &mut self,
         id: &str,

@@ -1,4 +1,4 @@
-//! What is written of requests and connections that come in to a workload.
+//! Access log settings for a workload's inbound requests and connections.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::is_default;
 
-/// How a line looks.
+/// The access log format.
 #[derive(
     Clone,
     Copy,
@@ -23,11 +23,11 @@ use super::is_default;
 #[serde(rename_all = "camelCase")]
 #[repr(i32)]
 pub enum AccessLog {
-    /// Nothing is written.
+    /// Logging is disabled.
     None = 0,
-    /// As in Apache's combined log.
+    /// Apache's combined log format.
     Apache = 1,
-    /// One object a line.
+    /// One JSON object per line.
     Json = 2,
 }
 
@@ -35,7 +35,7 @@ impl AccessLog {
     /// Every spelling, for messages and the reference.
     pub const NAMES: [&str; 3] = ["none", "apache", "json"];
 
-    /// What one of these names means.
+    /// Parses one of `NAMES`.
     pub fn from_name(name: &str) -> Option<Self> {
         let formats = [Self::None, Self::Apache, Self::Json];
         let index = Self::NAMES.iter().position(|known| *known == name)?;
@@ -43,27 +43,27 @@ impl AccessLog {
     }
 }
 
-/// What holds for the whole mesh, and where that differs.
+/// The mesh-wide access log format and its overrides.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AccessLogs {
-    /// For all that no override names.
+    /// The format for workloads that no override matches.
     #[serde(default, skip_serializing_if = "is_default")]
     pub format: AccessLog,
-    /// Labels over namespace; among equals the first.
+    /// An override with labels takes precedence over one without. The first wins a tie.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Vec<AccessLogOverride>,
 }
 
-/// A part of the mesh with a log of its own.
+/// An access log format for part of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AccessLogOverride {
     /// The namespace.
     pub namespace: String,
-    /// Workloads in it by labels; all where it is absent.
+    /// Selects workloads in the namespace. Defaults to all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub match_labels: BTreeMap<String, String>,
-    /// What holds there.
+    /// The format for the selected workloads.
     pub format: AccessLog,
 }

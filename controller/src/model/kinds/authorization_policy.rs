@@ -1,4 +1,5 @@
-//! `AuthorizationPolicy`: who may call what. Denials first; then, where any allow policy selects a port, one must match.
+//! `AuthorizationPolicy`: access control. Deny policies are evaluated first. Then, if any allow
+//! policy selects the port, one of them must match.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +10,24 @@ use super::{Kind, Object, Spec, http_route::ServiceKind, is_default};
 /// An authorization policy.
 pub type AuthorizationPolicy = Object<AuthorizationPolicySpec>;
 
-/// What an `AuthorizationPolicy` says. With neither `selector` nor `targetRef` it holds for all of its namespace.
+/// The spec of an `AuthorizationPolicy`. Without `selector` or `targetRef`, it applies to its whole
+/// namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AuthorizationPolicySpec {
-    /// Workloads by their labels.
+    /// Selects workloads by label.
     #[serde(default, skip_serializing_if = "is_default")]
     pub selector: Option<LabelSelector>,
-    /// The workloads behind a service, on the ports that it targets.
+    /// Selects the workloads behind a Service, on its target ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub target_ref: Option<TargetRef>,
-    /// What a match does.
+    /// The action for matching requests.
     #[serde(default)]
     pub action: Action,
-    /// A rehearsal: whom it would refuse is let through, counted and written down.
+    /// Audit mode: requests that the policy would deny are allowed, counted and logged.
     #[serde(default, skip_serializing_if = "is_default")]
     pub audit: bool,
-    /// Alternatives. `Allow` without rules allows nothing; `Deny` without rules denies nothing.
+    /// Any rule may match. Without rules, `Allow` allows nothing and `Deny` denies nothing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rules: Vec<AuthorizationRule>,
 }
@@ -34,75 +36,75 @@ impl Spec for AuthorizationPolicySpec {
     const KIND: Kind = Kind::AuthorizationPolicy;
 }
 
-/// Selects by labels.
+/// A label selector.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct LabelSelector {
-    /// All must be there; at least one.
+    /// The labels that must all match. At least one is required.
     pub match_labels: BTreeMap<String, String>,
 }
 
-/// A service in the policy's namespace.
+/// A reference to a Service in the policy's namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TargetRef {
-    /// Empty (core).
+    /// Empty, for the core API group.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: String,
-    /// `Service`.
+    /// Always `Service`.
     #[serde(default)]
     pub kind: ServiceKind,
-    /// Its name.
+    /// The Service's name.
     pub name: String,
-    /// One port of it; all where it is absent.
+    /// One port of the Service. Defaults to all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
 }
 
-/// What a match does.
+/// The action for requests that match a policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "said by their names")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Action {
     #[default]
     Allow,
     Deny,
 }
 
-/// A source of `from` and a request of `to` must both fit; an absent list fits anything.
+/// A rule, which matches if both `from` and `to` do. An empty list matches anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AuthorizationRule {
-    /// Alternatives. Empty: anybody, without a certificate too.
+    /// Any source may match. Empty matches every client, even one without a certificate.
     #[serde(default, skip_serializing_if = "is_default")]
     pub from: Vec<Source>,
-    /// Alternatives. Empty: anything.
+    /// Any operation may match. Empty matches every request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub to: Vec<Operation>,
 }
 
-/// Who calls: all lists that are given must fit.
+/// Conditions on the client. Every non-empty list must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Source {
-    /// SPIFFE ids, exact or with one `*` at the end.
+    /// SPIFFE IDs, exact or with one `*` at the end.
     #[serde(default, skip_serializing_if = "is_default")]
     pub identities: Vec<String>,
-    /// Namespaces of the caller's identity.
+    /// Namespaces of the client's identity.
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespaces: Vec<String>,
 }
 
-/// What is called: all lists that are given must fit.
+/// Conditions on the request. Every non-empty list must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Operation {
     /// The workload's ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<u16>,
-    /// In upper case.
+    /// HTTP methods, in upper case.
     #[serde(default, skip_serializing_if = "is_default")]
     pub methods: Vec<String>,
-    /// Exact, or a prefix with one `*` at the end.
+    /// Exact paths, or prefixes with one `*` at the end.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paths: Vec<String>,
 }

@@ -1,14 +1,15 @@
-//! A length of time as Gateway API writes it (GEP-2257): `10s`, `1h30m`, `250ms`.
+//! Durations in Gateway API's format (GEP-2257): `10s`, `1h30m`, `250ms`.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-/// Up to four numbers of one to five digits, each with `h`, `m`, `s` or `ms`. Written in its shortest form.
+/// A duration of up to four numbers with one to five digits, each with `h`, `m`, `s` or `ms`. It is
+/// serialized in its shortest form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Duration(std::time::Duration);
 
-/// The text is not a duration.
+/// The error for a string that is not a valid duration.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error(
     "`{0}` is not a duration; write it as `250ms`, `10s`, `5m` or `1h30m` (up to four whole numbers, each with h, m, s or ms)"
@@ -16,27 +17,27 @@ pub struct Duration(std::time::Duration);
 pub struct DurationError(String);
 
 impl Duration {
-    /// A duration of so many milliseconds.
+    /// Creates a duration from milliseconds.
     pub const fn from_millis(millis: u64) -> Self {
         Self(std::time::Duration::from_millis(millis))
     }
 
-    /// A duration of so many seconds.
+    /// Creates a duration from seconds.
     pub const fn from_secs(secs: u64) -> Self {
         Self(std::time::Duration::from_secs(secs))
     }
 
-    /// As the standard library has it.
+    /// Returns the standard library's duration.
     pub const fn get(self) -> std::time::Duration {
         self.0
     }
 
-    /// In milliseconds; the parts are bounded, so this never overflows.
+    /// Returns the milliseconds. The parts are bounded, so this never overflows.
     pub fn as_millis(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether it is no time at all, which disables most timeouts.
+    /// Returns whether the duration is zero, which disables most timeouts.
     pub const fn is_zero(self) -> bool {
         self.0.is_zero()
     }

@@ -11,10 +11,10 @@ use super::is_default;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Exposure {
-    /// External IPs and load balancer IPs. They have the Service's own ports.
+    /// External IPs and load balancer IPs. They use the Service's own ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub addresses: BTreeSet<IpAddr>,
-    /// The Service port that each node port leads to.
+    /// The Service port that each node port maps to.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_ports: BTreeMap<u16, u16>,
 }

@@ -1,7 +1,8 @@
-//! Fields that came with a later feature level than the first that this binary implements.
+//! Fields that need a higher feature level than the lowest that this binary implements.
 //!
-//! A controller from before refuses an object that has one, and one that knows it would take it: they would agree on different meshes. So it is in no
-//! object that is agreed on before the mesh is at that level. A new value of an older field is not found here.
+//! An older controller rejects an object with such a field while a newer one accepts it, so
+//! replicas would diverge. No committed object may therefore have the field until the mesh is at
+//! its level. New values of existing fields are not detected here.
 
 use serde_json::Value;
 
@@ -9,13 +10,13 @@ use super::{AnyObject, Kind};
 
 struct GatedField {
     kind: Kind,
-    /// Names from the object on; lists on the way are passed through. A new kind has `spec` here.
+    /// The dotted path from the object's root, which passes through lists. A new kind uses `spec`.
     path: &'static str,
-    /// The first at which every controller knows it.
+    /// The first level at which every controller supports the field.
     level: u32,
 }
 
-/// A release adds its own, and takes out what came with a level that is the lowest by then.
+/// Each release adds its new fields, and removes those whose level has become the lowest supported.
 const FIELDS: &[GatedField] = &[GatedField {
     kind: Kind::Service,
     path: "spec.exposure",
@@ -30,17 +31,18 @@ fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedFi
     fields.filter(is_newer)
 }
 
-/// A field that an object, as JSON, has and that not every controller knows at this level: its path, and the level that it came with.
+/// Returns the path and level of a field in the object's JSON that `level` does not support.
 pub fn unsupported_field(kind: Kind, json: &str, level: u32) -> Option<(&'static str, u32)> {
     let mut fields = fields_after(kind, level).peekable();
-    // Mostly there is none, and nothing to be read.
+    // Usually no field is gated, so skip parsing.
     fields.peek()?;
     let mut object: Value = serde_json::from_str(json).ok()?;
     let field = fields.find(|field| remove_path(&mut object, field.path))?;
     Some((field.path, field.level))
 }
 
-/// An object, as JSON, without the fields that not every controller knows at this level; none where it has no such field.
+/// Returns the object's JSON without the fields that `level` does not support, or `None` if it has
+/// none.
 pub fn downgrade(kind: Kind, json: &str, level: u32) -> Option<String> {
     unsupported_field(kind, json, level)?;
     let mut object: Value = serde_json::from_str(json).ok()?;
@@ -51,7 +53,7 @@ pub fn downgrade(kind: Kind, json: &str, level: u32) -> Option<String> {
     Some(object.to_json())
 }
 
-/// Answers whether it was there.
+/// Removes the field at `path`, and returns whether it was present.
 fn remove_path(value: &mut Value, path: &str) -> bool {
     match (value, path.split_once('.')) {
         (Value::Array(items), _) => {

@@ -1,4 +1,4 @@
-//! Gateway API v1 `GRPCRoute` with Services as parents: how calls of a service are matched, changed and split.
+//! Gateway API v1 `GRPCRoute` with Services as parents: matches, modifies and splits gRPC calls.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,16 +8,16 @@ use super::{
     is_default,
 };
 
-/// A route.
+/// A `GRPCRoute` object.
 pub type GrpcRoute = Object<GrpcRouteSpec>;
 
-/// What a `GRPCRoute` says.
+/// The spec of a `GRPCRoute`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct GrpcRouteSpec {
-    /// The services whose calls it routes; as in `HTTPRoute`.
+    /// The Services whose calls are routed, as in `HTTPRoute`.
     pub parent_refs: Vec<ParentRef>,
-    /// At least one; tried by Gateway API's precedence, not in this order.
+    /// At least one rule. Rules are evaluated by Gateway API precedence, not in list order.
     pub rules: Vec<GrpcRule>,
 }
 
@@ -25,29 +25,29 @@ impl Spec for GrpcRouteSpec {
     const KIND: Kind = Kind::GrpcRoute;
 }
 
-/// One rule: where any match fits, the filters apply and a backend is drawn by weight.
+/// A rule: if any match succeeds, the filters apply and a backend is chosen by weight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct GrpcRule {
-    /// For people and metrics.
+    /// A name for display and metrics.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: Option<String>,
-    /// Alternatives. Empty: every call.
+    /// Any match may succeed. Empty matches every call.
     #[serde(default, skip_serializing_if = "is_default")]
     pub matches: Vec<GrpcMatch>,
-    /// Changes to headers; at most one of each type.
+    /// Filters, at most one of each type except mirrors.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filters: Vec<Filter>,
-    /// Where calls go. Empty: they end with UNAVAILABLE.
+    /// The backends. If empty, calls fail with UNAVAILABLE.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_refs: Vec<BackendRef>,
-    /// Why the mesh cannot do what the rule says; its calls end with UNAVAILABLE. Of Kubernetes' routes only.
+    /// Why the rule is unsupported. Its calls fail with UNAVAILABLE. Set only on Kubernetes routes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused: Option<String>,
 }
 
 impl GrpcRule {
-    /// What it does with what it matches, as a rule of an `HTTPRoute` without matches.
+    /// Returns the rule's filters and backends as an `HTTPRoute` rule without matches.
     pub fn to_http_rule(&self) -> Rule {
         Rule {
             name: self.name.clone(),
@@ -59,29 +59,29 @@ impl GrpcRule {
     }
 }
 
-/// Conditions that must all hold.
+/// Conditions that must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct GrpcMatch {
-    /// Absent: every method of every service.
+    /// The service and method. Defaults to any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub method: Option<MethodMatch>,
-    /// Each must hold.
+    /// Header conditions, which must all match.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: Vec<ValueMatch>,
 }
 
-/// A condition on what is called; at least one of its two parts.
+/// A condition on the gRPC service and method. At least one of them must be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MethodMatch {
-    /// How both are compared.
+    /// The match type for both.
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub match_type: ValueMatchType,
-    /// With its package: `shop.Cart`.
+    /// The service with its package, such as `shop.Cart`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service: Option<String>,
-    /// Without the service: `Add`.
+    /// The method without its service, such as `Add`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub method: Option<String>,
 }

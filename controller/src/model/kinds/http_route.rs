@@ -1,4 +1,4 @@
-//! Gateway API v1 `HTTPRoute` with Services as parents: how requests to a service are matched, changed and split.
+//! Gateway API v1 `HTTPRoute` with Services as parents: matches, modifies and splits HTTP requests.
 
 pub mod cors;
 pub mod mirror;
@@ -10,16 +10,17 @@ use crate::model::Name;
 use cors::Cors;
 use mirror::RequestMirror;
 
-/// A route.
+/// An `HTTPRoute` object.
 pub type HttpRoute = Object<HttpRouteSpec>;
 
-/// What an `HTTPRoute` says.
+/// The spec of an `HTTPRoute`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct HttpRouteSpec {
-    /// The services whose requests it routes; at least one. Where one is of another namespace, only the requests from the route's own.
+    /// The Services whose requests are routed, at least one. For a Service in another namespace,
+    /// the route applies only to clients in its own.
     pub parent_refs: Vec<ParentRef>,
-    /// At least one; tried by Gateway API's precedence, not in this order.
+    /// At least one rule. Rules are evaluated by Gateway API precedence, not in list order.
     pub rules: Vec<Rule>,
 }
 
@@ -27,36 +28,36 @@ impl Spec for HttpRouteSpec {
     const KIND: Kind = Kind::HttpRoute;
 }
 
-/// A service that the route attaches to.
+/// A Service that the route attaches to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ParentRef {
-    /// Empty (core); the long form `core` is accepted as input.
+    /// Empty, for the core API group. The long form `core` is accepted as input.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: String,
-    /// `Service`.
+    /// Always `Service`.
     pub kind: ServiceKind,
     /// The service's name.
     pub name: String,
-    /// The route's own where it is absent.
+    /// The Service's namespace. Defaults to the route's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespace: Option<String>,
-    /// One port of it; all where it is absent.
+    /// One port of the Service. Defaults to all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
-    /// One port of it, by name.
+    /// One port of the Service, by name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub section_name: Option<String>,
 }
 
 impl ParentRef {
-    /// The service that a route of this name means.
+    /// Returns the Service's name, defaulting the namespace to that of `route`.
     pub fn service(&self, route: &Name) -> Name {
         let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
         Name::new(namespace, self.name.as_str())
     }
 
-    /// Whether requests to this port of the service are meant.
+    /// Returns whether the reference selects this port of the Service.
     pub fn matches_port(&self, port: &ServicePort) -> bool {
         self.port.is_none_or(|expected| expected == port.port)
             && self
@@ -66,7 +67,7 @@ impl ParentRef {
     }
 }
 
-/// The one kind that may be referred to.
+/// The only kind that a reference may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceKind {
     /// core v1 `Service`.
@@ -74,44 +75,45 @@ pub enum ServiceKind {
     Service,
 }
 
-/// One rule: where any match fits, the filters apply and a backend is drawn by weight.
+/// A rule: if any match succeeds, the filters apply and a backend is chosen by weight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rule {
-    /// For people and metrics.
+    /// A name for display and metrics.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: Option<String>,
-    /// Alternatives. Empty: every request.
+    /// Any match may succeed. Empty matches every request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub matches: Vec<Match>,
-    /// At most one of each type, but for mirrors.
+    /// Filters, at most one of each type except mirrors.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filters: Vec<Filter>,
-    /// Where requests go. Empty without a redirect: 500.
+    /// The backends. If empty and there is no redirect, requests get a 500 response.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_refs: Vec<BackendRef>,
-    /// Limits in time.
+    /// The request and attempt timeouts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: Option<Timeouts>,
-    /// Why the mesh cannot do what the rule says; its requests are answered with 500. Of Kubernetes' routes only: people's are refused as a whole.
+    /// Why the rule is unsupported. Its requests get a 500 response. Set only on Kubernetes routes,
+    /// because `maille apply` rejects the whole route.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused: Option<String>,
 }
 
-/// Conditions that must all hold.
+/// Conditions that must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Match {
-    /// Absent: every path.
+    /// The path condition. Defaults to any path.
     #[serde(default, skip_serializing_if = "is_default")]
     pub path: Option<PathMatch>,
-    /// Each must hold.
+    /// Header conditions, which must all match.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: Vec<ValueMatch>,
-    /// Each must hold.
+    /// Query parameter conditions, which must all match.
     #[serde(default, skip_serializing_if = "is_default")]
     pub query_params: Vec<ValueMatch>,
-    /// In upper case.
+    /// The HTTP method, in upper case.
     #[serde(default, skip_serializing_if = "is_default")]
     pub method: Option<String>,
 }
@@ -120,10 +122,10 @@ pub struct Match {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PathMatch {
-    /// How it is compared.
+    /// The match type.
     #[serde(rename = "type", default)]
     pub match_type: PathMatchType,
-    /// Starts with `/` unless it is a regular expression.
+    /// The path, which starts with `/`, or a regular expression.
     #[serde(default = "root_path")]
     pub value: String,
 }
@@ -132,15 +134,15 @@ fn root_path() -> String {
     "/".to_owned()
 }
 
-/// How a path is compared.
+/// The type of a path match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathMatchType {
-    /// The whole path.
+    /// Matches the entire path.
     Exact,
-    /// Whole segments from the start: `/a` matches `/a` and `/a/b`, not `/ab`.
+    /// Matches leading segments: `/a` matches `/a` and `/a/b`, but not `/ab`.
     #[default]
     PathPrefix,
-    /// The whole path, by a regular expression in RE2 syntax.
+    /// Matches the entire path against a regular expression in RE2 syntax.
     RegularExpression,
 }
 
@@ -148,29 +150,29 @@ pub enum PathMatchType {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ValueMatch {
-    /// How it is compared.
+    /// The match type.
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub match_type: ValueMatchType,
-    /// A header's name compares without case, a parameter's with.
+    /// The name, which is case-insensitive for a header and case-sensitive for a parameter.
     pub name: String,
-    /// What to compare with.
+    /// The value or regular expression to match.
     pub value: String,
 }
 
-/// How a value is compared.
+/// The type of a header or query parameter match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueMatchType {
-    /// The whole value.
+    /// Matches the entire value.
     #[default]
     Exact,
-    /// The whole value, by a regular expression.
+    /// Matches the entire value against a regular expression.
     RegularExpression,
 }
 
-/// A change to requests or answers; `type` names the one field that is set.
+/// A filter on requests or responses. `type` names the one field that is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", deny_unknown_fields)]
-#[expect(missing_docs, reason = "Gateway API's own names")]
+#[expect(missing_docs, reason = "the names come from Gateway API")]
 pub enum Filter {
     RequestHeaderModifier {
         #[serde(rename = "requestHeaderModifier")]
@@ -198,7 +200,7 @@ pub enum Filter {
 }
 
 impl Filter {
-    /// The `type` as documents write it.
+    /// Returns the `type` as written in manifests.
     pub const fn type_name(&self) -> &'static str {
         match self {
             Self::RequestHeaderModifier { .. } => "RequestHeaderModifier",
@@ -211,17 +213,17 @@ impl Filter {
     }
 }
 
-/// Changes to headers: first `set`, then `add`, then `remove`.
+/// Header modifications, applied in the order `set`, `add`, `remove`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct HeaderModifier {
-    /// Replaces.
+    /// Headers that replace any existing values.
     #[serde(default, skip_serializing_if = "is_default")]
     pub set: Vec<Header>,
-    /// Adds beside what is there.
+    /// Headers that are appended to any existing values.
     #[serde(default, skip_serializing_if = "is_default")]
     pub add: Vec<Header>,
-    /// Removes by name.
+    /// The names of headers to remove.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remove: Vec<String>,
 }
@@ -229,29 +231,29 @@ pub struct HeaderModifier {
 /// A header.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[expect(missing_docs, reason = "said by their names")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct Header {
     pub name: String,
     pub value: String,
 }
 
-/// An answer that sends the client elsewhere.
+/// A redirect response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Redirect {
-    /// `http` or `https`; the request's where it is absent.
+    /// `http` or `https`. Defaults to the request's scheme.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scheme: Option<Scheme>,
-    /// The request's where it is absent.
+    /// Defaults to the request's host.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hostname: Option<String>,
-    /// The request's where it is absent.
+    /// Defaults to the request's path.
     #[serde(default, skip_serializing_if = "is_default")]
     pub path: Option<PathModifier>,
-    /// By scheme where that is set, else the listener's.
+    /// Defaults to the port of `scheme` if that is set, and otherwise to the listener's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
-    /// 301, 302, 303, 307 or 308; 302 where it is absent.
+    /// 301, 302, 303, 307 or 308. Defaults to 302.
     #[serde(default, skip_serializing_if = "is_default")]
     pub status_code: Option<u16>,
 }
@@ -259,13 +261,13 @@ pub struct Redirect {
 /// A URL's scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "said by their names")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Scheme {
     Http,
     Https,
 }
 
-/// A change of the request's host or path before it is sent on.
+/// A rewrite of the request's host or path before it is forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct UrlRewrite {
@@ -277,61 +279,62 @@ pub struct UrlRewrite {
     pub path: Option<PathModifier>,
 }
 
-/// A change of the path.
+/// A path replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", deny_unknown_fields)]
-#[expect(missing_docs, reason = "Gateway API's own names")]
+#[expect(missing_docs, reason = "the names come from Gateway API")]
 pub enum PathModifier {
     ReplaceFullPath {
         #[serde(rename = "replaceFullPath")]
         replace_full_path: String,
     },
-    /// Only with a `PathPrefix` match.
+    /// Valid only with a `PathPrefix` match.
     ReplacePrefixMatch {
         #[serde(rename = "replacePrefixMatch")]
         replace_prefix_match: String,
     },
 }
 
-/// A share of the traffic.
+/// A weighted backend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BackendRef {
-    /// Empty (core).
+    /// Empty, for the core API group.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: String,
-    /// `Service`.
+    /// Always `Service`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kind: ServiceKind,
     /// The service's name.
     pub name: String,
-    /// The route's own where it is absent.
+    /// The Service's namespace. Defaults to the route's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespace: Option<String>,
     /// A port of that service.
     pub port: u16,
-    /// Its share is `weight` over the sum of all.
+    /// The backend's share of traffic, relative to the sum of all weights.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub weight: u32,
-    /// Changes for this backend only.
+    /// Filters for this backend only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filters: Vec<Filter>,
-    /// Why it gets nothing, though it may exist; its share is answered with an error. Of Kubernetes' routes only.
+    /// Why the backend gets no traffic even if it exists. Its share of requests fails. Set only on
+    /// Kubernetes routes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused: Option<BackendRefusal>,
 }
 
-/// Why a backend gets nothing, by Gateway API's reasons.
+/// Gateway API's reason for rejecting a backend reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackendRefusal {
-    /// It is no `Service`.
+    /// The backend is not a `Service`.
     InvalidKind,
-    /// It is in a namespace that has no `ReferenceGrant` for it.
+    /// The backend's namespace has no `ReferenceGrant` for the route.
     RefNotPermitted,
 }
 
 impl BackendRef {
-    /// The service that a route of this name means.
+    /// Returns the Service's name, defaulting the namespace to that of `route`.
     pub fn service(&self, route: &Name) -> Name {
         let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
         Name::new(namespace, self.name.as_str())
@@ -350,14 +353,14 @@ const fn is_one(weight: &u32) -> bool {
     *weight == 1
 }
 
-/// Limits in time; `0s` means none.
+/// A rule's timeouts. `0s` disables one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Timeouts {
-    /// For the whole, retries included.
+    /// The timeout of the whole request, including retries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Duration>,
-    /// For one attempt; not longer than `request`.
+    /// The timeout of one attempt. It must not exceed `request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_request: Option<Duration>,
 }

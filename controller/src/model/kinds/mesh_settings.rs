@@ -1,4 +1,4 @@
-//! `MeshSettings`: what holds for the whole mesh. There is one, named `default`.
+//! `MeshSettings`: mesh-wide settings. There is one such object, named `default`.
 
 use std::collections::BTreeMap;
 
@@ -10,34 +10,34 @@ use super::{AccessLogs, Duration, Kind, Object, Spec, is_default, traffic_policy
 /// The mesh's settings.
 pub type MeshSettings = Object<MeshSettingsSpec>;
 
-/// The one name that `MeshSettings` may have.
+/// The only name that `MeshSettings` may have.
 pub const SETTINGS_NAME: &str = "default";
-/// The namespace in which the one `MeshSettings` is kept.
+/// The namespace in which `MeshSettings` is stored.
 pub const SETTINGS_NAMESPACE: &str = "maille-system";
 
-/// What `MeshSettings` says.
+/// The spec of `MeshSettings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MeshSettingsSpec {
-    /// Whether plain text is accepted.
+    /// Whether plaintext is accepted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mtls: Mtls,
-    /// What becomes of calls to ports that no `AuthorizationPolicy` allows anything at.
+    /// The decision for requests to ports that no allow policy selects.
     #[serde(default, skip_serializing_if = "is_default")]
     pub default_authorization: DefaultAuthorization,
-    /// Where virtual IPs come from.
+    /// The ranges for virtual IPs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vip_range: VipRange,
-    /// What holds where no `TrafficPolicy` says otherwise.
+    /// The defaults for fields that no `TrafficPolicy` sets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defaults: Defaults,
-    /// Certificates.
+    /// Certificate settings.
     #[serde(default, skip_serializing_if = "is_default")]
     pub identity: IdentitySettings,
-    /// Names.
+    /// DNS settings.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: DnsSettings,
-    /// What sidecars write of whatever comes in.
+    /// Access logging of inbound traffic.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,
 }
@@ -46,106 +46,106 @@ impl Spec for MeshSettingsSpec {
     const KIND: Kind = Kind::MeshSettings;
 }
 
-/// Whether plain text is accepted, and where that differs.
+/// The mesh-wide mTLS mode and its overrides.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Mtls {
-    /// For all that no override names.
+    /// The mode for ports that no override matches.
     #[serde(default)]
     pub mode: MtlsMode,
-    /// The most exact one wins: port over workload over namespace; among equals the first.
+    /// The most specific override wins: port, then workload, then namespace. The first wins a tie.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Vec<MtlsOverride>,
 }
 
-/// Whether plain text is accepted.
+/// Whether plaintext is accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MtlsMode {
-    /// Mutual TLS from the mesh, plain text from elsewhere.
+    /// Accepts mTLS from the mesh and plaintext from other clients.
     #[default]
     Permissive,
-    /// Mutual TLS only.
+    /// Accepts only mTLS.
     Strict,
 }
 
-/// What becomes of calls that are neither allowed nor denied by a policy.
+/// The decision for requests that no policy allows or denies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DefaultAuthorization {
-    /// They are let through.
+    /// Allows them.
     #[default]
     Allow,
-    /// They are let through, and counted as what `Deny` would refuse.
+    /// Allows them, and counts them as requests that `Deny` would reject.
     Audit,
-    /// They are refused.
+    /// Denies them.
     Deny,
 }
 
-/// A part of the mesh with a mode of its own.
+/// An mTLS mode for part of the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MtlsOverride {
     /// The namespace.
     pub namespace: String,
-    /// Workloads in it by labels; all where it is absent.
+    /// Selects workloads in the namespace. Defaults to all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub match_labels: BTreeMap<String, String>,
-    /// Ports of them; all where it is empty.
+    /// Selects ports of those workloads. Defaults to all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<u16>,
-    /// What holds there.
+    /// The mode for the selected ports.
     pub mode: MtlsMode,
 }
 
-/// Where virtual IPs come from.
+/// The ranges from which virtual IPs are allocated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct VipRange {
-    /// 240.0.0.0/4 where it is absent.
+    /// Defaults to 240.0.0.0/4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub v4: Option<Ipv4Net>,
-    /// A /64 within fd00::/8 where it is absent.
+    /// Defaults to a /64 within fd00::/8.
     #[serde(default, skip_serializing_if = "is_default")]
     pub v6: Option<Ipv6Net>,
 }
 
-/// What holds where no `TrafficPolicy` says otherwise.
+/// The defaults for fields that no `TrafficPolicy` sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Defaults {
-    /// As in `TrafficPolicy`; none where it is absent.
+    /// As in `TrafficPolicy`. Defaults to no timeout.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<Duration>,
-    /// As in `TrafficPolicy`; 1s where it is absent.
+    /// As in `TrafficPolicy`. Defaults to 1s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connect_timeout: Option<Duration>,
-    /// As in `TrafficPolicy`; `peakEwma` where it is absent.
+    /// As in `TrafficPolicy`. Defaults to `peakEwma`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancer: Option<traffic_policy::Balancer>,
-    /// As in `TrafficPolicy`; off where it is absent.
+    /// As in `TrafficPolicy`. Disabled by default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<traffic_policy::Retries>,
-    /// As in `TrafficPolicy`; off where it is absent.
+    /// As in `TrafficPolicy`. Disabled by default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ejection: Option<traffic_policy::Ejection>,
-    /// As in `TrafficPolicy`; none where it is absent.
+    /// As in `TrafficPolicy`. Defaults to no limits.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Option<traffic_policy::Limits>,
 }
 
-/// Certificates.
+/// Certificate settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct IdentitySettings {
-    /// How long a workload's certificate lives; 24h where it is absent.
+    /// The lifetime of a workload certificate. Defaults to 24h.
     #[serde(default, skip_serializing_if = "is_default")]
     pub leaf_lifetime: Option<Duration>,
 }
 
-/// Names.
+/// DNS settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DnsSettings {
-    /// How long a resolver may keep an answer; 5s where it is absent.
+    /// The TTL of DNS records. Defaults to 5s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ttl: Option<Duration>,
 }

@@ -1,4 +1,4 @@
-//! An object of any kind: how it is told from its text, parsed and written.
+//! Objects of any kind, and their JSON serialization.
 
 use std::{fmt, sync::Arc};
 
@@ -13,7 +13,7 @@ use super::{
     TcpRoute, TlsRoute, TrafficPolicy, Workload,
 };
 
-/// The closed list of kinds. The numbers are part of the log's format.
+/// The resource kinds. The numbers are part of the Raft log's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Kind {
@@ -21,13 +21,13 @@ pub enum Kind {
     Service = 0,
     /// Gateway API `HTTPRoute`.
     HttpRoute = 1,
-    /// `Workload`: a host's program.
+    /// `Workload`: an application on a host.
     Workload = 2,
-    /// `AuthorizationPolicy`: who may call whom.
+    /// `AuthorizationPolicy`: access control.
     AuthorizationPolicy = 3,
-    /// `TrafficPolicy`: how a service is called.
+    /// `TrafficPolicy`: client-side traffic settings for a Service.
     TrafficPolicy = 4,
-    /// `MeshSettings`: what holds for all.
+    /// `MeshSettings`: mesh-wide settings.
     MeshSettings = 5,
     /// Gateway API `GRPCRoute`.
     GrpcRoute = 6,
@@ -38,7 +38,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every kind, in the order in which tables show them.
+    /// Every kind, in display order.
     pub const ALL: [Kind; 9] = [
         Kind::Service,
         Kind::HttpRoute,
@@ -51,7 +51,7 @@ impl Kind {
         Kind::MeshSettings,
     ];
 
-    /// The `kind` as documents write it.
+    /// Returns the `kind` as written in manifests.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::Service => "Service",
@@ -66,7 +66,7 @@ impl Kind {
         }
     }
 
-    /// The name of many, as Kubernetes' API has it.
+    /// Returns the plural resource name in the Kubernetes API.
     pub const fn plural(self) -> &'static str {
         match self {
             Kind::Service => "services",
@@ -81,7 +81,7 @@ impl Kind {
         }
     }
 
-    /// The `apiVersion` as documents write it.
+    /// Returns the `apiVersion` as written in manifests.
     pub const fn api_version(self) -> &'static str {
         match self {
             Kind::Service => "v1",
@@ -90,12 +90,12 @@ impl Kind {
         }
     }
 
-    /// Whether it has parents and backends.
+    /// Returns whether the kind is a route, with parents and backends.
     pub const fn is_route(self) -> bool {
         matches!(self, Kind::HttpRoute | Kind::GrpcRoute) || self.routes_connections()
     }
 
-    /// Whether it is a route of connections, not of requests.
+    /// Returns whether the kind routes connections rather than requests.
     pub const fn routes_connections(self) -> bool {
         matches!(self, Kind::TlsRoute | Kind::TcpRoute)
     }
@@ -107,34 +107,33 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What distinguishes one kind from another.
+/// The `spec` type of a kind.
 pub trait Spec:
     Serialize + DeserializeOwned + Clone + PartialEq + fmt::Debug + Send + Sync + 'static
 {
-    /// The kind that this is the `spec` of.
+    /// The kind that has this `spec`.
     const KIND: Kind;
 }
 
-/// A Kubernetes-shaped object. Its JSON has `apiVersion`, `kind`, `metadata` and `spec`, in this order.
+/// A Kubernetes-shaped object. Its JSON has `apiVersion`, `kind`, `metadata` and `spec`, in this
+/// order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object<S> {
     /// Name, namespace, labels, annotations.
     pub metadata: Metadata,
-    /// What is wanted.
+    /// The desired state.
     pub spec: S,
 }
 
 impl<S: Spec> Object<S> {
-    /// The text that is stored: no white space, fixed order of fields, maps sorted, defaults left out.
+    /// Returns the canonical JSON for storage: compact, in fixed field order, with sorted maps and
+    /// no defaults.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self)
-            .expect("an object's maps have string keys, so it always has a JSON form")
+            .expect("an object's maps have string keys, so it always serializes")
     }
 
-    /// Reads stored JSON.
-    ///
-    /// # Errors
-    /// The text is not an object of this kind.
+    /// Parses stored JSON. Fails if it is not an object of this kind.
     pub fn from_json(json: &str) -> Result<Self, KindError> {
         serde_json::from_str(json).map_err(|source| KindError {
             kind: S::KIND,
@@ -143,7 +142,7 @@ impl<S: Spec> Object<S> {
     }
 }
 
-/// JSON that is not an object of the kind it was said to be.
+/// The error for JSON that is not an object of the expected kind.
 #[derive(Debug, thiserror::Error)]
 #[error("JSON does not read as {kind}")]
 pub struct KindError {
@@ -189,7 +188,7 @@ struct RawObject<S> {
 
 /// An object whose kind is known only at run time.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "each variant is the kind of its name")]
+#[expect(missing_docs, reason = "each variant is named after its kind")]
 pub enum AnyObject {
     Service(Arc<Service>),
     HttpRoute(Arc<HttpRoute>),
@@ -203,10 +202,7 @@ pub enum AnyObject {
 }
 
 impl AnyObject {
-    /// Reads the JSON of an object of this kind.
-    ///
-    /// # Errors
-    /// The text is not an object of this kind.
+    /// Parses the JSON of an object. Fails if it is not an object of `kind`.
     pub fn from_json(kind: Kind, json: &str) -> Result<Self, KindError> {
         Ok(match kind {
             Kind::Service => Self::Service(Arc::new(Object::from_json(json)?)),
@@ -223,7 +219,7 @@ impl AnyObject {
         })
     }
 
-    /// The text that is stored.
+    /// Returns the canonical JSON for storage.
     pub fn to_json(&self) -> String {
         match self {
             Self::Service(object) => object.to_json(),
@@ -238,7 +234,7 @@ impl AnyObject {
         }
     }
 
-    /// What it says, where it is a route, to change it.
+    /// Returns the mutable spec if the object is a route.
     pub fn route_mut(&mut self) -> Option<&mut dyn RouteSpec> {
         Some(match self {
             Self::HttpRoute(route) => &mut Arc::make_mut(route).spec,
@@ -249,7 +245,7 @@ impl AnyObject {
         })
     }
 
-    /// Its kind.
+    /// Returns the object's kind.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Service(_) => Kind::Service,
@@ -264,7 +260,7 @@ impl AnyObject {
         }
     }
 
-    /// Its name and what is pinned to it.
+    /// Returns the object's metadata.
     pub fn metadata(&self) -> &Metadata {
         match self {
             Self::Service(object) => &object.metadata,

@@ -4,7 +4,7 @@ use super::AnyObject;
 use super::http_route::{PathMatchType, ValueMatch, ValueMatchType};
 
 impl AnyObject {
-    /// Returns every regular expression in the object, each after the path of its field.
+    /// Returns every regular expression in the object, as (field path, expression).
     pub fn regular_expressions(&self) -> Vec<(String, &str)> {
         let mut regexes = Vec::new();
         match self {

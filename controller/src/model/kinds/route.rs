@@ -1,39 +1,39 @@
-//! What routes of every kind have: parents, and rules with backends.
+//! The parts that all route kinds share: parents, and rules with backends.
 
 use super::{
     GrpcRouteSpec, HttpRouteSpec, TcpRouteSpec, TlsRouteSpec,
     http_route::{BackendRef, Filter, ParentRef},
 };
 
-/// What a route of any kind says.
+/// The spec of a route of any kind.
 pub trait RouteSpec {
-    /// The services that it is attached to.
+    /// Returns the Services that the route attaches to.
     fn parents(&self) -> &[ParentRef];
-    /// Its rules, in their order.
+    /// Returns the rules, in order.
     fn rules(&self) -> Vec<AnyRule<'_>>;
-    /// Both, to change them.
+    /// Returns the parents and the rules, mutably.
     fn parts_mut(&mut self) -> (&mut Vec<ParentRef>, Vec<AnyRuleMut<'_>>);
 }
 
-/// What a rule of any kind has.
+/// A view of a rule of any route kind.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "the fields of the kinds' own rules")]
+#[expect(missing_docs, reason = "the fields mirror those of each kind's rule")]
 pub struct AnyRule<'a> {
     pub backend_refs: &'a [BackendRef],
     pub filters: &'a [Filter],
     pub refused: Option<&'a str>,
 }
 
-/// The same, to change it.
+/// A mutable view of a rule of any route kind.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the fields of the kinds' own rules")]
+#[expect(missing_docs, reason = "the fields mirror those of each kind's rule")]
 pub struct AnyRuleMut<'a> {
     pub backend_refs: &'a mut [BackendRef],
     pub filters: &'a mut [Filter],
     pub refused: &'a mut Option<String>,
 }
 
-/// The kinds' specs differ in how rules match, and in whether rules have filters.
+/// Implements `RouteSpec`. The kinds differ in their matches, and in whether rules have filters.
 macro_rules! route_spec {
     ($spec:ty, $rule:ident: $filters:expr, $filters_mut:expr) => {
         impl RouteSpec for $spec {

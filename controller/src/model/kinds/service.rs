@@ -1,4 +1,5 @@
-//! core v1 `Service`: a name, a selector and ports. It has a virtual IP; its endpoints are what its selector matches.
+//! Core v1 `Service`: a name, a selector and ports. It has a virtual IP, and its endpoints are the
+//! workloads that match the selector.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -6,37 +7,39 @@ use serde::{Deserialize, Serialize};
 
 use super::{Exposure, Kind, Object, Spec, is_default};
 
-/// A service.
+/// A `Service` object.
 pub type Service = Object<ServiceSpec>;
 
-/// What a `Service` says.
+/// The spec of a `Service`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ServiceSpec {
-    /// Accepted because every exported Service has it; there is one type.
+    /// Accepted because every exported Service has it. Only one type is supported.
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub service_type: ServiceType,
     /// Labels that an instance must have. Empty selects nothing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub selector: BTreeMap<String, String>,
-    /// At least one.
+    /// At least one port.
     pub ports: Vec<ServicePort>,
-    /// Addresses that Kubernetes gave it, beside those of the mesh. People do not write them.
+    /// The cluster IPs from Kubernetes, in addition to the mesh's virtual IPs. Users do not set
+    /// them.
     #[serde(rename = "clusterIPs", default, skip_serializing_if = "is_default")]
     pub cluster_ips: Vec<IpAddr>,
     /// Whether endpoints that are not ready receive traffic.
     #[serde(default, skip_serializing_if = "is_default")]
     pub publish_not_ready_addresses: bool,
-    /// Whether a client stays with an endpoint, where no `TrafficPolicy` says how it is balanced.
+    /// Session affinity, unless a `TrafficPolicy` sets a balancer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub session_affinity: SessionAffinity,
-    /// Which endpoints come first.
+    /// Which endpoints are preferred.
     #[serde(default, skip_serializing_if = "is_default")]
     pub traffic_distribution: Option<TrafficDistribution>,
-    /// Which endpoints there are for a client; of Kubernetes' services only, for nobody else has nodes.
+    /// Which endpoints a client may use. Only Kubernetes Services have it, because only pods have
+    /// nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub internal_traffic_policy: InternalTrafficPolicy,
-    /// Where a Kubernetes Service is reached besides its cluster IPs. Users do not write it.
+    /// A Kubernetes Service's addresses other than its cluster IPs. Users do not set it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub exposure: Exposure,
 }
@@ -46,44 +49,44 @@ impl Spec for ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// The port with this number.
+    /// Returns the port with this number.
     pub fn port(&self, number: u16) -> Option<&ServicePort> {
         self.ports.iter().find(|port| port.port == number)
     }
 }
 
-/// Who stays with an endpoint.
+/// Whether a client sticks to one endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionAffinity {
-    /// Nobody.
+    /// No affinity.
     #[default]
     None,
-    /// Whoever calls from the same address.
+    /// Affinity by the client's IP address.
     ClientIP,
 }
 
-/// Which endpoints come first; the others get what those cannot take.
+/// A locality preference. Other endpoints get the traffic that the preferred ones cannot take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrafficDistribution {
     /// The older name of `PreferSameZone`.
     PreferClose,
-    /// Those of the client's zone, then of its region.
+    /// Prefers the client's zone, then its region.
     PreferSameZone,
-    /// Those on the client's node, then as `PreferSameZone`.
+    /// Prefers the client's node, then acts like `PreferSameZone`.
     PreferSameNode,
 }
 
 /// Which endpoints a client may call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InternalTrafficPolicy {
-    /// All of them.
+    /// All endpoints.
     #[default]
     Cluster,
-    /// Those on its own node, be there any or not.
+    /// Only the endpoints on the client's node, even if there are none.
     Local,
 }
 
-/// How a service is published. The mesh knows one way: a virtual IP.
+/// How a Service is exposed. The mesh supports only a virtual IP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceType {
     /// A virtual IP inside the mesh.
@@ -95,24 +98,24 @@ pub enum ServiceType {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ServicePort {
-    /// May be empty where there is one port only.
+    /// The name, which may be empty if the Service has only one port.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: String,
-    /// What clients connect to.
+    /// The port that clients connect to.
     pub port: u16,
-    /// What the endpoint listens on; `port` where it is absent.
+    /// The port that endpoints listen on. Defaults to `port`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub target_port: Option<PortRef>,
-    /// What is spoken; found by detection where it is absent.
+    /// The application protocol. It is detected if unset.
     #[serde(default, skip_serializing_if = "is_default")]
     pub app_protocol: Option<AppProtocol>,
-    /// The transport; TCP is the only one.
+    /// The transport protocol, which is always TCP.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: TransportProtocol,
 }
 
 impl ServicePort {
-    /// The target, with the default applied.
+    /// Returns the target port, with the default applied.
     pub fn target(&self) -> PortRef {
         self.target_port
             .clone()
@@ -123,7 +126,7 @@ impl ServicePort {
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransportProtocol {
-    /// The only one that the mesh carries.
+    /// The only protocol that the mesh carries.
     #[default]
     #[serde(rename = "TCP")]
     Tcp,
@@ -132,13 +135,13 @@ pub enum TransportProtocol {
 /// A port by number or by the name that the workload gives it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
-#[expect(missing_docs, reason = "said by the type")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum PortRef {
     Number(u16),
     Name(String),
 }
 
-/// The protocols that a port may declare; several spellings mean the same.
+/// An application protocol that a port may declare. Some protocols have several names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AppProtocol {
     /// HTTP/1.
@@ -184,7 +187,7 @@ impl AppProtocol {
         "kubernetes.io/wss",
     ];
 
-    /// Whether requests, and not only bytes, are seen.
+    /// Returns whether the proxy handles the traffic as HTTP requests.
     pub const fn is_http(self) -> bool {
         matches!(
             self,
@@ -192,7 +195,7 @@ impl AppProtocol {
         )
     }
 
-    /// Whether connections begin with the application's own TLS.
+    /// Returns whether connections start with the application's own TLS.
     pub const fn is_tls(self) -> bool {
         matches!(self, Self::Tls | Self::Https | Self::SecureWebSocket)
     }

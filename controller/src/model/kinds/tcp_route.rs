@@ -1,4 +1,4 @@
-//! Gateway API v1 `TCPRoute` with Services as parents: how the connections to a service are split.
+//! Gateway API v1 `TCPRoute` with Services as parents: splits the connections to a Service.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,16 +8,16 @@ use super::{
     is_default,
 };
 
-/// A route.
+/// A `TCPRoute` object.
 pub type TcpRoute = Object<TcpRouteSpec>;
 
-/// What a `TCPRoute` says.
+/// The spec of a `TCPRoute`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TcpRouteSpec {
-    /// The services whose connections it routes; as in `HTTPRoute`.
+    /// The Services whose connections are routed, as in `HTTPRoute`.
     pub parent_refs: Vec<ParentRef>,
-    /// Exactly one: there is nothing to match by.
+    /// Exactly one rule, because there is nothing to match on.
     pub rules: Vec<TcpRule>,
 }
 
@@ -25,17 +25,17 @@ impl Spec for TcpRouteSpec {
     const KIND: Kind = Kind::TcpRoute;
 }
 
-/// For each connection a backend is drawn by weight. A `TLSRoute` has the same.
+/// A rule of a `TCPRoute` or `TLSRoute`. Each connection goes to a backend chosen by weight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TcpRule {
-    /// For people.
+    /// A name for display.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: Option<String>,
-    /// Where connections go; without filters. Empty: they are refused.
+    /// The backends, without filters. If empty, connections are rejected.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_refs: Vec<BackendRef>,
-    /// Why the mesh cannot do what the rule says; its connections are refused. Of Kubernetes' routes only.
+    /// Why the rule is unsupported. Its connections are rejected. Set only on Kubernetes routes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused: Option<String>,
 }

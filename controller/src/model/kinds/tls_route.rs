@@ -1,21 +1,21 @@
-//! Gateway API v1 `TLSRoute` with Services as parents: how connections with the application's own TLS are split, by the name that they ask for.
+//! Gateway API v1 `TLSRoute` with Services as parents: splits passthrough TLS connections by SNI.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Object, Spec, http_route::ParentRef, tcp_route::TcpRule};
 
-/// A route.
+/// A `TLSRoute` object.
 pub type TlsRoute = Object<TlsRouteSpec>;
 
-/// What a `TLSRoute` says.
+/// The spec of a `TLSRoute`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TlsRouteSpec {
-    /// The services whose connections it routes; as in `HTTPRoute`.
+    /// The Services whose connections are routed, as in `HTTPRoute`.
     pub parent_refs: Vec<ParentRef>,
-    /// The names (SNI) that it is about, exact or with `*.` before them; at least one.
+    /// At least one server name (SNI) to match, exact or starting with `*.`.
     pub hostnames: Vec<String>,
-    /// Exactly one: there is nothing more to match by.
+    /// Exactly one rule, because there is nothing else to match on.
     pub rules: Vec<TcpRule>,
 }
 

@@ -1,4 +1,5 @@
-//! `TrafficPolicy`: how a service is called: balancing, retries, time, ejection, limits.
+//! `TrafficPolicy`: load balancing, retries, timeouts, outlier ejection and circuit breakers for a
+//! Service.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,28 +8,28 @@ use super::{Duration, Kind, Object, Spec, authorization_policy::TargetRef, is_de
 /// A traffic policy.
 pub type TrafficPolicy = Object<TrafficPolicySpec>;
 
-/// What a `TrafficPolicy` says. What it leaves out is as `MeshSettings.defaults` has it.
+/// The spec of a `TrafficPolicy`. Unset fields come from `MeshSettings.defaults`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TrafficPolicySpec {
-    /// The service, in the policy's namespace. A policy for one port wins over one for all.
+    /// The Service, in the policy's namespace. A policy for one port overrides one for all ports.
     pub target_ref: TargetRef,
-    /// How an endpoint is chosen.
+    /// Load balancing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancer: Option<Balancer>,
-    /// When a failed attempt is made again.
+    /// The retry policy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<Retries>,
-    /// For a whole request, retries included; a route's own wins.
+    /// The request timeout, including retries. A route's timeout takes precedence.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<Duration>,
-    /// For a TCP connect and the handshake.
+    /// The timeout for the TCP connect and the handshake.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connect_timeout: Option<Duration>,
-    /// When an endpoint that fails is left out for a while.
+    /// Outlier ejection.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ejection: Option<Ejection>,
-    /// What one proxy may have open to the service.
+    /// Circuit breaker limits for each proxy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Option<Limits>,
 }
@@ -37,22 +38,22 @@ impl Spec for TrafficPolicySpec {
     const KIND: Kind = Kind::TrafficPolicy;
 }
 
-/// How an endpoint is chosen.
+/// Load balancing settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Balancer {
     /// The algorithm.
     #[serde(rename = "type", default)]
     pub algorithm: Algorithm,
-    /// For `ringHash` and `maglev`: the request header that is hashed; the client's address where it is absent.
+    /// The request header that `ringHash` and `maglev` hash. Defaults to the client's address.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hash_header: Option<String>,
 }
 
-/// The algorithms.
+/// A load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[expect(missing_docs, reason = "the field's own names")]
+#[expect(missing_docs, reason = "these are the standard names")]
 pub enum Algorithm {
     #[default]
     PeakEwma,
@@ -63,36 +64,36 @@ pub enum Algorithm {
 }
 
 impl Algorithm {
-    /// Whether it uses a hash.
+    /// Returns whether the algorithm uses consistent hashing.
     pub const fn uses_hash(self) -> bool {
         matches!(self, Self::RingHash | Self::Maglev)
     }
 }
 
-/// When a failed attempt is made again.
+/// A retry policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Retries {
-    /// After the first attempt; 0 turns retries off.
+    /// The number of retries after the first attempt. 0 disables retries.
     pub attempts: u32,
-    /// What counts as a failure that may be tried again; connect failures, refused streams and 502 to 504 where it is empty.
+    /// The retry conditions. Defaults to connect failures, refused streams and 502 to 504.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on: Vec<RetryOn>,
-    /// For one attempt.
+    /// The timeout of one attempt.
     #[serde(default, skip_serializing_if = "is_default")]
     pub per_try_timeout: Option<Duration>,
-    /// The pause before a retry, doubled each time, with full jitter.
+    /// The backoff before a retry, which doubles each time, with full jitter.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backoff: Option<Backoff>,
-    /// What retries may cost.
+    /// The retry budget.
     #[serde(default, skip_serializing_if = "is_default")]
     pub budget: Option<RetryBudget>,
 }
 
-/// A condition for a retry, by the names that Envoy's `retry_on` has, or a status code (`503`).
+/// A retry condition: a name from Envoy's `retry_on`, or a status code such as `503`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "Envoy's own names")]
+#[expect(missing_docs, reason = "the names come from Envoy")]
 pub enum RetryOn {
     #[serde(rename = "5xx")]
     ServerError,
@@ -109,59 +110,59 @@ pub enum RetryOn {
     Status(u16),
 }
 
-/// The pause before a retry.
+/// The backoff between retries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Backoff {
-    /// Before the first.
+    /// The backoff before the first retry.
     pub base: Duration,
-    /// Ten times the base where it is absent.
+    /// The longest backoff. Defaults to ten times `base`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max: Option<Duration>,
 }
 
-/// What retries may cost: a share of the requests in flight, and a floor.
+/// A retry budget: a share of the requests in flight, with a minimum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RetryBudget {
-    /// Of the requests in flight, 0 to 100.
+    /// The percentage of requests in flight that may be retries, from 0 to 100.
     pub percent: u32,
-    /// Retries that may run whatever the share.
+    /// The number of concurrent retries that is always allowed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub min_concurrency: Option<u32>,
 }
 
-/// When an endpoint is left out for a while.
+/// Outlier ejection: when a failing endpoint is temporarily excluded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Ejection {
-    /// Failures in a row; 0 turns ejection off.
+    /// The number of consecutive failures that ejects an endpoint. 0 disables ejection.
     pub consecutive_errors: u32,
-    /// Between two looks at who may come back.
+    /// The interval between checks for endpoints that may return.
     #[serde(default, skip_serializing_if = "is_default")]
     pub interval: Option<Duration>,
-    /// The first time out; it grows with each ejection.
+    /// The duration of the first ejection. It grows with each further one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub base_time: Option<Duration>,
-    /// The longest time out.
+    /// The longest ejection.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_time: Option<Duration>,
-    /// Of all endpoints, at most this share is out, 0 to 100.
+    /// The largest percentage of endpoints that may be ejected, from 0 to 100.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_percent: Option<u32>,
 }
 
-/// What one proxy may have open to the service.
+/// Circuit breaker limits on one proxy's traffic to the Service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
-    /// Connections.
+    /// The limit on open connections.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_connections: Option<u32>,
-    /// Requests that wait for a connection.
+    /// The limit on requests that wait for a connection.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_pending_requests: Option<u32>,
-    /// Requests in flight.
+    /// The limit on requests in flight.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_requests: Option<u32>,
 }

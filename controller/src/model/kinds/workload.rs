@@ -1,4 +1,5 @@
-//! `Workload`: a program on a host. Its labels join those of the registered instance of the same name.
+//! `Workload`: an application on a host. Its labels are merged with those of the registered
+//! instance of the same name.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,29 +7,30 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessLog, AppProtocol, Kind, Object, Spec, is_default};
 
-/// A workload.
+/// A `Workload` object.
 pub type Workload = Object<WorkloadSpec>;
 
-/// What a `Workload` says.
+/// The spec of a `Workload`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct WorkloadSpec {
-    /// Where it is reached, in plain text, while no sidecar has registered it. Empty: only through its sidecar.
+    /// Plaintext addresses, used while no sidecar is registered. If empty, it is reachable only
+    /// through a sidecar.
     #[serde(default, skip_serializing_if = "is_default")]
     pub addresses: Vec<IpAddr>,
-    /// What it listens on.
+    /// The ports that it listens on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<WorkloadPort>,
-    /// The identity's last part; `default` where it is absent.
+    /// The last segment of its identity. Defaults to `default`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_account: Option<String>,
     /// `<region>` or `<region>/<zone>`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub locality: String,
-    /// Explicit listeners: where its sidecar listens for calls to services.
+    /// Explicit listeners on which its sidecar accepts traffic for Services.
     #[serde(default, skip_serializing_if = "is_default")]
     pub upstreams: Vec<Upstream>,
-    /// What its sidecar writes of whatever comes in; as in `MeshSettings` where it is absent.
+    /// The access log format for inbound traffic. Defaults to that of `MeshSettings`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: Option<AccessLog>,
 }
@@ -41,12 +43,12 @@ impl Spec for WorkloadSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct WorkloadPort {
-    /// What a service's `targetPort` may name.
+    /// The name that a Service's `targetPort` may refer to.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: String,
-    /// Its number.
+    /// The port number.
     pub port: u16,
-    /// What is spoken; by detection where it is absent.
+    /// The application protocol. It is detected if unset.
     #[serde(default, skip_serializing_if = "is_default")]
     pub app_protocol: Option<AppProtocol>,
 }
@@ -57,7 +59,7 @@ pub struct WorkloadPort {
 pub struct Upstream {
     /// A loopback address of the host, and a port.
     pub listen: SocketAddr,
-    /// Where it leads.
+    /// The Service port that the listener forwards to.
     pub service: UpstreamService,
 }
 
@@ -67,7 +69,7 @@ pub struct Upstream {
 pub struct UpstreamService {
     /// The service's name.
     pub name: String,
-    /// The workload's own where it is absent.
+    /// The Service's namespace. Defaults to the workload's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespace: Option<String>,
     /// A port of that service.

@@ -1,31 +1,32 @@
-//! What differs between two meshes.
+//! The difference between two meshes.
 
 use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{Mesh, ObjectTable};
 use crate::model::{Name, ObjectKey, kinds::Spec};
 
-/// One difference.
+/// One difference between two meshes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MeshChange {
-    /// An object came, went or changed.
+    /// An object was added, removed or changed.
     Object(ObjectKey),
-    /// An instance came, went or changed.
+    /// An instance was added, removed or changed.
     Instance(Name),
-    /// A service got, lost or changed its virtual addresses.
+    /// A Service's virtual IPs were assigned, released or changed.
     Vip(Name),
-    /// The trust roots or the trust domain.
+    /// The trust roots or the trust domain changed.
     Roots,
-    /// Certificates or identities were revoked, taken back, or have ended.
+    /// A revocation was added or removed, or has expired.
     Revocations,
-    /// The feature level: everything may be translated anew.
+    /// The feature level changed, which may affect the translation of everything.
     Level,
-    /// The log was begun afresh: everything a client knows is void.
+    /// The history was restarted, which invalidates everything that clients have.
     Incarnation,
 }
 
 impl Mesh {
-    /// What differs in `newer`. Takes time by what differs, not by what there is, where one mesh was made from the other.
+    /// Returns the changes from `self` to `newer`. If one mesh derives from the other, the cost
+    /// depends on the size of the difference, not of the mesh.
     pub fn diff(&self, newer: &Self) -> Vec<MeshChange> {
         let mut changes = Vec::new();
         if self.incarnation != newer.incarnation {

@@ -1,18 +1,18 @@
-//! What Gateway API's conditions say of a route at each of its parents.
+//! Gateway API status conditions of a route, per parent.
 
 use super::routes::{RouteError, RouteErrorKind, parent_path, rejected_rules, route_errors};
 use crate::model::{Mesh, ObjectKey, kinds::http_route::BackendRefusal};
 
-/// One of Gateway API's conditions.
+/// A Gateway API condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteCondition {
     /// `type`.
     pub kind: &'static str,
     /// `status`.
     pub is_true: bool,
-    /// Why it holds, or does not.
+    /// Machine-readable reason.
     pub reason: &'static str,
-    /// What is wrong; empty where nothing is.
+    /// The problem, or empty if there is none.
     pub message: String,
 }
 
@@ -36,7 +36,7 @@ impl RouteCondition {
     }
 }
 
-/// The conditions of a route, parent by parent.
+/// Returns a route's conditions for each parent.
 pub fn route_conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<RouteCondition>> {
     let errors = route_errors(mesh, key);
     let rejected = rejected_rules(mesh, key);
@@ -56,7 +56,7 @@ pub fn route_conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<RouteCondition>
         .collect()
 }
 
-/// A conflict counts only where the route holds at no port of the parent.
+/// A conflict affects a parent only if the route is in effect on none of its ports.
 fn affects_parent(mesh: &Mesh, key: &ObjectKey, parent: usize, error: &RouteError) -> bool {
     error.kind != RouteErrorKind::Conflict || !is_effective_on_any_port(mesh, key, parent)
 }
@@ -123,7 +123,7 @@ fn resolved(errors: &[RouteError]) -> RouteCondition {
     RouteCondition::failed(kind, reason, messages.collect::<Vec<_>>().join("; "))
 }
 
-/// Gateway API wants the message to begin so.
+/// Gateway API requires this message prefix.
 fn partially_invalid(rejected: &[(usize, String)]) -> RouteCondition {
     RouteCondition {
         kind: "PartiallyInvalid",

@@ -1,4 +1,4 @@
-//! Whether a route fits to the mesh: its parents, its backends, and the routes beside it.
+//! Validation of a route against the mesh: its parents, its backends and conflicting routes.
 
 use super::{ServiceReference, lookup};
 use crate::model::{
@@ -10,34 +10,33 @@ use crate::model::{
     },
 };
 
-/// In which way something of a route does not hold.
+/// The kind of a route error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteErrorKind {
-    /// There is no such service, or it has no such port.
+    /// The Service or port does not exist.
     Missing,
-    /// The port is declared as something that the route is not about.
+    /// The port's protocol does not suit the route.
     Protocol,
-    /// A route is attached to the port that excludes this one.
+    /// Another route on the port excludes this one.
     Conflict,
-    /// A backend gets nothing, though it may exist.
+    /// A backend receives no traffic, although it may exist.
     BackendRejected(BackendRefusal),
-    /// A rule asks for something that the mesh cannot do.
+    /// A rule uses an unsupported feature.
     Unsupported,
 }
 
-/// Something of a route that does not hold.
+/// An error in a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteError {
-    /// In which way.
     pub kind: RouteErrorKind,
-    /// The field.
+    /// The field path.
     pub path: String,
-    /// What is wrong and what to do.
+    /// The problem and how to fix it.
     pub message: String,
 }
 
-/// Everything of a route that does not hold. What may be meant is said of the first service that is missing: whoever writes a route in Kubernetes may name
-/// hundreds, and each status asks anew.
+/// Returns all errors of a route. Only the first missing Service gets a suggestion, because a
+/// Kubernetes route may name hundreds and every status update repeats the search.
 pub fn route_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
     let (mut found, mut suggest) = (Vec::new(), true);
     for reference in parents(mesh, key) {
@@ -86,7 +85,7 @@ fn backend_errors(mesh: &Mesh, key: &ObjectKey, suggest: &mut bool) -> Vec<Route
     looked_up.filter_map(to_error).collect()
 }
 
-/// A backend that understands requests alone can do nothing with any other connection.
+/// Reports an L4 route to a backend port that accepts only HTTP.
 fn backend_protocol_error(
     kind: Kind,
     reference: &ServiceReference,
@@ -117,14 +116,14 @@ fn rejection_message(rejection: BackendRefusal, reference: &ServiceReference) ->
     }
 }
 
-/// The rules of a route that the mesh cannot do, by number, and why.
+/// Returns the index and reason of each unsupported rule.
 pub fn rejected_rules(mesh: &Mesh, key: &ObjectKey) -> Vec<(usize, String)> {
     let rules = mesh.rules_of(key).into_iter().enumerate();
     let rejected = rules.filter_map(|(index, rule)| Some((index, rule.refused?.to_owned())));
     rejected.collect()
 }
 
-/// What a port would have to be declared as, for people.
+/// Returns the words that describe a route kind's required protocol in error messages.
 const fn protocol_hint(kind: Kind) -> (&'static str, &'static str, &'static str) {
     match kind {
         Kind::TcpRoute => ("opaque", "connection", "tcp or tls"),
@@ -133,7 +132,7 @@ const fn protocol_hint(kind: Kind) -> (&'static str, &'static str, &'static str)
     }
 }
 
-/// A route to a port that carries something else would never be tried.
+/// Reports a parent port with another protocol, on which the route would never match.
 fn parent_protocol_error(
     kind: Kind,
     reference: &ServiceReference,
@@ -152,8 +151,8 @@ fn parent_protocol_error(
     })
 }
 
-/// What is sent to a port goes by one kind of route of a namespace, and connections by one `TCPRoute`. People may not write others beside it; of
-/// Kubernetes' the others do not hold.
+/// Reports a conflict. Per namespace, a port takes one kind of route, and only one `TCPRoute`.
+/// `maille apply` rejects conflicting routes; those from Kubernetes have no effect.
 fn conflict(
     mesh: &Mesh,
     key: &ObjectKey,
@@ -188,7 +187,7 @@ fn conflict(
     })
 }
 
-/// Where a parent of a route stands in it.
+/// Returns the field path of a route's parent.
 pub fn parent_path(index: usize) -> String {
     format!("spec.parentRefs[{index}]")
 }
@@ -206,7 +205,8 @@ fn parents(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
     parents.map(reference).collect()
 }
 
-/// The port that a parent names by its name, which a number beside it must fit; 0 where there is none.
+/// Resolves a parent's `sectionName`, which must agree with its `port`. Returns 0 if no port
+/// matches.
 fn named_port(mesh: &Mesh, service: &Name, parent: &ParentRef) -> Option<u16> {
     parent.section_name.as_ref()?;
     let entry = mesh.services.get(service)?;
@@ -226,7 +226,7 @@ fn backends(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
         .collect()
 }
 
-/// Everything that a route refers to.
+/// Returns all references of a route.
 pub(super) fn references(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
     let mut found = parents(mesh, route);
     found.extend(backends(mesh, route));

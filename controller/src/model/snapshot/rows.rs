@@ -1,4 +1,4 @@
-//! What stands in a snapshot beside the model's own values: rows as messages. A field keeps its number for good.
+//! Protobuf messages of the snapshot rows that are not model types. Field numbers never change.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! What each command does, and when it is refused.
+//! Tests of each command's effects and rejections.
 
 use bytes::Bytes;
 use prost::Message;
@@ -26,7 +26,7 @@ fn outcomes(applied: &ApplyResult) -> Vec<WriteOutcome> {
 fn rejected(applied: ApplyResult) -> (RejectionCode, String) {
     let rejection = applied
         .into_result()
-        .expect_err("the command should have been refused");
+        .expect_err("the command should have been rejected");
     let problems = rejection
         .problems
         .iter()
@@ -50,7 +50,7 @@ fn object_is_created_unchanged_configured_and_deleted() {
     assert_eq!(
         (outcomes(&again), again.index),
         (vec![WriteOutcome::Unchanged], 2),
-        "the index stays where nothing changes"
+        "a no-op must not advance the index"
     );
     let changed = log.put(&service("web").replace("8080", "8081"));
     assert_eq!(
@@ -164,7 +164,7 @@ fn dangling_references_are_rejected() {
     );
     let report = messages.join("\n\n");
     insta::assert_snapshot!(report);
-    // Together they may go.
+    // The route and its backend can be deleted together.
     let Command::WriteObjects(mut write) = puts(&service("new")) else {
         unreachable!()
     };
@@ -244,7 +244,7 @@ fn released_virtual_ips_are_quarantined() {
         let name = format!("s{number}");
         log.put(&service(&name)).into_result().unwrap();
         let vip = log.state.mesh().vips()[&Name::new("default", name.as_str())];
-        assert!(assigned.insert(vip.v4), "{} was given twice", vip.v4);
+        assert!(assigned.insert(vip.v4), "{} was assigned twice", vip.v4);
         assert_eq!(
             log.state.mesh().vip_owner(&vip.v6.into()),
             Some(&Name::new("default", name.as_str()))
@@ -392,7 +392,7 @@ fn name_belongs_to_one_identity_and_its_newest_process() {
     assert_eq!(
         log.run(Command::Register(instance("web-1", 5))).index,
         registered.index,
-        "the same again changes nothing"
+        "an identical registration is a no-op"
     );
     assert_eq!(
         rejected(log.run(Command::Register(instance("web-1", 4)))).0,
@@ -483,7 +483,7 @@ fn token_is_single_use_bound_to_its_purpose_and_expires() {
     assert_eq!(
         rejected(log.run(join("w"))).0,
         RejectionCode::NotFound,
-        "a workload's token joins no controller"
+        "a workload token must not admit a controller"
     );
     log.run(join("c")).into_result().unwrap();
     assert_eq!(rejected(log.run(join("c"))).0, RejectionCode::TokenUsed);
@@ -495,7 +495,7 @@ fn token_is_single_use_bound_to_its_purpose_and_expires() {
     assert_eq!(
         log.state.issuance().count(),
         1,
-        "a refused certificate is not on the record"
+        "a rejected certificate must not be recorded"
     );
     log.time_millis += 61_000;
     assert_eq!(
@@ -512,7 +512,7 @@ fn token_is_single_use_bound_to_its_purpose_and_expires() {
     log.run(Command::Tick);
     assert!(
         log.state.tokens().is_empty(),
-        "expired tokens are forgotten in the end"
+        "expired tokens are eventually removed"
     );
 }
 
@@ -565,7 +565,11 @@ fn issuance_log_is_hash_chained_and_expires_from_the_front() {
     log.time_millis += 60_000;
     log.run(Command::Tick);
     check(&log.state, &[3]);
-    assert_eq!(log.state.mesh().index(), 1, "issuance moves no mesh index");
+    assert_eq!(
+        log.state.mesh().index(),
+        1,
+        "issuance must not advance the mesh index"
+    );
 }
 
 #[test]
@@ -624,7 +628,7 @@ fn diff_lists_what_changed() {
     assert!(after.diff(after).is_empty());
 }
 
-/// `route` as another kind, namespace and port of a parent.
+/// Like `route`, with a given kind, namespace and parent.
 fn route_of_kind(kind: &str, namespace: &str, name: &str, parent: &str) -> String {
     format!(
         "apiVersion: gateway.networking.k8s.io/v1\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{parentRefs: [{{kind: Service, {parent}}}], rules: [{{backendRefs: [{{name: web, namespace: default, port: 80}}]}}]}}\n---\n"
@@ -648,7 +652,7 @@ fn port_takes_one_route_kind_per_namespace() {
             "{message}"
         );
     }
-    // Another port, or another namespace's clients, are another matter.
+    // Routes for another port, or for another namespace's clients, do not conflict.
     for (namespace, parent) in [
         ("default", "name: web, port: 81"),
         ("desk", "name: web, namespace: default"),
@@ -690,7 +694,8 @@ fn port_takes_one_tcp_route_and_only_if_not_http() {
     check(&mut log, http, parent, "declares no opaque port here");
     let to_http = written("TCPRoute", "one", web, 80);
     check(&mut log, to_http, backend, "declares this port as HTTP");
-    // An HTTPRoute for all ports is about those that carry requests, this one about the others. Both may be about one that is not declared.
+    // An HTTPRoute for all ports applies to the HTTP ports, and a TCPRoute to the others. Both
+    // apply to a port without `appProtocol`.
     log.put(&written("HTTPRoute", "whole", "name: web, port: 80", 80))
         .into_result()
         .unwrap();

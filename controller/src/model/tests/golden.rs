@@ -1,6 +1,7 @@
-//! The bytes of level 1: what a released version has written must be read, and written the same, for ever.
+//! Golden files of feature level 1. Bytes that a released version wrote must always decode, and
+//! encode identically.
 //!
-//! `MAILLE_GOLDEN=write cargo test golden` writes files that are not there yet; it never replaces one.
+//! `MAILLE_GOLDEN=write cargo test golden` creates missing files. It never overwrites one.
 
 use std::path::PathBuf;
 
@@ -32,7 +33,7 @@ fn check(name: &str, actual: &[u8]) -> Vec<u8> {
     assert_eq!(
         hex::encode(actual),
         hex::encode(&expected),
-        "{name} is written otherwise than at level 1"
+        "{name} is encoded differently than at level 1"
     );
     expected
 }
@@ -160,7 +161,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// Those that came after the first snapshot's golden file.
+/// Returns the commands that the first snapshot's golden file does not cover.
 fn later_commands() -> Vec<(&'static str, Command)> {
     let Command::WriteObjects(write) = puts(&route("s", "web", "api", 80)) else {
         return Vec::new();
@@ -183,7 +184,7 @@ fn later_commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// An observation with something in every field.
+/// Returns a Kubernetes batch with every field set.
 fn sync_batch() -> Observe {
     let mut batch = observe::shop(4);
     batch.deleted_namespaces.push("old".to_owned());

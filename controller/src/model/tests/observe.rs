@@ -1,4 +1,4 @@
-//! What was observed in Kubernetes: by term and version, and beside what people write.
+//! Tests of the Kubernetes sync command: terms, versions, and coexistence with users' writes.
 
 use super::{TestLog, instance, puts, service};
 use crate::model::limits::VIP_QUARANTINE_ENTRIES;
@@ -15,7 +15,7 @@ pub(crate) fn source(uid: &str, version: u64) -> K8sSource {
     }
 }
 
-/// A service as it was observed, with an address of Kubernetes'.
+/// Returns a synced Service with a cluster IP.
 pub(crate) fn k8s_service(name: &str, address: &str, source: K8sSource) -> ObservedObject {
     let json = format!(
         r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"{name}","namespace":"shop"}},"spec":{{"selector":{{"app":"web"}},"ports":[{{"port":80,"targetPort":8080}}],"clusterIPs":["{address}"]}}}}"#
@@ -42,7 +42,7 @@ pub(crate) fn pod(name: &str, source: K8sSource) -> Instance {
     }
 }
 
-/// An observation of a whole little shop.
+/// Returns a batch with the namespace `shop`, one Service and one pod.
 pub(crate) fn shop(term: u64) -> Observe {
     Observe {
         term,
@@ -53,7 +53,7 @@ pub(crate) fn shop(term: u64) -> Observe {
     }
 }
 
-/// The same with a headless service: DNS answers the pod's address.
+/// Like `shop`, with a headless Service, for which DNS returns the pod's address.
 pub(crate) fn headless_shop(term: u64) -> Observe {
     let mut batch = shop(term);
     let json = &mut batch.objects[0].json;
@@ -178,7 +178,7 @@ fn only_kubernetes_writes_services_in_its_namespaces() {
         rejection_code(&log.delete(Kind::Service, "shop", "web")),
         Some(RejectionCode::Conflict)
     );
-    // A route of the mesh's own language is nobody's yet.
+    // Other namespaces remain open to `maille apply`.
     let applied_by_user = log.put(&service("own"));
     assert_eq!(applied_by_user.rejection, None);
 }
@@ -279,14 +279,14 @@ fn deleting_a_namespace_deletes_its_contents() {
     assert_eq!(mesh.vip_owner(&"10.96.0.7".parse().unwrap()), None);
 }
 
-/// The mesh's settings as a person writes them.
+/// Returns a user's write of `MeshSettings`.
 pub(crate) fn user_settings(spec: &str) -> Command {
     puts(&format!(
         "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {{name: default}}\nspec: {spec}\n"
     ))
 }
 
-/// The same as they were observed.
+/// Returns a batch with the same settings from Kubernetes.
 fn k8s_settings(version: u64, spec: &str) -> Observe {
     let Command::WriteObjects(write) = user_settings(spec) else {
         unreachable!()
@@ -303,7 +303,7 @@ fn k8s_settings(version: u64, spec: &str) -> Observe {
     }
 }
 
-/// A shop with one service more than a /24 has virtual addresses for; `web` is the last by name.
+/// Returns a batch with one more Service than a /24 has virtual IPs for. `web` sorts last.
 pub(crate) fn too_many_services() -> Observe {
     let mut batch = shop(1);
     for number in 0..254 {
@@ -324,12 +324,12 @@ fn service_waits_for_a_virtual_ip_while_the_range_is_full() {
     assert_eq!((rejection_code(&applied), applied.skipped), (None, 0));
     let web = Name::new("shop", "web");
     let addresses = |log: &TestLog| log.state.mesh().addresses_of(&web).len();
-    // Kubernetes' own.
+    // Only the cluster IP.
     assert_eq!(addresses(&log), 1);
     assert_eq!(log.state.mesh().unaddressed_count(), 1);
     assert_eq!(log.state.mesh().instances().len(), 1);
 
-    // All else goes on: settings that take nobody's address, too.
+    // Other changes still apply, including settings that take no Service's address.
     let strict = "{vipRange: {v4: 10.9.0.0/24}, mtls: {mode: Strict}}";
     assert_eq!(observe(&mut log, k8s_settings(2, strict)).skipped, 0);
     let applied_by_user = log.put(&service("own"));
@@ -346,7 +346,7 @@ fn service_waits_for_a_virtual_ip_while_the_range_is_full() {
     observe(&mut log, deletion);
     assert_eq!(addresses(&log), 1);
     log.index += VIP_QUARANTINE_ENTRIES;
-    // Whatever comes next in the log.
+    // Any log entry triggers the assignment.
     log.run(Command::Tick);
     assert_eq!(
         (addresses(&log), log.state.mesh().unaddressed_count()),
@@ -364,7 +364,7 @@ fn settings_that_take_addresses_from_services_are_skipped() {
     let narrow = k8s_settings(2, "{vipRange: {v4: 10.8.0.0/24}}");
     assert_eq!(observe(&mut log, narrow).skipped, 1);
     assert_eq!(log.state.mesh().vips().len(), 255);
-    // Kubernetes is still who writes them.
+    // Kubernetes still manages the settings.
     let fixed = k8s_settings(3, "{vipRange: {v4: 10.8.0.0/23}}");
     assert_eq!(observe(&mut log, fixed).skipped, 0);
 }
@@ -391,7 +391,7 @@ fn wider_range_assigns_the_missing_virtual_ips() {
 fn reused_cluster_ip_belongs_to_the_newer_service_after_restart_too() {
     let mut log = TestLog::new();
     observe(&mut log, shop(1));
-    // Kubernetes gives the address away again before anybody has said that `web` is gone.
+    // Kubernetes reassigns the address before the deletion of `web` is observed.
     let next = Observe {
         term: 1,
         objects: vec![k8s_service("api", "10.96.0.7", source("s2", 8))],
@@ -425,6 +425,6 @@ fn snapshot_includes_the_synced_state() {
     observe(&mut log, shop(3));
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
     assert_eq!(State::decode(&bytes[..]).unwrap(), log.state);
-    // In another cluster the terms begin anew.
+    // Raft terms restart in a new cluster.
     assert_eq!(log.state.restored("c2", 9).observed_term(), 0);
 }

@@ -1,4 +1,4 @@
-//! Pods by their addresses.
+//! Tests of pod lookup by address.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -29,7 +29,7 @@ fn address_belongs_to_the_serving_pod() {
     let mut log = TestLog::new();
     log.run(Command::Observe(shop(1)));
     assert_eq!(address_owner(&log).as_deref(), Some("web-1"));
-    // The next pod has the address while the last one is still seen to end, and is seen later than the next.
+    // The new pod has the address while the old one is still terminating, with a later update.
     let terminating = |version| Instance {
         other_ports: Some(Health::Unhealthy as i32),
         ..pod("web-1", source("p1", version))
@@ -39,7 +39,7 @@ fn address_belongs_to_the_serving_pod() {
         vec![pod("web-2", source("p2", 8)), terminating(9)],
     );
     assert_eq!(address_owner(&log).as_deref(), Some("web-2"));
-    // As long as neither serves, a sidecar is believed.
+    // While neither is serving, the pod with a sidecar wins.
     let plain = Instance {
         mesh: MeshMode::None as i32,
         other_ports: Some(Health::Unhealthy as i32),
@@ -65,7 +65,7 @@ fn address_belongs_to_the_serving_pod() {
 fn address_of_a_pod_on_a_lost_node_belongs_to_the_newest_pod() {
     let mut log = TestLog::new();
     log.run(Command::Observe(shop(1)));
-    // Nobody has said yet that the node of the first is gone.
+    // The loss of the first pod's node has not been reported yet.
     sync_pods(&mut log, vec![pod("web-2", source("p2", 8))]);
     assert_eq!(address_owner(&log).as_deref(), Some("web-2"));
     let plain = |name, source| Instance {
@@ -74,7 +74,7 @@ fn address_of_a_pod_on_a_lost_node_belongs_to_the_newest_pod() {
     };
     sync_pods(&mut log, vec![plain("web-3", source("p3", 9))]);
     assert_eq!(address_owner(&log).as_deref(), Some("web-3"));
-    // In a node's own network nobody has a sidecar.
+    // `hostNetwork` pods have no sidecar.
     let host_network = [("web-1", "p1", 10), ("web-2", "p2", 11)];
     let host_network = host_network.map(|(name, uid, version)| plain(name, source(uid, version)));
     sync_pods(&mut log, host_network.into());
@@ -98,13 +98,13 @@ fn pod_is_reached_by_the_ip_family_of_its_service() {
     check("10.96.0.7", both, "10.0.0.7");
     check("fd00:96::7", both, "fd00::7");
     check("10.96.0.7", ["fd00::7", "10.0.0.7"], "10.0.0.7");
-    // One that has no address of that family is called all the same.
+    // A pod without an address of that family is still an endpoint.
     check("fd00:96::7", ["10.0.0.7", "10.0.0.8"], "10.0.0.7");
-    // Of both families: as the pod has them.
+    // A dual-stack Service keeps the pod's order.
     check(r#"fd00:96::7","10.96.0.7"#, both, "10.0.0.7");
 }
 
-/// An endpoint that somebody has written down.
+/// Returns an endpoint of a manual EndpointSlice.
 fn slice_endpoint() -> Instance {
     Instance {
         ports: instance("db", 0).ports,
@@ -140,7 +140,7 @@ fn slice_endpoint_of_another_ip_family_is_omitted() {
     check(with_cluster_ips("10.96.0.7"), &both[..1]);
     check(with_cluster_ips("fd00:96::7"), &both[1..]);
     check(with_cluster_ips(r#"fd00:96::7","10.96.0.7"#), &both);
-    // DNS answers all that is written down for a headless one.
+    // For a headless Service, DNS returns all listed addresses.
     check(headless_shop(1), &both);
 }
 
@@ -191,7 +191,7 @@ fn slice_endpoint_uses_the_mesh_mode_of_its_pod() {
     };
     let identity = "spiffe://test.mesh/ns/default/sa/web";
     check(&mut log, "shop", (MeshMode::Native, 4743, identity));
-    // Whoever may write in a shop has no say in a bank.
+    // A slice in one namespace has no effect on a pod in another.
     check(&mut log, "bank", (MeshMode::None, 0, ""));
 }
 

@@ -1,4 +1,4 @@
-//! Properties of arbitrary logs.
+//! Property tests over arbitrary logs.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ use crate::model::{
     },
 };
 
-/// A command out of a small world, so that commands meet each other.
+/// Generates a command from a small set of names, so that commands interact.
 fn command() -> impl Strategy<Value = Command> {
     let name = || prop::sample::select(vec!["a", "b", "c", "d"]);
     prop_oneof![
@@ -53,7 +53,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A service and a pod of Kubernetes', which gives away few addresses again and again.
+/// Returns a Kubernetes Service and pod, from a small pool of reused addresses.
 fn k8s_batch(name: &str, address: u8, version: u64) -> Command {
     let pod = Instance {
         addresses: vec![format!("10.0.0.{address}")],
@@ -199,7 +199,7 @@ fn unknown_fields_are_errors() {
     };
     // SetLevel 1, and a second field.
     check(Bytes::from_static(&[0, 14, 0, 1, 8, 1, 16, 1]));
-    // A serial, and field 15.
+    // A serial number, and the unknown field 15.
     let certificate = IssueCertificate {
         record: Bytes::from_static(&[0x1a, 1, b'7', 0x7a, 1, b'x']),
         ..IssueCertificate::default()

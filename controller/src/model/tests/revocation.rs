@@ -1,4 +1,4 @@
-//! The deny list in the log: what is refused, until when, and the same for everybody.
+//! Tests of the replicated deny list: what it rejects, and until when.
 
 use bytes::Bytes;
 use prost::Message;
@@ -21,7 +21,7 @@ fn identity(subject: &str) -> Revocation {
     }
 }
 
-/// A certificate of the web's whose SHA-256 is 32 times this byte.
+/// Returns a revocation of a `web` certificate whose SHA-256 is this byte repeated.
 pub(super) fn certificate(byte: u8, expires_at: i64) -> Revocation {
     Revocation {
         subject: hex::encode([byte; 32]),
@@ -107,7 +107,7 @@ fn repeated_revocation_is_a_no_op_and_expired_ones_are_removed() {
     assert_eq!(log.state.mesh().revocations().len(), 2);
     log.time_millis += 1_000;
     let after = log.run(Command::Tick);
-    // The identity's stays, and so does the last time that something was revoked.
+    // The identity's entry remains, as does the index of the last revocation.
     assert_eq!(log.state.mesh().revocations().len(), 1);
     assert_eq!(after.index, log.index);
     assert_eq!(log.state.mesh().revoked_at(), first + 2);
@@ -127,7 +127,7 @@ fn admin_revocation_covers_earlier_certificates_and_spares_clients() {
         found.is_some()
     };
     assert!(is_revoked(&log, now) && !is_revoked(&log, now + 1));
-    // The next one is stolen, too.
+    // The replacement is also stolen.
     log.time_millis += 60_000;
     log.run(Command::Revoke(identity(ANN)))
         .into_result()

@@ -1,4 +1,4 @@
-//! A change that reaches a part of the clients first.
+//! Tests of staged rollouts.
 
 use super::observe::{too_many_services, user_settings};
 use super::{TestLog, instance, puts, route, service};
@@ -8,7 +8,7 @@ use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, RejectionCode, S
 
 fn stage(write: Command, max_bucket: u32) -> Command {
     let Command::WriteObjects(write) = write else {
-        panic!("only objects are staged");
+        panic!("only object writes can be staged");
     };
     Command::StageObjects(StageObjects {
         write,
@@ -28,7 +28,7 @@ fn step(log: &mut TestLog, step: RolloutStep, max_bucket: u32) -> ApplyResult {
     }))
 }
 
-/// Two services, and a route between them that is being rolled out to the first half of all places.
+/// Returns two Services, with a route between them staged for the first half of the buckets.
 fn with_rollout() -> TestLog {
     let mut log = TestLog::new();
     log.put(&(service("web") + &service("api")));

@@ -1,4 +1,4 @@
-//! Roots change, and no good certificate ever leads to one that is not trusted.
+//! Tests of root changes: a valid certificate always chains to a trusted root.
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,7 +9,7 @@ use crate::model::{
     command::{Issue, IssueCertificate, SetTrust},
 };
 
-/// Unix seconds at the log's beginning.
+/// The log's initial time, in Unix seconds.
 const START: i64 = 1_800_000_000;
 
 pub(super) fn root(byte: u8, phase: RootPhase) -> Root {
@@ -29,7 +29,7 @@ fn set_roots(log: &mut TestLog, roots: &[Root]) -> Result<(), RejectionCode> {
     outcome(log.run(Command::SetTrust(trust)))
 }
 
-/// A certificate of this root, good for a minute.
+/// Returns a command that records a one-minute certificate under `root`.
 pub(super) fn issue(root: &Root) -> Command {
     let record = IssuanceRecord {
         spiffe_id: "spiffe://test.mesh/ns/default/sa/web".to_owned(),
@@ -62,12 +62,16 @@ fn root_signs_only_while_all_clients_trust_it() {
     let [old, new] = [1, 2].map(|byte| root(byte, RootPhase::Active));
     let conflict = Err(RejectionCode::Conflict);
     set_roots(&mut log, std::slice::from_ref(&old)).unwrap();
-    assert_eq!(outcome(log.run(issue(&new))), conflict, "nobody knows it");
+    assert_eq!(
+        outcome(log.run(issue(&new))),
+        conflict,
+        "the root is unknown"
+    );
     set_roots(&mut log, &[old.clone(), root(2, RootPhase::Prepared)]).unwrap();
     assert_eq!(
         outcome(log.run(issue(&new))),
         conflict,
-        "not everybody does"
+        "the root is only prepared"
     );
     outcome(log.run(issue(&old))).unwrap();
     set_roots(&mut log, &[root(1, RootPhase::Retiring), new.clone()]).unwrap();
@@ -77,11 +81,15 @@ fn root_signs_only_while_all_clients_trust_it() {
     assert_eq!(
         set_roots(&mut log, only_new),
         conflict,
-        "the old one's certificate is good"
+        "the old root has a valid certificate"
     );
     log.time_millis += 61_000;
     set_roots(&mut log, only_new).unwrap();
-    assert_eq!(outcome(log.run(issue(&old))), conflict, "it is gone");
+    assert_eq!(
+        outcome(log.run(issue(&old))),
+        conflict,
+        "the old root is retired"
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What one round of asking means: wait, found, go on as a member, or end. Pure.
+//! Bootstrap decision for one discovery round: wait, found a cluster, resume, or exit. Pure.
 
 use std::collections::BTreeMap;
 
@@ -6,25 +6,25 @@ use xds_api::maille::v1 as proto;
 
 use crate::raft::types::{NodeId, Peer};
 
-/// Rounds for which two that started at once under one name look at each other before one of them gives way.
+/// Rounds that two controllers started together under one name wait before one of them exits.
 const NAME_CONFLICT_ROUNDS: u32 = 25;
 
-/// What this round's answers mean.
+/// The outcome of a discovery round.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BootstrapStep {
-    /// This directory is a member already.
+    /// This directory is already a member.
     Member(NodeId),
-    /// This controller writes the first membership.
+    /// This controller writes the initial membership.
     Initialize(BTreeMap<NodeId, Peer>),
-    /// Not yet, and why.
+    /// Try again later, for the given reason.
     Wait(String),
-    /// Others have a cluster, which does not know this directory; and what a person can do.
+    /// A cluster exists without this directory. Holds advice for the operator.
     Join(String),
-    /// Never, and why.
+    /// Give up, for the given reason.
     Fail(String),
 }
 
-/// A controller that may found a cluster.
+/// A controller that may found the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BootstrapPeer {
     pub(super) name: String,
@@ -32,7 +32,7 @@ pub(super) struct BootstrapPeer {
     pub(super) address: String,
 }
 
-/// What the answers of the others in a round, counted from 0, mean for `own`.
+/// Decides the next step for `local` from the peers' responses. `round` starts at 0.
 pub(super) fn decide(
     local: &BootstrapPeer,
     expect: u32,
@@ -97,7 +97,8 @@ pub(super) fn decide(
     }
 }
 
-/// Another directory's controller has the same name. The one that came second ends; whoever was there in the first round came first.
+/// Handles another controller with the same name. The later one exits. A controller that responds
+/// in round 0 started first.
 fn resolve_name_conflict(
     local: &BootstrapPeer,
     duplicate: &proto::HelloResponse,
@@ -144,7 +145,7 @@ mod tests {
             BootstrapStep::Wait(reason) | BootstrapStep::Join(reason) => {
                 assert!(reason.contains(expected), "{reason}")
             }
-            step => panic!("{step:?} instead of waiting for {expected}"),
+            step => panic!("got {step:?}, expected to wait for {expected}"),
         }
     }
 
@@ -230,7 +231,7 @@ mod tests {
             ..other("a", "d2")
         };
         assert!(is_rejected(member, 1));
-        // Of two that started at once, one.
+        // If both started together, exactly one exits.
         assert!(!is_rejected(other("a", "d2"), NAME_CONFLICT_ROUNDS));
         assert!(is_rejected(other("a", "d0"), NAME_CONFLICT_ROUNDS));
     }

@@ -1,4 +1,4 @@
-//! Whether a call is meant for this controller, and comes from whom it says.
+//! Peer request validation: checks the recipient and authenticates the sender.
 
 use xds_api::maille::v1 as proto;
 
@@ -7,7 +7,8 @@ use super::super::wire;
 use crate::peer_ca::PeerIdentity;
 use crate::tls::Caller;
 
-/// An address may belong to somebody else by now, and a wiped directory is another voter than the one it replaces.
+/// Validates an envelope. An address may have been reassigned, and a wiped directory is a different
+/// voter from the one that it replaces.
 pub(super) fn validate(
     envelope: &proto::Envelope,
     core: &RaftNode,

@@ -1,4 +1,4 @@
-//! A snapshot that the leader sends: onto the disk piece by piece, and read once before it is taken in.
+//! Receives a snapshot from the leader: streams it to disk, and verifies it before installation.
 
 use bytes::Bytes;
 use tonic::{Status, Streaming};
@@ -7,7 +7,7 @@ use xds_api::maille::v1 as proto;
 use crate::store::StoreError;
 use crate::store::snapshot::{PendingSnapshot, SnapshotReceiver, SnapshotStore};
 
-/// Takes in what follows the header.
+/// Receives the chunks that follow the header.
 pub(super) async fn receive(
     snapshots: &SnapshotStore,
     mut parts: Streaming<proto::SnapshotPart>,
@@ -21,7 +21,7 @@ pub(super) async fn receive(
     verify_received(receiver.finish().map_err(to_status)?).await
 }
 
-/// What has come, if it can be read: openraft ends a controller that cannot take a snapshot in.
+/// Verifies the file first, because a failed installation is fatal in openraft.
 async fn verify_received(received: PendingSnapshot) -> Result<PendingSnapshot, Status> {
     let result = tokio::task::spawn_blocking(move || received.verify().map(|()| received)).await;
     let result = result.map_err(|error| Status::internal(error.to_string()))?;
@@ -34,7 +34,7 @@ async fn verify_received(received: PendingSnapshot) -> Result<PendingSnapshot, S
             why = reason,
             "cannot read the snapshot from the leader; if it is corrupt, check the leader's disk"
         );
-        // The leader pauses before it sends the next.
+        // This code makes the leader back off before it retries.
         Status::failed_precondition(format!("cannot read the snapshot: {reason}"))
     })
 }
@@ -49,7 +49,7 @@ async fn write_chunk(
     result.map_err(to_status)
 }
 
-/// What the leader is told. Where there is no room it pauses before it sends the next.
+/// Maps an error to a status. For a full disk, the status makes the leader back off.
 fn to_status(error: StoreError) -> Status {
     if !error.is_disk_full() {
         return Status::internal(error.full_text());

@@ -1,4 +1,4 @@
-//! Members that change their peer address.
+//! Tests for members that change their peer address.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;

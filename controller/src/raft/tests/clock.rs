@@ -1,4 +1,4 @@
-//! One controller's clock is wrong, or nobody says what time it is.
+//! Tests for skewed and unavailable clocks.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,7 @@ async fn leader_with_a_fast_clock_uses_the_quorum_time() {
     let applied = write_service(&raft, "by a clock that is wrong").await;
     let committed = cluster.wait_converged(applied.index).await.time_millis();
     let skew = committed.abs_diff(system_clock());
-    assert!(skew < 60_000, "{skew} ms away from what time it is");
+    assert!(skew < 60_000, "committed time is off by {skew} ms");
 }
 
 fn behind() -> u64 {
@@ -61,12 +61,12 @@ async fn time_advances_under_a_leader_with_a_slow_clock() {
         }
     });
     let skew = later.await.abs_diff(system_clock());
-    assert!(skew < 60_000, "{skew} ms away from what time it is");
+    assert!(skew < 60_000, "committed time is off by {skew} ms");
 }
 
 static CLOCK_UNAVAILABLE: AtomicBool = AtomicBool::new(true);
 
-/// Who says 0 says nothing.
+/// A time of 0 counts as not reported.
 fn initially_unavailable() -> u64 {
     match CLOCK_UNAVAILABLE.load(Ordering::Relaxed) {
         true => 0,

@@ -1,4 +1,4 @@
-//! A cluster of controllers' Raft in this process.
+//! An in-process Raft cluster for tests.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -19,12 +19,12 @@ use crate::store::file_system::{Disk, FileSystem};
 use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
 
-/// How long a test waits for anything: generous, since machines are shared.
+/// Timeout for every wait. Generous, because test machines are shared.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The controllers of most tests.
+/// The controller names that most tests use.
 pub(super) const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 
-/// Settings of a test's controller.
+/// Returns the settings for a test controller.
 pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String>) -> RaftSettings {
     RaftSettings {
         name: name.to_owned(),
@@ -75,7 +75,7 @@ pub(super) struct TestNode {
 }
 
 impl Drop for TestCluster {
-    /// What a controller runs holds it, too: it would take the other tests' time until the last has ended.
+    /// Shuts down the runtimes. Their tasks keep the nodes alive, and would slow down other tests.
     fn drop(&mut self) {
         for raft in self.nodes.values().filter_map(|node| node.raft.as_ref()) {
             let mut runtime = raft
@@ -91,7 +91,7 @@ impl Drop for TestCluster {
 }
 
 impl TestCluster {
-    /// A cluster of controllers with these names, none of which runs yet.
+    /// Creates a cluster with the given controllers, without starting them.
     pub(super) fn new(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let admin = AdminCertificateSpec {
@@ -122,7 +122,7 @@ impl TestCluster {
         cluster
     }
 
-    /// A cluster of three that has a leader.
+    /// Starts three controllers and waits for a leader.
     pub(super) async fn three_nodes(
         configure: impl Fn(&mut RaftSettings) + Send + Sync + 'static,
     ) -> Self {
@@ -135,7 +135,7 @@ impl TestCluster {
         cluster
     }
 
-    /// The same of controllers that the configuration names, and what ends them.
+    /// Like `three_nodes`, with static membership. Also returns a recorder of fatal errors.
     pub(super) async fn three_static_nodes() -> (Self, LastFailure) {
         let failures = LastFailure::default();
         let sink = failures.clone();
@@ -149,7 +149,8 @@ impl TestCluster {
         (cluster.await, failures)
     }
 
-    /// The same of controllers that keep little of their logs, one of which is away. Answers which.
+    /// Like `three_nodes`, with short log retention and one follower stopped. Also returns its
+    /// name.
     pub(super) async fn three_nodes_one_stopped() -> (Self, &'static str) {
         let mut cluster = Self::three_nodes(|settings| {
             settings.snapshot_every = 20;
@@ -166,7 +167,7 @@ impl TestCluster {
         self.dir.path()
     }
 
-    /// Another controller, not started.
+    /// Adds a controller without starting it.
     pub(super) fn add(&mut self, name: &str) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let node = TestNode {
@@ -205,13 +206,13 @@ impl TestCluster {
         );
     }
 
-    /// Ends a controller; `abrupt`: without handing leadership over.
+    /// Stops a controller. With `abrupt`, it does not transfer leadership.
     pub(super) async fn stop(&mut self, name: &str, abrupt: bool) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
         raft.stop(abrupt).await;
     }
 
-    /// Ends a controller in the middle of everything, as `kill -9` does: its connections break.
+    /// Kills a controller like `kill -9`, which breaks its connections.
     pub(super) fn crash(&mut self, name: &str) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
         let runtime = raft.0.runtime.lock().unwrap().take();
@@ -228,7 +229,7 @@ impl TestCluster {
             .filter_map(|(name, node)| node.raft.as_ref().map(|raft| (name, raft)))
     }
 
-    /// The leader that all running controllers agree on.
+    /// Waits until all running controllers report the same leader, and returns its name.
     pub(super) async fn leader(&self) -> String {
         let found = wait_until("one leader", || {
             let names: Vec<String> = self
@@ -244,9 +245,10 @@ impl TestCluster {
         found.await
     }
 
-    /// Waits until the cluster has a name, every running controller is described, and all have applied the same.
+    /// Waits until the cluster is initialized, has a leader, and has a record of each running
+    /// controller.
     pub(super) async fn wait_ready(&self) {
-        wait_until("every controller to be described", || {
+        wait_until("every controller to have a member record", || {
             let count = self.running().count();
             let mut states = self
                 .running()
@@ -259,7 +261,8 @@ impl TestCluster {
         self.leader().await;
     }
 
-    /// Waits until all running controllers have applied at least this entry, and compares their states.
+    /// Waits until all running controllers have applied `index`, and asserts that their states
+    /// match.
     pub(super) async fn wait_converged(&self, index: u64) -> Arc<State> {
         wait_until("equal states", || {
             let states: Vec<_> = self
@@ -277,7 +280,7 @@ impl TestCluster {
                 assert_eq!(
                     state.mesh_hash(),
                     first.mesh_hash(),
-                    "one log, two meshes at entry {}",
+                    "states diverged at entry {}",
                     state.log_index()
                 );
             }
@@ -287,14 +290,14 @@ impl TestCluster {
     }
 }
 
-/// Why a controller ended, the last that did.
+/// The most recent fatal error of any controller.
 #[derive(Clone, Default)]
 pub(super) struct LastFailure(Arc<Mutex<String>>);
 
 impl LastFailure {
-    /// Waits until one has ended with these words, and forgets them.
+    /// Waits for a failure that contains `expected`, then clears it.
     pub(super) async fn wait_for(&self, expected: &str) {
-        wait_until("a controller to end", || {
+        wait_until("a controller to fail", || {
             let mut text = self.0.lock().unwrap();
             text.contains(expected).then(|| text.clear())
         })
@@ -302,12 +305,12 @@ impl LastFailure {
     }
 }
 
-/// The first of the three that is not this one.
+/// Returns the first of `NAMES` other than `name`.
 pub(super) fn other_than(name: &str) -> &'static str {
     NAMES.into_iter().find(|other| *other != name).unwrap()
 }
 
-/// Asks until there is an answer; panics with what it waited for.
+/// Polls until `attempt` returns a value. Panics on timeout.
 pub(super) async fn wait_until<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -322,8 +325,8 @@ pub(super) async fn wait_until<T>(description: &str, mut attempt: impl FnMut() -
     }
 }
 
-/// Asks until it is granted; panics with the last refusal. On a machine that is shared an election may come between any two steps, and whoever asks
-/// one that does not lead any more is told to try again.
+/// Retries until `attempt` succeeds, and panics with the last error on timeout. On a shared machine
+/// an election can occur between any two steps, which causes retryable errors.
 pub(super) async fn retry_until_ok<T, E: Debug>(
     description: &str,
     attempt: impl AsyncFn() -> Result<T, E>,
@@ -353,7 +356,8 @@ pub(super) async fn reopen(path: &Path, fs: &Arc<dyn FileSystem>) -> Arc<DataDir
     .await
 }
 
-/// A proposal of a writer that makes no other. It is made until it is answered, whoever leads by then, and applied once.
+/// Builds the only proposal of the client `writer`. It is retried across elections and applied
+/// once.
 pub(super) fn single_proposal(writer: &str, command: Command) -> Proposal {
     Proposal {
         author: "test".into(),
@@ -364,7 +368,7 @@ pub(super) fn single_proposal(writer: &str, command: Command) -> Proposal {
     }
 }
 
-/// A write of a service with this name, by a writer of its own.
+/// Builds a proposal that creates the Service `name`, with a unique client.
 pub(super) fn service_proposal(name: &str) -> Proposal {
     let json = format!(
         r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"{name}","namespace":"default"}},"spec":{{"ports":[{{"port":80}}],"selector":{{"app":"{name}"}}}}}}"#
@@ -381,7 +385,7 @@ pub(super) fn service_proposal(name: &str) -> Proposal {
     single_proposal(&format!("writer of {name}"), Command::WriteObjects(write))
 }
 
-/// Writes and expects it to be done.
+/// Creates the Service `name` and asserts success.
 pub(super) async fn write_service(raft: &Raft, name: &str) -> ApplyResult {
     let applied = raft
         .propose(service_proposal(name))
@@ -391,22 +395,23 @@ pub(super) async fn write_service(raft: &Raft, name: &str) -> ApplyResult {
     applied
 }
 
-/// Writes `w0` to `w199`, and waits until so much of the log is cut that whoever was away needs a snapshot. Answers the last entry.
+/// Writes `w0` to `w199`, then waits until the log is compacted so far that an offline member needs
+/// a snapshot. Returns the last write's index.
 pub(super) async fn write_until_compacted(raft: &Raft) -> u64 {
     let mut last = 0;
     for number in 0..200 {
         last = write_service(raft, &format!("w{number}")).await.index;
     }
-    wait_until("the log to be cut", || {
+    wait_until("the log to be compacted", || {
         (raft.status().purged > 100).then_some(())
     })
     .await;
     last
 }
 
-/// Waits until a controller that has come is a member and votes.
+/// Waits until a joining controller is a voter.
 pub(super) async fn wait_for_promotion(raft: &Raft) {
-    wait_until("a newcomer to vote", || {
+    wait_until("the new member to become a voter", || {
         let catching_up = *raft.catching_up().borrow();
         (raft.node().is_some() && !catching_up).then_some(())
     })

@@ -1,4 +1,4 @@
-//! openraft's own suite over our log and state machine.
+//! Runs openraft's storage conformance suite against the log and the state machine.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for TempStoreBuilder {
         let fs = Arc::new(Disk);
         let on_failure = OnFailure(Arc::new(|error| panic!("{error}")));
         let options = LogOptions {
-            // Small, so that the suite crosses segments and reads from the disk.
+            // Small, so that the suite crosses segment boundaries and reads from disk.
             segment_bytes: 16 << 10,
             cache_bytes: 0,
             ..LogOptions::new(

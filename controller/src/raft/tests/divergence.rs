@@ -1,4 +1,4 @@
-//! One log, and what each controller has made of it.
+//! Tests for divergence detection.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use xds_api::maille::v1 as proto;
 use super::cluster::{TestCluster, wait_until};
 use crate::model::State;
 
-/// The last digest of each controller, once all have one of the same entry.
+/// Returns each controller's latest digest, once all are for the same entry.
 fn digests(cluster: &TestCluster) -> Option<Vec<proto::Digest>> {
     let latest = cluster
         .running()
@@ -24,16 +24,16 @@ fn digests(cluster: &TestCluster) -> Option<Vec<proto::Digest>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_state_is_detected() {
     let cluster = TestCluster::three_nodes(|_| ()).await;
-    let latest = wait_until("digests of one entry", || digests(&cluster)).await;
+    let latest = wait_until("digests for the same entry", || digests(&cluster)).await;
     assert!(
         latest.iter().all(|digest| *digest == latest[0]),
         "{latest:?}"
     );
 
-    // Where it leads, the others say so.
+    // If c1 is the leader, the followers report the divergence.
     let diverged = cluster.raft("c1").core().unwrap();
     let healthy = cluster.raft("c2").core().unwrap();
-    wait_until("a difference to be told", || {
+    wait_until("the divergence to be reported", || {
         let mut state = State::default();
         state.skip(healthy.comparison.digest()?.entry);
         diverged.comparison.schedule(Arc::new(state));

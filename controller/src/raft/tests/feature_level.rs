@@ -1,4 +1,4 @@
-//! What an older controller could not read.
+//! Tests for feature level gating.
 #![allow(clippy::unwrap_used)]
 
 use super::cluster::{TestCluster, service_proposal};
@@ -21,7 +21,7 @@ async fn command_above_the_feature_level_never_enters_the_log() {
     );
     let applied = raft.propose(newer.clone()).await.unwrap();
     assert!(applied.rejection.is_some());
-    // Of what was in the log, the answer is remembered.
+    // If the proposal had been logged, its result would be cached.
     let state = raft.state().borrow().clone();
     assert_eq!(state.cached_result(&newer.client, newer.sequence), None);
 }

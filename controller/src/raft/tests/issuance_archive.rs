@@ -1,4 +1,4 @@
-//! What becomes of the record of certificates that have ended.
+//! Tests for the retention of issuance records.
 #![allow(clippy::unwrap_used)]
 
 use prost::Message;
@@ -10,7 +10,7 @@ use crate::raft::issuance_archive::RECORD_BYTES;
 use crate::raft::{Raft, system_clock};
 use crate::store::table::Table;
 
-/// A certificate that ended so many seconds ago.
+/// Builds a command that issues a certificate that expired `seconds` ago.
 fn expired_certificate(seconds: i64) -> Command {
     let record = IssuanceRecord {
         spiffe_id: "spiffe://mesh.local/ns/default/sa/web".to_owned(),
@@ -27,7 +27,7 @@ fn expired_certificate(seconds: i64) -> Command {
     })
 }
 
-/// The numbers of the records that a controller keeps.
+/// Returns the record numbers in a controller's archive.
 fn archived_numbers(raft: &Raft) -> Vec<u64> {
     let core = raft.core().unwrap();
     let rows = core.stores.tables.scan(Table::Issuance, &[], 100).unwrap();
@@ -39,7 +39,7 @@ fn archived_numbers(raft: &Raft) -> Vec<u64> {
 async fn every_controller_archives_records_until_retention_ends() {
     let (mut cluster, offline) = TestCluster::three_nodes_one_stopped().await;
     let raft = cluster.raft(&cluster.leader().await);
-    // The first of them ended longer ago than records are kept.
+    // The first certificate is already past retention.
     for seconds in [7_200, 60, 60, 60] {
         let issued = raft
             .propose(raft.internal_proposal(expired_certificate(seconds)))
@@ -47,11 +47,11 @@ async fn every_controller_archives_records_until_retention_ends() {
         issued.unwrap().into_result().unwrap();
     }
     write_until_compacted(&raft).await;
-    // It gets a snapshot, and these records are not in it.
+    // The controller installs a snapshot, which does not contain these records.
     cluster.start(offline).await;
     for name in NAMES {
         let raft = cluster.raft(name);
-        wait_until("its records to be complete", || {
+        wait_until("the archive to be backfilled", || {
             (raft.core().is_some() && archived_numbers(&raft) == [2, 3, 4]).then_some(())
         })
         .await;
@@ -71,7 +71,7 @@ async fn oldest_records_are_pruned_early_when_disk_space_runs_out() {
             .await;
         issued.unwrap().into_result().unwrap();
     }
-    wait_until("the oldest records to go", || {
+    wait_until("the oldest records to be pruned", || {
         (archived_numbers(&raft) == [4, 5]).then_some(())
     })
     .await;

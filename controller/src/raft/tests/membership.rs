@@ -1,4 +1,4 @@
-//! Forming, joining by token, removing, handing over.
+//! Tests for bootstrap, joining by token, member removal and leader transfer.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -121,7 +121,7 @@ async fn controller_joins_by_token_becomes_voter_and_can_be_removed() {
     }
     cluster.start("c4").await;
     let joined = cluster.raft("c4");
-    wait_until("the newcomer to vote", || {
+    wait_until("the new member to become a voter", || {
         let leader = cluster
             .running()
             .find(|(_, raft)| *raft.0.is_leader.borrow())?
@@ -135,10 +135,10 @@ async fn controller_joins_by_token_becomes_voter_and_can_be_removed() {
     })
     .await;
     write_service(&joined, "through the newcomer").await;
-    // The token is used up: another directory is refused, with words.
+    // The token is single-use, so a second directory is rejected with an explanation.
     cluster.start("c5").await;
     let rejected = cluster.raft("c5");
-    wait_until("the second user of a token to be refused", || {
+    wait_until("the token's second use to be rejected", || {
         rejected
             .waiting_for()
             .borrow()
@@ -149,7 +149,7 @@ async fn controller_joins_by_token_becomes_voter_and_can_be_removed() {
     cluster.stop("c5", true).await;
 
     let node = joined.node().unwrap();
-    assert!(node > 3, "an id was used twice");
+    assert!(node > 3, "a node ID was reused");
     let victim = other_than(&cluster.leader().await);
     assert_eq!(
         cluster.raft("c4").remove_member(victim).await.unwrap(),
@@ -167,11 +167,11 @@ async fn controller_joins_by_token_becomes_voter_and_can_be_removed() {
     cluster.stop(victim, true).await;
     let removed_address = cluster.nodes[victim].address.clone();
     let connections = &joined.0.connections;
-    // Whether it has been called before depends on who led.
+    // Whether a connection already exists depends on which node was the leader.
     connections
         .client(&removed_address, ChannelKind::Control)
         .unwrap();
-    wait_until("connections to it to be forgotten", || {
+    wait_until("connections to the removed member to close", || {
         let channels = connections.channels.lock().unwrap();
         let is_open = channels
             .keys()
@@ -199,7 +199,7 @@ async fn interrupted_join_resumes() {
     let newcomer = cluster.nodes.get_mut("c4").unwrap();
     newcomer.token = Some(encoded);
     let directory = DataDirectory::open(&newcomer.directory, Arc::new(Disk)).unwrap();
-    // Described, and no member yet: the leader died between the two entries.
+    // A record without membership, as if the leader had crashed between the two entries.
     let record = Member {
         id: 99,
         name: "c4".into(),
@@ -251,7 +251,7 @@ async fn removal_that_would_lose_quorum_is_rejected() {
         .collect();
     cluster.stop(others[0], true).await;
     let raft = cluster.raft(others[1]);
-    wait_until("the leader to miss it", || {
+    wait_until("the leader to see the member as unreachable", || {
         let leader = cluster.raft(&leader);
         leader
             .members()
@@ -273,7 +273,7 @@ async fn removal_does_not_count_a_voter_that_just_crashed() {
     let raft = cluster.raft(&leader);
     cluster.crash(others[0]);
     drop(rebind(&cluster.nodes[others[0]].address).await);
-    // The leader's last word from it is newer than its patience.
+    // The leader's last contact with the crashed voter is still within its timeout.
     let outcome = retry_until_ok("a refusal", async || {
         match raft.remove_member(others[1]).await {
             Err(MembershipError::Rejected(reason)) if reason.contains("would have no quorum") => {
@@ -291,14 +291,14 @@ async fn removal_waits_for_the_remaining_voters_to_catch_up() {
     let (mut cluster, offline) = TestCluster::three_nodes_one_stopped().await;
     let leader = cluster.leader().await;
     let raft = cluster.raft(&leader);
-    // More than one that has caught up may lack.
+    // Write more entries than a caught-up member may lag by.
     for _ in 0..2 {
         write_until_compacted(&raft).await;
     }
     let disk = Arc::new(FullDiskFs::default());
     cluster.fs = disk.clone();
     cluster.start(offline).await;
-    wait_until("a snapshot to find no room", || {
+    wait_until("a snapshot to run out of disk space", || {
         (disk.space_checks() > 0).then_some(())
     })
     .await;
@@ -318,7 +318,7 @@ async fn leadership_is_transferred_on_request_and_before_shutdown() {
     let mut cluster = TestCluster::three_nodes(|_| ()).await;
     let first = cluster.leader().await;
     let second = other_than(&first);
-    // Asked of a controller that does not lead.
+    // The request goes to a follower.
     assert_eq!(
         cluster
             .raft(second)
@@ -387,7 +387,7 @@ async fn leadership_is_not_transferred_to_an_unreachable_member() {
     }
     let raft = cluster.raft(&leader);
     let core = raft.core().unwrap();
-    wait_until("the leader to miss the others", || {
+    wait_until("the leader to see the others as unreachable", || {
         let metrics = core.metrics();
         let responds = |node: &u64| acked_within(&metrics, *node, MAX_TARGET_SILENCE);
         (!offline.iter().any(responds)).then_some(())
@@ -405,7 +405,7 @@ async fn leadership_is_not_transferred_to_an_unreachable_member() {
 async fn retry_completes_an_interrupted_removal() {
     let cluster = TestCluster::three_nodes(|_| ()).await;
     let raft = cluster.raft("c2");
-    // Out of the membership already, and still described: the leader died between the two entries.
+    // A record without membership, as if the leader had crashed between the two entries.
     let orphan = Member {
         id: 99,
         name: "c9".into(),
@@ -422,7 +422,7 @@ async fn retry_completes_an_interrupted_removal() {
     };
     let record_write = raft.propose(record_write).await.unwrap();
     assert_eq!(record_write.rejection, None);
-    wait_until("the description to arrive", || {
+    wait_until("the member record to be applied", || {
         raft.state()
             .borrow()
             .members()
@@ -455,7 +455,7 @@ async fn static_member_that_lost_its_data_replaces_itself() {
     assert_ne!(
         rejoined.node().unwrap(),
         node,
-        "it must not vote as who it was"
+        "it must not reuse its old node ID"
     );
     let applied = write_service(&rejoined, "after").await;
     let state = cluster.wait_converged(applied.index).await;
@@ -471,7 +471,7 @@ async fn static_member_that_lost_its_data_joins_after_an_interrupted_removal() {
     let node = cluster.raft(victim).node().unwrap();
     cluster.stop(victim, true).await;
     std::fs::remove_dir_all(&cluster.nodes[victim].directory).unwrap();
-    // Out of the membership already, and still described.
+    // Remove the member from the membership but leave its record.
     let core = cluster.raft(&leader).core().unwrap();
     let removal = ChangeMembers::RemoveVoters(BTreeSet::from([node]));
     change_membership(&core, removal, false).await.unwrap();
@@ -488,7 +488,7 @@ async fn static_member_that_lost_its_data_joins_after_an_interrupted_removal() {
 async fn all_but_one_member_leave_at_once_and_rejoin() {
     let mut cluster = TestCluster::three_nodes(|settings| settings.peers_are_members = true).await;
     write_service(&cluster.raft("c1"), "before").await;
-    // The hardest case: who leads goes, too, and the one that stays is away for a moment.
+    // The hardest case: the leader also leaves, and the remaining member is briefly offline.
     let leader = cluster.raft("c1").transfer_leadership(Some("c3")).await;
     assert_eq!(leader.unwrap(), "c3");
     cluster.stop("c1", true).await;
@@ -513,7 +513,7 @@ async fn all_but_one_member_leave_at_once_and_rejoin() {
         wait_for_promotion(&rejoined).await;
         assert!(
             rejoined.node().unwrap() > 3,
-            "it must not vote as who it was"
+            "it must not reuse its old node ID"
         );
     }
     let applied = write_service(&cluster.raft("c3"), "after").await;
@@ -535,7 +535,7 @@ async fn member_removed_while_offline_rejoins_as_a_new_member() {
     cluster.stop(victim, true).await;
     let removed = cluster.raft(&leader).remove_member(victim).await;
     assert_eq!(removed, Ok(node));
-    // With the log of the member that it was.
+    // It restarts with the log of its old membership.
     cluster.start(victim).await;
     failures.wait_for("was removed from the cluster").await;
     cluster.stop(victim, true).await;
@@ -545,6 +545,6 @@ async fn member_removed_while_offline_rejoins_as_a_new_member() {
     assert_ne!(
         rejoined.node().unwrap(),
         node,
-        "it must not vote as who it was"
+        "it must not reuse its old node ID"
     );
 }

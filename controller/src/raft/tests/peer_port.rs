@@ -1,4 +1,4 @@
-//! The peer port itself.
+//! Tests for the peer port's connection handling.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::cluster::{TEST_TIMEOUT, TestCluster};
 use crate::raft::service::server;
 
-/// How an HTTP/2 client begins: the preface, and settings that change nothing.
+/// The HTTP/2 client preface, followed by an empty SETTINGS frame.
 const H2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -22,9 +22,9 @@ async fn keepalive_closes_the_connection_of_an_unresponsive_peer() {
     let serving = server(cluster.raft("c1"), Duration::from_millis(10));
     let mut received = Vec::new();
     tokio::select! {
-        served = serving.serve_with_incoming(connections) => panic!("it serves nobody: {served:?}"),
+        served = serving.serve_with_incoming(connections) => panic!("the server stopped: {served:?}"),
         result = tokio::time::timeout(TEST_TIMEOUT, client.read_to_end(&mut received)) => {
-            result.expect("the connection stays").unwrap();
+            result.expect("the connection was not closed").unwrap();
         }
     }
 }

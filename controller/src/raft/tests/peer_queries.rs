@@ -1,4 +1,4 @@
-//! What controllers say of their xDS clients to one another.
+//! Tests for queries about other controllers' xDS clients.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use super::cluster::{TestCluster, other_than, rebind};
 use crate::consensus::LocalClients;
 use crate::model::Command;
 
-/// So many clients; and whether more can come.
+/// A stream count, and whether the controller accepts clients.
 #[derive(Debug)]
 struct FakeClients(usize, bool);
 
@@ -54,7 +54,7 @@ async fn query_to_an_unresponsive_host_times_out_while_connecting() {
     let mut cluster = TestCluster::three_nodes(|_| ()).await;
     let offline = other_than(&cluster.leader().await);
     cluster.stop(offline, true).await;
-    // The kernel takes connections to it, and nobody shakes hands.
+    // The kernel accepts connections, but nothing completes the TLS handshake.
     let _listener = rebind(&cluster.nodes[offline].address).await;
     let raft = cluster.raft(&cluster.leader().await);
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! How new an answer is.
+//! Tests for read consistency.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -36,7 +36,7 @@ async fn without_quorum_only_stale_reads_succeed_and_report_their_age() {
         cluster.stop(name, true).await;
     }
     let survivor = cluster.raft("c3");
-    wait_until("the last one to miss the others", || {
+    wait_until("the survivor to lose contact", || {
         let age = survivor
             .0
             .core
@@ -73,7 +73,7 @@ async fn leader_without_quorum_returns_an_actionable_error() {
         message.contains("docs/guides/backup-and-restore.md"),
         "{message}"
     );
-    // Another may lead by now, and hears of no lease that is renewed here.
+    // There may be a new leader, which would not see leases renewed here.
     assert!(raft.forward_lease_renewals(Vec::new()).await.is_err());
 }
 
@@ -107,7 +107,7 @@ async fn read_times_out_when_the_leaders_raft_is_stalled() {
     let core = raft.core().unwrap();
     let (stalled_tx, stalled_rx) = tokio::sync::oneshot::channel();
     let (resume_tx, resume_rx) = std::sync::mpsc::channel::<()>();
-    // As behind a disk that does not answer.
+    // Simulates an unresponsive disk.
     let stall = tokio::spawn(async move {
         let stall = core.engine.with_raft_state(move |_| {
             stalled_tx.send(()).unwrap();
@@ -119,6 +119,9 @@ async fn read_times_out_when_the_leaders_raft_is_stalled() {
     let read = tokio::time::timeout(TEST_TIMEOUT, raft.read(Consistency::Consistent)).await;
     resume_tx.send(()).unwrap();
     stall.await.unwrap();
-    let error = read.expect("it has a limit").unwrap_err().to_string();
+    let error = read
+        .expect("the read should have its own timeout")
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("disk"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! One disk of three is left, and goes on alone.
+//! Tests for recovery from a single surviving disk.
 #![allow(clippy::unwrap_used)]
 
 use super::cluster::{
@@ -6,7 +6,7 @@ use super::cluster::{
 };
 use crate::raft::RecoverySource;
 
-/// What ends whoever comes with a disk of before.
+/// Part of the error that stops a controller from an earlier recovery epoch.
 const FENCED: &str = "recovered without this controller's data directory";
 
 async fn open_for_recovery(cluster: &TestCluster, name: &str) -> Result<RecoverySource, String> {
@@ -41,13 +41,14 @@ async fn recovery_from_one_disk_fences_the_old_members() {
     cluster.start("c1").await;
     cluster.wait_ready().await;
     let alone = write_service(&cluster.raft("c1"), "alone").await.index;
-    assert!(alone > last, "the mesh index went back");
+    assert!(alone > last, "the mesh index decreased");
     let state = cluster.wait_converged(alone).await;
     assert!(has_service(&state, "kept") && has_service(&state, "alone"));
     assert_eq!(state.cluster_id(), cluster.id);
     assert_eq!(state.mesh().incarnation(), recovered.incarnation);
 
-    // One comes back while the mesh goes on; then both, while it is away, with the quorum that they once were.
+    // First one old member returns while the recovered cluster runs. Then both return while it is
+    // down, and form their old quorum.
     cluster.start("c2").await;
     failures.wait_for(FENCED).await;
     for name in ["c1", "c2"] {

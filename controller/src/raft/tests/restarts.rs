@@ -1,4 +1,4 @@
-//! Killing, restarting, disk troubles.
+//! Tests for crashes, restarts and disk problems.
 #![allow(clippy::unwrap_used)]
 
 use std::time::{Duration, Instant};
@@ -57,7 +57,7 @@ async fn broken_leader_connections_trigger_failover_without_election_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_without_quorum_does_not_queue_writes_indefinitely() {
     let mut cluster = TestCluster::three_nodes(|settings| {
-        // Its lease outlasts the first writes.
+        // The leader lease must outlast the first writes.
         settings.timing.election_min = Duration::from_secs(2);
         settings.timing.election_max = Duration::from_secs(3);
     })
@@ -72,18 +72,21 @@ async fn leader_without_quorum_does_not_queue_writes_indefinitely() {
         raft.propose_as_leader(service_proposal(&name), deadline)
             .await
     };
-    // The first may still have found the others.
+    // The first write may still have reached the followers.
     for number in 0..=MAX_IN_FLIGHT {
         drop(try_write(format!("on its way {number}")).await);
     }
     let started = Instant::now();
     while !matches!(try_write("later".into()).await, Err(LeaderError::NotLeader)) {
-        assert!(started.elapsed() < TEST_TIMEOUT, "it is still kept");
+        assert!(
+            started.elapsed() < TEST_TIMEOUT,
+            "the write is still queued"
+        );
     }
 }
 
 fn broken_clock() -> u64 {
-    panic!("on purpose")
+    panic!("intentional panic")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,7 +95,10 @@ async fn proposal_task_panic_is_reported_to_the_supervisor() {
     cluster.configure = Box::new(|settings| settings.clock = broken_clock);
     cluster.start("c1").await;
     let exit = tokio::time::timeout(TEST_TIMEOUT, cluster.supervisor.critical_task_exited()).await;
-    assert_eq!(exit.expect("nobody was told").task, "proposals");
+    assert_eq!(
+        exit.expect("the supervisor was not notified").task,
+        "proposals"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,7 +107,7 @@ async fn followers_also_track_every_members_match_index() {
     let leader = cluster.leader().await;
     let last = write_service(&cluster.raft(&leader), "kept").await.index;
     let follower = cluster.raft(other_than(&leader));
-    wait_until("a follower to know of all disks", || {
+    wait_until("a follower to learn all match indexes", || {
         let indexes = follower.0.match_indexes.to_proto();
         let is_known = indexes.len() == 3 && indexes.iter().all(|entry| entry.index >= last);
         is_known.then_some(())
@@ -139,7 +145,7 @@ async fn directory_of_another_cluster_is_rejected() {
     cluster.id = "00000000-0000-4000-8000-000000000000".to_owned();
     cluster.start("c1").await;
     let raft = cluster.raft("c1");
-    let reason = wait_until("a refusal", || {
+    let reason = wait_until("a rejection", || {
         let reason = raft.waiting_for().borrow().clone();
         reason.contains("another cluster").then_some(reason)
     })

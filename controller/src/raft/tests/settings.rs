@@ -1,10 +1,10 @@
-//! The settings that safety rests on.
+//! Tests for the openraft settings that safety depends on.
 #![allow(clippy::unwrap_used)]
 
 use super::cluster::settings;
 use crate::raft::Timing;
 
-/// With it on, kill -9 loops lost acknowledged writes: one log id, two payloads.
+/// Leader restore loses acknowledged writes under `kill -9`: one log ID gets two payloads.
 #[test]
 fn restarted_leader_never_resumes_without_an_election() {
     let config = settings("c1", "cluster", 1, vec![]).config().unwrap();

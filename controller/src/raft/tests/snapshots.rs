@@ -1,4 +1,4 @@
-//! Compaction, installing, saving, restoring.
+//! Tests for log compaction, and for installing, saving and restoring snapshots.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -86,12 +86,15 @@ async fn snapshots_to_a_full_follower_back_off_until_it_has_space() {
     let disk = Arc::new(FullDiskFs::default());
     cluster.fs = disk.clone();
     cluster.start(offline).await;
-    wait_until("a snapshot to be refused", || {
+    wait_until("a snapshot to be rejected", || {
         (disk.space_checks() > 0).then_some(())
     })
     .await;
     let rejected_at = Instant::now();
-    wait_until("two more", || (disk.space_checks() > 2).then_some(())).await;
+    wait_until("two more attempts", || {
+        (disk.space_checks() > 2).then_some(())
+    })
+    .await;
     let elapsed = rejected_at.elapsed();
     assert!(elapsed > Duration::from_secs(1), "{elapsed:?}");
     disk.free_up_space();
@@ -115,7 +118,7 @@ async fn snapshot_is_deferred_until_there_is_disk_space() {
     write_service(&raft, "after").await;
     assert_eq!(raft.status().snapshot, 0);
     disk.free_up_space();
-    wait_until("the snapshot that was put off", || {
+    wait_until("the deferred snapshot", || {
         (raft.status().snapshot > 50).then_some(())
     })
     .await;
@@ -190,7 +193,7 @@ async fn saved_snapshot_restores_into_a_new_cluster() {
     let rejected = |_: &State| Err("the key does not fit".to_owned());
     let rejected = restore(&directory, &copy, &new.id, &address, rejected).unwrap_err();
     assert!(rejected.to_string().contains("does not fit"), "{rejected}");
-    assert!(!directory.exists(), "a refusal has left something behind");
+    assert!(!directory.exists(), "a rejected restore left files behind");
     let accept = |_: &State| Ok(());
     let restored = restore(&directory, &copy, &new.id, &address, accept).unwrap();
     assert!(restored.incarnation > incarnation);
@@ -205,7 +208,7 @@ async fn saved_snapshot_restores_into_a_new_cluster() {
     new.wait_ready().await;
     let raft = new.raft("n1");
     let after = write_service(&raft, "new").await;
-    assert!(after.index > before.index, "the mesh index went back");
+    assert!(after.index > before.index, "the mesh index decreased");
     let state = raft.state().borrow().clone();
     assert!(has_service(&state, "kept") && has_service(&state, "new"));
     assert_eq!(state.cluster_id(), new.id);

@@ -1,4 +1,4 @@
-//! Every message's bytes at format 1, there and back.
+//! Golden and round-trip tests for wire format 1.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ fn membership() -> StoredMembership {
     StoredMembership::new(Some(id(1)), membership)
 }
 
-/// Compares with the golden line of this name.
+/// Compares `bytes` with the golden line called `name`.
 #[track_caller]
 fn check(name: &str, bytes: &Bytes) {
     let golden = include_str!("../golden/wire-1.txt");

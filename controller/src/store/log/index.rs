@@ -1,4 +1,4 @@
-//! What the log holds, in memory: positions of all live entries, payloads of the newest.
+//! The in-memory log index: the positions of all live entries, and a cache of recent payloads.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use super::segment::RecordLocation;
 use super::{Entry, LogState, Position, Vote, segment};
 use crate::store::StoreError;
 
-/// The live part of the log.
+/// The entries that are neither purged nor truncated.
 #[derive(Debug, Default)]
 pub(super) struct LogIndex {
     slots: VecDeque<Slot>,
@@ -28,7 +28,7 @@ pub(super) struct Slot {
     position: Position,
     kind: u8,
     payload: Option<Bytes>,
-    /// Known once it was written.
+    /// Set once the entry is written.
     location: Option<RecordLocation>,
 }
 
@@ -60,7 +60,7 @@ impl LogIndex {
         self.purged = purged;
     }
 
-    /// Where the log begins, as an index. `None`: empty.
+    /// Returns the first index, or `None` if the log is empty.
     pub(super) fn first(&self) -> Option<u64> {
         self.slots.front().map(|slot| slot.position.index)
     }
@@ -77,7 +77,7 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Adds one entry, refusing a hole: Raft looks only at the last position to know that all before it is there.
+    /// Adds an entry. Rejects a gap, because Raft assumes that all entries before the last exist.
     pub(super) fn push(
         &mut self,
         position: Position,
@@ -104,7 +104,7 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Notes where an entry was written, if it is still the same entry.
+    /// Records where an entry was written, unless it has been replaced since.
     pub(super) fn set_location(&mut self, position: Position, location: RecordLocation) {
         if let Some(offset) = self.offset(position.index)
             && self.slots[offset].position == position
@@ -113,7 +113,7 @@ impl LogIndex {
         }
     }
 
-    /// Drops the oldest payloads that can be read from the disk again.
+    /// Evicts the oldest payloads that are already on disk.
     pub(super) fn evict(&mut self) {
         while self.cached_bytes > self.cache_limit && self.evicted < self.slots.len() {
             let slot = &mut self.slots[self.evicted];
@@ -153,7 +153,7 @@ impl LogIndex {
         }
     }
 
-    /// The oldest segment that a live entry stands in.
+    /// Returns the oldest segment that contains a live entry.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
         self.slots
             .front()
@@ -171,7 +171,7 @@ impl LogIndex {
         (offset < self.slots.len()).then_some(offset)
     }
 
-    /// The slots of a range, cut at about `limit_bytes`.
+    /// Returns the slots in `range`, up to about `limit_bytes`.
     pub(super) fn find(&self, range: Range<u64>, limit_bytes: usize) -> Vec<Slot> {
         let Some(first) = self.first() else {
             return Vec::new();
@@ -191,7 +191,7 @@ impl LogIndex {
         found
     }
 
-    /// Positions in order, for checks.
+    /// Iterates over the positions in order, for validation.
     pub(super) fn positions(&self) -> impl Iterator<Item = Position> + '_ {
         self.slots.iter().map(|slot| slot.position)
     }
@@ -210,7 +210,7 @@ impl Slot {
         }
     }
 
-    /// The entry, from memory or from its segment.
+    /// Loads the entry from the cache or from its segment.
     pub(super) fn load(self, path: &Path) -> Result<Entry, StoreError> {
         let payload = match (self.payload, self.location) {
             (Some(payload), _) => payload,

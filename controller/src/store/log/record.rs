@@ -1,16 +1,16 @@
-//! One record of the log on disk, format 1. Little-endian, self-checking:
+//! The on-disk log record, format 1. Little-endian and checksummed:
 //!
 //! ```text
-//! u32 length of what follows the checksum
-//! u32 crc32c of what follows
-//! u64 sequence        counts every record ever written to this log
-//! u64 synced          every record up to here was durable when this one was written
+//! u32 length of the body, which follows the checksum
+//! u32 crc32c of the body
+//! u64 sequence        counts all records ever written to this log
+//! u64 synced          all records up to this one were durable at the time of writing
 //! u8  format = 1
 //! u8  type            1 entry · 2 vote · 3 truncate · 4 purge
-//! …   by type
+//! …   type-specific fields
 //! ```
 //!
-//! `synced` is what tells a torn write (nobody was told that it is there) from damage (somebody was).
+//! `synced` distinguishes a torn write, which was never acknowledged, from corruption.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -20,49 +20,48 @@ use super::{Entry, Position, Vote};
 pub(super) const FORMAT: u8 = 1;
 /// Bytes before the body: length and checksum.
 pub(super) const PREFIX_BYTES: usize = 8;
-/// Bytes of a body before what its type adds.
+/// Bytes in the body before the type-specific fields.
 const BODY_HEADER_BYTES: usize = 8 + 8 + 1 + 1;
-/// Where a body has its format.
+/// The offset of the format byte in the body.
 pub(super) const FORMAT_OFFSET: usize = 8 + 8;
 const POSITION_BYTES: usize = 24;
 
-/// What one record says.
+/// The operation in a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LogOp {
-    /// An entry at the end of the log.
+    /// Appends an entry.
     Entry(Entry),
-    /// The newest vote.
+    /// Replaces the vote.
     Vote(Vote),
-    /// Entries from this index on are gone.
+    /// Removes a suffix of the log.
     Truncate {
-        /// The first index that is gone.
+        /// The first removed index.
         from: u64,
     },
-    /// Entries up to here are covered by a verified snapshot and gone.
+    /// Removes the entries up to this position, which a verified snapshot covers.
     Purge(Position),
 }
 
-/// A record as it was read.
+/// A decoded record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
-    /// Its number in this log.
+    /// The record's sequence number.
     pub(super) sequence: u64,
-    /// Every record up to this number was durable when it was written.
+    /// All records up to this sequence number were durable when this one was written.
     pub(super) synced: u64,
-    /// What it says.
     pub(super) op: LogOp,
 }
 
-/// What stands at an offset.
+/// The result of parsing at an offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedRecord {
-    /// A whole record and the bytes it takes.
+    /// A complete record and its encoded length.
     Record(Record, usize),
     /// Zeros: nothing was written here yet.
     End,
-    /// A whole record, of this format, that only a newer version can read.
+    /// An intact record, with this format number, that only a newer version can read.
     Unsupported(u8),
-    /// Something that is no record of ours.
+    /// Not a valid record, for the given reason.
     Invalid(&'static str),
 }
 
@@ -75,7 +74,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, sequence: u64, synced: u64, entry: &E
     });
 }
 
-/// Appends any other record to `out`.
+/// Appends the record for any operation to `out`.
 pub(super) fn put_op(out: &mut Vec<u8>, sequence: u64, synced: u64, op: &LogOp) {
     match op {
         LogOp::Entry(entry) => put_entry(out, sequence, synced, entry),
@@ -93,7 +92,7 @@ pub(super) fn put_op(out: &mut Vec<u8>, sequence: u64, synced: u64, op: &LogOp) 
     }
 }
 
-/// The bytes that an entry's record takes.
+/// Returns the encoded size of an entry's record.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     PREFIX_BYTES + BODY_HEADER_BYTES + POSITION_BYTES + 1 + entry.payload.len()
 }
@@ -114,7 +113,7 @@ fn put_record(
     body(out);
     let length = out.len() - start - PREFIX_BYTES;
     let checksum = crc32c::crc32c(&out[start + PREFIX_BYTES..]);
-    // A record is at most half a segment (see `log::writer`), far under 4 GiB.
+    // A record fits in a segment, far below 4 GiB.
     out[start..start + 4].copy_from_slice(&(length as u32).to_le_bytes());
     out[start + 4..start + 8].copy_from_slice(&checksum.to_le_bytes());
 }
@@ -125,7 +124,7 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
     out.put_u64_le(position.index);
 }
 
-/// Reads what stands at the start of `bytes`, which run to the end of the segment.
+/// Parses the record at the start of `bytes`, which extend to the end of the segment.
 pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     if bytes.len() < PREFIX_BYTES {
         return if bytes.iter().all(|b| *b == 0) {
@@ -149,7 +148,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     }
     match parse_body(body) {
         Some(record) => ParsedRecord::Record(record, PREFIX_BYTES + length),
-        // Its checksum is right: it was not torn.
+        // The checksum matches, so this is not a torn write.
         None => ParsedRecord::Unsupported(body[FORMAT_OFFSET]),
     }
 }

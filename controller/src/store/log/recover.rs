@@ -1,7 +1,7 @@
-//! Opening a log: reads every segment, replays its records, and refuses what does not add up.
+//! Crash recovery: reads every segment, replays its records, and rejects an inconsistent log.
 //!
-//! One thing is repaired: a torn tail, that is, records that nobody was told are durable. It is recognised by two signs: no record
-//! after it was written in the knowledge that it is durable (`synced`), and the high-water mark lies before it.
+//! Only a torn tail is repaired, which consists of records that were never acknowledged. A record
+//! is torn if no later record's `synced` covers it and it is beyond the high-water mark.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -15,10 +15,10 @@ use crate::store::StoreError;
 use crate::store::file_system::open_file;
 use crate::store::high_water_mark::MarkFile;
 
-/// How far ahead a sequence number after a torn record can be: far more than one group of writes holds.
+/// How far past a torn record to accept sequence numbers: far more than one group commit holds.
 const SEQUENCE_WINDOW: u64 = 1 << 24;
 
-/// Where the writer goes on.
+/// The position at which the writer resumes.
 #[derive(Debug)]
 pub(super) struct Tail {
     pub(super) number: u64,
@@ -80,7 +80,7 @@ fn check_numbers(path: &Path, numbers: &[u64]) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Opens the last segment for writing and zeros what a torn write left behind its end.
+/// Opens the last segment for writing and zeros the remains of a torn write.
 fn open_tail(
     options: &LogOptions,
     header: &SegmentHeader,
@@ -98,7 +98,7 @@ fn open_tail(
             "removed a torn write from the end of the log; it had not been acknowledged"
         );
     }
-    // What was read may stand in the page cache only, if an earlier process was killed between its write and its sync.
+    // The data may be only in the page cache, if a previous process died between write and sync.
     options
         .fs
         .sync_data(&file)
@@ -106,15 +106,15 @@ fn open_tail(
     Ok((header.number, file, end, bytes.len() as u64))
 }
 
-/// The replay of all records in order.
+/// The state of replaying all records in order.
 struct Replay<'a> {
     options: &'a LogOptions,
     index: LogIndex,
     next_sequence: u64,
-    /// The sequence number that the high-water mark vouches for.
+    /// The last sequence number that the high-water mark shows to be durable.
     high_water: u64,
     purged: Option<Position>,
-    /// Entries up to here stood in segments that were removed.
+    /// Entries up to this position were in deleted segments.
     base: Option<Position>,
 }
 
@@ -130,7 +130,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Takes over, or compares with, what the segment's header says was true when it was begun.
+    /// Adopts the state in the first segment's header, or checks a later header against the replay.
     fn begin_segment(&mut self, header: &SegmentHeader, is_first: bool) -> Result<(), StoreError> {
         let path = segment::file_path(&self.options.path, header.number);
         if !is_first {
@@ -166,7 +166,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Replays a segment's records; answers where they end.
+    /// Replays a segment's records and returns the offset of their end.
     fn replay_segment(
         &mut self,
         header: &SegmentHeader,
@@ -209,7 +209,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The record at `offset` cannot be read: decides whether somebody was told that it is there.
+    /// Decides whether an unreadable record at `offset` is the end of the log or corruption.
     fn check_end(
         &self,
         path: &Path,
@@ -228,7 +228,8 @@ impl<'a> Replay<'a> {
             ))
         };
         if found_text == "zeros" && !is_last {
-            // The next record did not fit. The next segment's header says whether one is missing.
+            // The next record did not fit in this segment. The next header reveals any missing
+            // record.
             return Ok(());
         }
         if self.high_water >= expected {
@@ -289,7 +290,7 @@ impl<'a> Replay<'a> {
         if let Some(base) = &mut self.base
             && from <= base.index
         {
-            // The entries that went stood in removed segments; so does the one before them.
+            // The truncated entries were in deleted segments, and so is the entry before them.
             *base = Position {
                 index: from.saturating_sub(1),
                 ..Position::default()
@@ -336,7 +337,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// A whole record behind an unreadable one that knows record `expected` to be durable.
+/// Searches past an unreadable record for an intact one that shows `expected` was durable.
 fn find_later(rest: &[u8], expected: u64) -> Option<Record> {
     let window = expected + 1..expected + SEQUENCE_WINDOW;
     for offset in 1..rest.len().saturating_sub(record::PREFIX_BYTES + 8) {

@@ -1,7 +1,8 @@
 //! Segment files: a header, then records, then zeros up to a fixed size.
 //!
-//! The zeros are written, not only reserved, before the segment is used: a sync that needs no change of the file's metadata takes a
-//! fraction of the time of one that does, and a full disk shows here and not in the middle of a record.
+//! Segments are preallocated by writing zeros, not just by reserving space. A sync that changes no
+//! file metadata is much faster, and a full disk is detected here rather than in the middle of a
+//! record.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -18,26 +19,25 @@ use crate::store::file_system::{self, FileSystem};
 
 const MAGIC: &[u8; 8] = b"MAILLELG";
 const FORMAT: u32 = 1;
-/// The header has a page of its own, so that no write of a record touches it.
+/// The header has its own page, so that writing a record never touches it.
 pub(super) const HEADER_BYTES: u64 = 4096;
 const HEADER_USED: usize = 8 + 4 + 8 + 16 + 8 + 25 + 25 + 18 + 4;
 const SPARE: &str = "spare";
-/// Zeros are written in pieces of this size.
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
-/// What was true when a segment was begun; makes each prefix of segments removable.
+/// The log's state at the start of a segment, which allows all earlier segments to be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) number: u64,
     pub(super) directory: DirectoryId,
-    /// The sequence number of its first record.
+    /// The sequence number of the segment's first record.
     pub(super) first_sequence: u64,
     pub(super) purged: Option<Position>,
     pub(super) last: Option<Position>,
     pub(super) vote: Option<Vote>,
 }
 
-/// Where a record stands.
+/// A record's location on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordLocation {
     pub(super) segment: u64,
@@ -49,7 +49,7 @@ pub(super) fn file_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:016x}.log"))
 }
 
-/// The numbers of the segments in a directory, in order.
+/// Returns the segment numbers in a directory, sorted.
 pub(super) fn list(directory: &Path) -> Result<Vec<u64>, StoreError> {
     let entries = fs::read_dir(directory).map_err(|e| StoreError::io("list", directory, e))?;
     let mut numbers = Vec::new();
@@ -67,7 +67,7 @@ pub(super) fn list(directory: &Path) -> Result<Vec<u64>, StoreError> {
     Ok(numbers)
 }
 
-/// Bytes of all files in a directory; files that vanish meanwhile do not count.
+/// Returns the total size of a directory's files, ignoring any that are deleted concurrently.
 pub(super) fn disk_bytes(directory: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(directory) else {
         return 0;
@@ -92,7 +92,7 @@ pub(super) fn create_first(options: &LogOptions) -> Result<(), StoreError> {
     activate_spare(&options.path, &header, options.fs.as_ref()).map(drop)
 }
 
-/// Makes the spare file: all zeros, synced. Does nothing where there is one of the right size.
+/// Creates the zero-filled, synced spare file, unless one of the right size exists.
 pub(super) fn prepare_spare(
     directory: &Path,
     size: u64,
@@ -105,7 +105,7 @@ pub(super) fn prepare_spare(
     let temporary = directory.join("spare.tmp");
     let written = write_zeros(&temporary, size, fs);
     if written.is_err() {
-        // Give the room back: it is what is short.
+        // Free the space, since the disk is probably full.
         let _ = fs::remove_file(&temporary);
     }
     written?;
@@ -126,7 +126,7 @@ fn write_zeros(path: &Path, size: u64, fs: &dyn FileSystem) -> Result<(), StoreE
         .map_err(|e| StoreError::io("sync", path, e))
 }
 
-/// Turns the spare file into the segment of `header`, durably.
+/// Durably turns the spare file into the segment that `header` describes.
 pub(super) fn activate_spare(
     directory: &Path,
     header: &SegmentHeader,
@@ -145,7 +145,7 @@ pub(super) fn activate_spare(
     Ok(file)
 }
 
-/// Removes segments from the oldest on, each durably before the next, so that a cut never leaves a hole.
+/// Deletes segments oldest first, syncing after each, so that a crash never leaves a gap.
 pub(super) fn remove(
     directory: &Path,
     numbers: &[u64],
@@ -160,7 +160,7 @@ pub(super) fn remove(
     Ok(())
 }
 
-/// Reads a segment whole and checks its header.
+/// Reads a whole segment and validates its header.
 pub(super) fn read(
     options: &LogOptions,
     number: u64,
@@ -185,7 +185,7 @@ pub(super) fn read(
     Ok((header, bytes))
 }
 
-/// Reads one entry's record again and checks that it is the one meant.
+/// Reads an entry from disk and verifies its position.
 pub(super) fn read_entry(
     directory: &Path,
     location: RecordLocation,
@@ -257,7 +257,7 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<SegmentHeader, StoreError>
     let (content, mut checksum) = bytes[..HEADER_USED].split_at(HEADER_USED - 4);
     let mut rest = &content[8..];
     let format = rest.get_u32_le();
-    // First: the checksum of another format may stand elsewhere.
+    // Check the format first, because another format may store its checksum elsewhere.
     if format != FORMAT {
         return Err(StoreError::Format {
             path: path.to_path_buf(),

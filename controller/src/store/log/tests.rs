@@ -1,4 +1,4 @@
-//! Opening, damage, torn writes, truncation, purging, failed syncs.
+//! Tests for reopening, corruption, torn writes, truncation, purging and failed syncs.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -56,15 +56,15 @@ fn vote(term: u64) -> Vote {
     }
 }
 
-/// Calls and waits for the answer.
+/// Starts a write and waits for its completion.
 fn wait(call: impl FnOnce(Completion)) -> Result<(), StoreError> {
     let (tx, rx) = mpsc::channel();
     call(Box::new(move |result| tx.send(result).unwrap()));
     rx.recv_timeout(std::time::Duration::from_secs(20))
-        .expect("no answer within 20 s")
+        .expect("the write did not complete within 20 s")
 }
 
-/// Writes entries, each durable before the next; many in groups of twenty.
+/// Writes entries durably, one at a time, or in batches of 20 if there are many.
 fn fill(log: &SegmentLog, term: u64, indices: Range<u64>) {
     wait(|done| log.save_vote(vote(term), done)).unwrap();
     let group = if indices.clone().count() > 50 { 20 } else { 1 };
@@ -86,7 +86,7 @@ fn last_segment(dir: &Path) -> std::path::PathBuf {
     segment::file_path(dir, *numbers.last().unwrap())
 }
 
-/// The offset behind the last byte that is not zero.
+/// Returns the offset just past the last non-zero byte.
 fn data_end(path: &Path) -> usize {
     fs::read(path)
         .unwrap()
@@ -105,13 +105,13 @@ fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
 fn acknowledged_writes_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).unwrap();
-    // Some 140 bytes each: several segments.
+    // About 140 bytes each, so they span several segments.
     fill(&log, 1, 0..1500);
     wait(|done| log.truncate(1200, done)).unwrap();
     fill(&log, 2, 1200..1300);
     wait(|done| log.purge(position(1, 700), done)).unwrap();
     let state = log.state();
-    // Segments are removed after the answer, and before the next one.
+    // Segments are deleted after the purge completes, and before the next write does.
     wait(|done| log.save_vote(vote(2), done)).unwrap();
     assert!(
         segment::list(dir.path()).unwrap()[0] > 1,
@@ -138,7 +138,7 @@ fn truncation_into_deleted_segments_is_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..800);
-    // The entries from 500 on are written again in later segments, then the first segments go.
+    // Rewrite the entries from 500 on in later segments, then delete the first segments.
     wait(|done| log.truncate(500, done)).unwrap();
     fill(&log, 2, 500..1200);
     wait(|done| log.purge(position(2, 1000), done)).unwrap();
@@ -147,7 +147,7 @@ fn truncation_into_deleted_segments_is_replayed() {
     assert_eq!(read_all(&log), entries(2, 1001..1200));
 }
 
-/// Opens a copy of the log at each change of its directory, as after a crash there.
+/// Simulates a crash at each directory sync by opening a copy of the log.
 #[derive(Debug)]
 struct CrashCheckFs;
 
@@ -168,7 +168,8 @@ impl FileSystem for CrashCheckFs {
     }
 }
 
-/// Purges ten entries of 1,500, and calls `next` before segments are removed. Answers the first that is left.
+/// Purges ten of 1,500 entries and calls `next` before any segment is deleted. Returns the first
+/// remaining segment.
 #[track_caller]
 fn first_remaining_segment(next: fn(&SegmentLog)) -> u64 {
     let dir = tempfile::tempdir().unwrap();
@@ -187,7 +188,8 @@ fn first_remaining_segment(next: fn(&SegmentLog)) -> u64 {
     wait(|done| {
         let callback = move |result| {
             next(&handle);
-            // The last one that holds the log waits for this thread.
+            // Dropping the last handle joins the writer thread, so it must not happen here after
+            // `done`.
             drop(handle);
             done(result);
         };
@@ -240,7 +242,7 @@ fn gaps_and_oversized_entries_are_rejected() {
     assert_eq!(read_all(&log), entries(1, 0..4));
 }
 
-/// Damages a log of 1,000 entries by `harm` and expects to be refused with a text that holds `expected`.
+/// Corrupts a log of 1,000 entries with `corrupt`, and expects an error that contains `expected`.
 #[track_caller]
 fn check_corruption(corrupt: impl FnOnce(&Path), expected: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -324,7 +326,8 @@ fn corruption_beyond_the_mark_is_detected_from_later_records() {
     let copy = tempfile::tempdir().unwrap();
     let copy_file =
         |path: &Path| fs::copy(path, copy.path().join(path.file_name().unwrap())).unwrap();
-    // The directory as it is while the log is in use. The mark still stands at the beginning: it moves when the log has rested for a second.
+    // Copy the directory while the log is open. The mark is still at the start, because it advances
+    // only after an idle second.
     copy_file(&dir.path().join("mark"));
     fill(&log, 1, 0..20);
     copy_file(&last_segment(dir.path()));
@@ -346,7 +349,7 @@ fn torn_write_is_removed_and_the_log_continues() {
     let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..20);
     drop(log);
-    // A group of three records whose first was torn: none was acknowledged.
+    // A group of three records, the first of them torn. None was acknowledged.
     let path = last_segment(dir.path());
     let end = data_end(&path);
     let mut group = Vec::new();
@@ -372,7 +375,7 @@ fn record_from_a_newer_version_is_not_a_torn_write() {
     let log = open(dir.path()).unwrap();
     fill(&log, 1, 0..20);
     drop(log);
-    // The newer version was killed before the mark moved.
+    // The newer version was killed before the mark advanced.
     let path = last_segment(dir.path());
     let mut newer = Vec::new();
     record::put_entry(&mut newer, 22, 21, &entry(1, 20));
@@ -385,7 +388,10 @@ fn record_from_a_newer_version_is_not_a_torn_write() {
     let error = open(dir.path()).unwrap_err();
     let is_newer = matches!(error, StoreError::Format { found: 2, .. });
     assert!(is_newer, "{error}");
-    assert!(fs::read(&path).unwrap() == before, "it was changed");
+    assert!(
+        fs::read(&path).unwrap() == before,
+        "the segment was modified"
+    );
 }
 
 #[test]
@@ -393,7 +399,7 @@ fn newer_file_format_is_not_reported_as_corruption() {
     let check = |file: fn(&Path) -> std::path::PathBuf| {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path()).unwrap());
-        // The format, behind what tells kinds of files apart.
+        // The format field follows the magic number.
         overwrite(&file(dir.path()), 8, &[2]);
         let error = open(dir.path()).unwrap_err();
         let is_newer = matches!(error, StoreError::Format { found: 2, .. });
@@ -415,7 +421,7 @@ fn log_of_another_directory_is_rejected() {
     assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
 }
 
-/// Fails the sync with this number, and counts those after it.
+/// Fails the nth sync, and counts the syncs after it.
 #[derive(Debug)]
 struct FailingSync {
     remaining: AtomicU32,
@@ -477,7 +483,7 @@ fn no_sync_is_attempted_after_a_failed_one() {
     assert_eq!(
         fs.after.load(Ordering::SeqCst),
         0,
-        "it synced again after a failure"
+        "the log synced again after a failure"
     );
     assert_eq!(failures.try_iter().count(), 1);
 }
@@ -552,7 +558,7 @@ fn writes_complete_in_order_after_the_sync() {
     );
 }
 
-/// Has no room for another segment, so many times.
+/// Fails segment preallocation with a full disk, `times` times.
 #[derive(Debug)]
 struct FullDisk {
     times: u32,
@@ -597,16 +603,16 @@ fn log_blocked_on_a_full_disk_can_be_closed() {
     .unwrap();
     let (reply, rx) = mpsc::channel();
     let done = move |result: Result<(), StoreError>| reply.send(result).unwrap();
-    // More than a segment takes.
+    // More than fits in one segment.
     log.append(entries(0, 0..1_000), Box::new(done)).unwrap();
     std::thread::spawn(move || drop(log));
     let timeout = std::time::Duration::from_secs(20);
-    let reply = rx.recv_timeout(timeout).expect("the log does not close");
+    let reply = rx.recv_timeout(timeout).expect("the log did not close");
     assert!(reply.unwrap_err().is_disk_full());
     assert_eq!(
         failures.iter().count(),
         0,
-        "it was closed, and did not fail"
+        "closing must not be reported as a failure"
     );
 }
 
@@ -624,7 +630,7 @@ fn disk_full_and_recovery_are_each_logged_once() {
     let (jobs, queue) = mpsc::channel();
     let (tail, mark) = (recovered.tail, recovered.mark);
     let writer = LogWriter::new(options, tail, mark, index.clone(), queue, Arc::default());
-    // More than a segment takes.
+    // More than fits in one segment.
     let entries = entries(0, 0..1_000);
     index.lock().unwrap().append(&entries).unwrap();
     jobs.send(LogJob::Append(entries, Box::new(|_| ())))
@@ -632,7 +638,7 @@ fn disk_full_and_recovery_are_each_logged_once() {
     drop(jobs);
     let output = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt().with_writer(output.reopen().unwrap());
-    // On this thread, where its lines can be read.
+    // Run the writer on this thread to capture its log output.
     tracing::subscriber::with_default(subscriber.finish(), || writer.run());
     let output = fs::read_to_string(output.path()).unwrap();
     for message in ["the disk is full", "space is available again"] {

@@ -1,4 +1,5 @@
-//! The one thread that writes the log. Takes all jobs that wait, writes them, syncs once, then answers them in order.
+//! The log's writer thread. Group commit: writes all queued jobs, syncs once, and completes them in
+//! order.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -16,22 +17,23 @@ use super::{Completion, Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
 use crate::store::high_water_mark::{HighWaterMark, MarkFile};
 
-/// Bytes after which a group is synced even if more jobs wait: bounds how long the first of them waits.
+/// A group is synced at this size even if more jobs are queued, which bounds the first job's
+/// latency.
 const MAX_GROUP_BYTES: usize = 4 << 20;
-/// Groups after which the high-water mark is moved under load.
+/// Under load, the high-water mark advances after this many groups.
 const GROUPS_PER_MARK: u32 = 64;
-/// Idle time after which it is moved.
+/// The idle time after which the high-water mark advances.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a full disk is tried again. Nothing is lost meanwhile: no answer is given.
+/// The retry interval on a full disk. Nothing is acknowledged meanwhile, so nothing is lost.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
 
-/// One thing to write.
+/// A queued write.
 pub(super) enum LogJob {
     Append(Vec<Entry>, Completion),
     Vote(Vote, Completion),
     Truncate {
         from: u64,
-        /// The last entry that it leaves.
+        /// The last entry that remains.
         last: Option<Position>,
         done: Completion,
     },
@@ -49,24 +51,24 @@ impl LogJob {
     }
 }
 
-/// The writer's state; lives on its thread.
+/// The state of the writer thread.
 pub(super) struct LogWriter {
     options: LogOptions,
     index: Arc<Mutex<LogIndex>>,
     queue: Receiver<LogJob>,
-    /// Whether the log is being closed: then a full disk is not waited for.
+    /// Set while the log closes, so that the writer stops waiting for disk space.
     closing: Arc<AtomicBool>,
     file: File,
     number: u64,
     offset: u64,
     size: u64,
     next_sequence: u64,
-    /// Every record up to here is durable.
+    /// All records up to this sequence number are durable.
     synced: u64,
     buffer: Vec<u8>,
     locations: Vec<(Position, RecordLocation)>,
     completions: Vec<Completion>,
-    /// Where the log stands by what was written, in the order of the jobs: goes into the next segment's header.
+    /// The log's state after the jobs processed so far, for the next segment's header.
     last: Option<Position>,
     purged: Option<Position>,
     vote: Option<Vote>,
@@ -135,7 +137,7 @@ impl LogWriter {
         }
     }
 
-    /// One group commit: this job and all that wait behind it.
+    /// Commits `first` and all queued jobs as one group.
     fn group_commit(&mut self, first: LogJob) {
         let mut next = Some(first);
         while let Some(job) = next {
@@ -199,7 +201,7 @@ impl LogWriter {
     }
 
     fn buffer_op(&mut self, op: &LogOp) -> Result<(), StoreError> {
-        // Any record but an entry is far under this.
+        // An upper bound on the size of all records other than entries.
         const SMALL_RECORD: usize = 128;
         self.reserve(SMALL_RECORD)?;
         record::put_op(&mut self.buffer, self.next_sequence, self.synced, op);
@@ -207,7 +209,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Makes sure that a record of `bytes` fits, in a new segment if need be.
+    /// Ensures that a record of `bytes` fits, rotating to a new segment if necessary.
     fn reserve(&mut self, bytes: usize) -> Result<(), StoreError> {
         let capacity = self.options.segment_bytes - HEADER_BYTES;
         if bytes as u64 > capacity {
@@ -222,7 +224,7 @@ impl LogWriter {
         self.rotate()
     }
 
-    /// Writes and syncs what is buffered. After this every record so far is durable.
+    /// Writes and syncs the buffer, which makes all records so far durable.
     fn write(&mut self) -> Result<(), StoreError> {
         let path = segment::file_path(&self.options.path, self.number);
         self.file
@@ -261,7 +263,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Begins the next segment in the spare file, waiting for room where the disk is full.
+    /// Starts the next segment from the spare file. Waits for space if the disk is full.
     fn rotate(&mut self) -> Result<(), StoreError> {
         let mut has_waited = false;
         loop {
@@ -310,7 +312,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Starts to make the next spare, beside the writing.
+    /// Prepares the next spare file in the background.
     fn prepare_spare(&mut self) {
         let options = self.options.clone();
         let spawned = std::thread::Builder::new()
@@ -320,15 +322,15 @@ impl LogWriter {
             });
         match spawned {
             Ok(handle) => self.spare = Some(handle),
-            // It is made in line at the next rotation.
+            // The next rotation prepares it synchronously instead.
             Err(error) => tracing::warn!(%error, "cannot start the thread that prepares segments"),
         }
     }
 
-    /// Removes the segments before the one that the oldest live entry stands in.
+    /// Deletes the segments before the one that holds the oldest live entry.
     ///
-    /// The index is ahead of the disk: it has let go of what a purge or a truncation that still waits here will remove. Until that is durable, a log
-    /// without those entries would be refused as damaged.
+    /// The index is ahead of the disk: it already reflects queued purges and truncations. Until
+    /// these are durable, a log without the affected entries would be rejected as corrupt.
     fn remove_segments(&mut self) -> Result<(), StoreError> {
         let (purged, oldest) = {
             let index = self
@@ -338,12 +340,12 @@ impl LogWriter {
             (index.state().purged, index.oldest_segment())
         };
         let keep = match oldest {
-            // The purge that waits comes here, too.
+            // Another purge is queued, and will call this again.
             _ if purged != self.purged => return Ok(()),
             Some(oldest) => oldest,
-            // An entry that is not written yet will stand in this segment or a later one.
+            // Entries not yet written will go to this segment or a later one.
             None if self.last == self.purged => self.number,
-            // A truncation waits. The next purge finds these segments.
+            // A truncation is queued. The next purge deletes these segments.
             None => return Ok(()),
         };
         let numbers = segment::list(&self.options.path)?;
@@ -370,8 +372,8 @@ impl LogWriter {
         })
     }
 
-    /// The first failure ends the writing for good: after a failed sync the kernel may have dropped what it could not write, and a second
-    /// sync would report success.
+    /// Stops all further writes. After a failed sync the kernel may have discarded the dirty pages,
+    /// and a second sync would report success.
     fn fail(&mut self, error: StoreError) {
         tracing::error!(
             error = error.full_text(),
@@ -383,7 +385,7 @@ impl LogWriter {
         self.buffer.clear();
         self.locations.clear();
         self.failed = Some(StoreError::Closed(error.full_text()));
-        // Whoever closes the log has given up waiting for room. Nothing that was answered is lost.
+        // Closing the log abandons the wait for disk space. No acknowledged write is lost.
         if !(error.is_disk_full() && self.is_closing()) {
             (self.options.on_failure.0)(&error);
         }

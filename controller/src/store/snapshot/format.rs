@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file's header, format 1.
+//! The encoding of a snapshot file's header, format 1.
 
 use std::path::Path;
 
@@ -9,24 +9,24 @@ use crate::store::log::Position;
 
 /// The format that this version writes.
 pub const FORMAT: u32 = 1;
-/// The largest chunk: what a reader must be ready to hold.
+/// The maximum chunk size, which a reader must be able to buffer.
 pub const MAX_CHUNK_BYTES: usize = 1 << 20;
 pub(super) const MAGIC: &[u8; 8] = b"MAILLESN";
 /// Magic, format and header length.
 pub(super) const PREAMBLE_BYTES: usize = 16;
-/// The largest header: a cluster id and a few members.
+/// A header holds only a cluster ID and a few members.
 const MAX_HEADER_BYTES: usize = 1 << 20;
 
-/// What a snapshot is of.
+/// A snapshot's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHeader {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster: String,
-    /// The feature level that its body is written at.
+    /// The feature level at which the body is encoded.
     pub level: u32,
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub position: Option<Position>,
-    /// Who was in the cluster: the caller's bytes.
+    /// The cluster's membership, as opaque bytes.
     pub membership: Bytes,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn encode(header: &SnapshotHeader) -> Vec<u8> {
     out
 }
 
-/// The length of the header's body, from the file's first bytes.
+/// Validates the preamble and returns the length of the header's body.
 pub(super) fn body_length(
     path: &Path,
     preamble: &[u8; PREAMBLE_BYTES],
@@ -78,7 +78,7 @@ pub(super) fn body_length(
     }
 }
 
-/// The header from its body and the checksum behind it.
+/// Verifies and decodes the header's body.
 pub(super) fn decode(
     path: &Path,
     body: &[u8],

@@ -14,7 +14,7 @@ use super::format::{self, MAX_CHUNK_BYTES, PREAMBLE_BYTES, SnapshotHeader};
 use super::writer::checksum;
 use crate::store::StoreError;
 
-/// A verified snapshot. The file stays open, so it can be read to its end even if a newer one replaces it meanwhile.
+/// A verified snapshot. The file stays open, so it remains readable after a newer one replaces it.
 #[derive(Clone)]
 pub struct SnapshotFile {
     path: PathBuf,
@@ -22,14 +22,13 @@ pub struct SnapshotFile {
     info: Arc<SnapshotInfo>,
 }
 
-/// What a snapshot file holds.
+/// A summary of a snapshot file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// What it is of.
     pub header: SnapshotHeader,
     /// The number of chunks.
     pub chunks: u64,
-    /// The file's size.
+    /// The file size.
     pub bytes: u64,
     /// SHA-256 of everything before the digest itself.
     pub sha256: [u8; 32],
@@ -43,7 +42,7 @@ impl fmt::Debug for SnapshotFile {
     }
 }
 
-/// Reads a whole file and says what it is; an error where anything in it is not as it was written.
+/// Verifies a whole snapshot file and returns its summary.
 pub fn inspect(path: &Path) -> Result<SnapshotInfo, StoreError> {
     let file = File::open(path).map_err(|e| StoreError::io("open", path, e))?;
     SnapshotReader::new(path, &file)?.read_all(|_| Ok(()))
@@ -61,17 +60,14 @@ impl SnapshotFile {
         })
     }
 
-    /// What it is of.
     pub fn header(&self) -> &SnapshotHeader {
         &self.info.header
     }
 
-    /// What was found in it.
     pub fn info(&self) -> &SnapshotInfo {
         &self.info
     }
 
-    /// Where it stands.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -86,7 +82,7 @@ impl SnapshotFile {
         Ok(chunks)
     }
 
-    /// Up to `length` raw bytes of the file from `offset` on; empty at its end.
+    /// Reads up to `length` raw bytes at `offset`. Returns no bytes at the end of the file.
     pub fn read_raw(&self, offset: u64, length: usize) -> Result<Bytes, StoreError> {
         let remaining = self.info.bytes.saturating_sub(offset);
         let mut bytes = vec![0; length.min(remaining as usize)];
@@ -97,7 +93,7 @@ impl SnapshotFile {
     }
 }
 
-/// One pass over a file. Reads at offsets, so that a shared handle has no cursor to fight over.
+/// A single verifying pass over a file. Uses positional reads, so that the handle can be shared.
 struct SnapshotReader<'a> {
     path: &'a Path,
     input: BufReader<OffsetReader<'a>>,

@@ -1,4 +1,4 @@
-//! Writing, receiving, choosing and refusing snapshots.
+//! Tests for writing, receiving, selecting and rejecting snapshots.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -69,7 +69,8 @@ fn older_snapshot_does_not_replace_a_newer_one() {
         publish(&snapshots, 10),
         Err(StoreError::Rejected(_))
     ));
-    // A state that was being written while a peer's newer snapshot came: the newer one serves, and nothing has failed.
+    // A peer's newer snapshot arrives while a local one is written. The newer one wins, without
+    // error.
     let late = snapshots.create(&header(10)).unwrap().finish().unwrap();
     let newest = snapshots.publish_unless_newer(late).unwrap();
     assert_eq!(newest.header(), &header(20));
@@ -147,6 +148,6 @@ fn any_changed_byte_is_detected() {
         fs::write(&path, &bytes).unwrap();
         assert!(inspect(&path).is_err(), "byte {offset}");
         fs::write(&path, &original[..offset]).unwrap();
-        assert!(inspect(&path).is_err(), "cut at {offset}");
+        assert!(inspect(&path).is_err(), "truncated at {offset}");
     }
 }

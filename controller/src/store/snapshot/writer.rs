@@ -1,4 +1,4 @@
-//! Writing a snapshot file, chunk by chunk, or receiving one whole.
+//! Writing a snapshot file from chunks, or receiving one as raw bytes.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -25,7 +25,7 @@ pub struct SnapshotReceiver {
     pending: PendingSnapshot,
 }
 
-/// A file that nobody relies on yet; removed when it is dropped.
+/// A snapshot file that is not published yet. Deleted on drop.
 pub struct PendingSnapshot {
     path: PathBuf,
     is_published: bool,
@@ -68,7 +68,7 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Writes data, cutting it into chunks of the largest size.
+    /// Writes `data`, split into chunks of the maximum size.
     pub fn write(&mut self, data: &[u8]) -> Result<(), StoreError> {
         for chunk in data.chunks(MAX_CHUNK_BYTES) {
             let mut head = [0; 8];
@@ -116,7 +116,7 @@ impl SnapshotReceiver {
             .map_err(|e| StoreError::io("write", &self.pending.path, e))
     }
 
-    /// All bytes have come.
+    /// Flushes the file after the last bytes.
     pub fn finish(self) -> Result<PendingSnapshot, StoreError> {
         finish_file(self.file, &self.pending.path)?;
         Ok(self.pending)
@@ -135,15 +135,12 @@ impl PendingSnapshot {
         &self.path
     }
 
-    /// Reads the file back.
-    ///
-    /// # Errors
-    /// It is not whole, or not as it was written.
+    /// Reads the file back. Fails if it is incomplete or corrupt.
     pub fn verify(&self) -> Result<(), StoreError> {
         inspect(&self.path).map(drop)
     }
 
-    /// The file has its final name.
+    /// Keeps the file, which has been renamed to its final name.
     pub(super) fn mark_published(mut self) {
         self.is_published = true;
     }

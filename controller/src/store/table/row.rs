@@ -1,4 +1,4 @@
-//! How a value stands in a table, format 1: `u8 format · u32 crc32c of table, key and value · value`.
+//! Row encoding, format 1: `u8 format · u32 crc32c of table, key and value · value`.
 
 use std::path::Path;
 

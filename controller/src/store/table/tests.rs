@@ -1,4 +1,4 @@
-//! Rows across reopening, damage, lost tails, failed syncs.
+//! Tests for reopening, corruption, truncation and failed syncs.
 #![allow(clippy::unwrap_used)]
 
 use std::os::unix::fs::FileExt;
@@ -24,7 +24,7 @@ fn write(tables: &Tables, rows: Vec<Row>) -> Result<(), StoreError> {
     let (tx, rx) = mpsc::channel();
     tables.write(rows, Box::new(move |result| tx.send(result).unwrap()));
     rx.recv_timeout(Duration::from_secs(20))
-        .expect("no answer within 20 s")
+        .expect("the write did not complete within 20 s")
 }
 
 #[test]
@@ -110,14 +110,14 @@ fn writer_panic_is_reported_as_a_failure() {
     assert!(failure.contains("panicked"), "{failure}");
 }
 
-/// Says when something was made durable.
+/// Sends a notification after each sync.
 #[derive(Debug)]
 struct NotifyingFs(mpsc::Sender<()>);
 
 impl FileSystem for NotifyingFs {
     fn sync_data(&self, file: &File) -> std::io::Result<()> {
         Disk.sync_data(file)?;
-        // The test may have heard enough.
+        // The test may have dropped the receiver.
         self.0.send(()).ok();
         Ok(())
     }
@@ -134,12 +134,15 @@ fn deferred_rows_become_durable_under_steady_writes() {
     let path = dir.path().join("tables");
     let disk = Arc::new(NotifyingFs(tx));
     let tables = Tables::open(&path, disk, OnFailure(Arc::new(|_| ()))).unwrap();
-    // What the opening itself has made durable.
+    // Discard the syncs from opening.
     while rx.try_recv().is_ok() {}
     let started = Instant::now();
     tables.write_deferred(vec![row(1)]);
     while rx.recv_timeout(Duration::from_millis(10)).is_err() {
-        assert!(started.elapsed() < Duration::from_secs(20), "none is");
+        assert!(
+            started.elapsed() < Duration::from_secs(20),
+            "no sync happened"
+        );
         tables.write_deferred(vec![row(1)]);
     }
 }
@@ -174,7 +177,7 @@ fn locked_database_is_retried_and_then_rejected() {
     drop(open(&path).unwrap());
 }
 
-/// Damages tables of 2,000 rows by `harm` and expects to be refused.
+/// Corrupts tables of 2,000 rows with `corrupt`, and expects opening to fail.
 #[track_caller]
 fn check_corruption(corrupt: impl FnOnce(&Path)) {
     let dir = tempfile::tempdir().unwrap();
@@ -208,7 +211,7 @@ fn corruption_is_rejected() {
             file.write_all_at(b"R", offset as u64 - 1).unwrap();
         }
     });
-    // A tail that is gone: sled opens what is left and says nothing.
+    // A lost tail, which sled would open without an error.
     check_corruption(|path| {
         let db = std::fs::OpenOptions::new()
             .write(true)

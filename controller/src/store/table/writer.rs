@@ -1,4 +1,5 @@
-//! The one thread that writes the tables: applies all batches that wait, flushes and syncs once, then answers.
+//! The tables' writer thread. Group commit: applies all queued batches, syncs once, and completes
+//! them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,18 +16,18 @@ use crate::store::file_system::FileSystem;
 use crate::store::high_water_mark::{HighWaterMark, MarkFile};
 use crate::store::log::{Completion, OnFailure};
 
-/// Idle time after which rows that were only noted become durable and the mark moves.
+/// The idle time after which deferred rows are synced and the high-water mark advances.
 const IDLE_SYNC_AFTER: Duration = Duration::from_secs(1);
-/// How long that may take where no second is idle: a busy mesh notes something all the time.
+/// The longest delay for that sync, because a busy mesh is never idle.
 const MAX_SYNC_DELAY: Duration = Duration::from_secs(5);
-/// What stays free on the disk. After a write that found no room sled takes no other, so it is given nothing then.
+/// No writes go to sled below this free space. After one out-of-space error it rejects all writes.
 const MIN_FREE_BYTES: u64 = 4 << 20;
-/// Batches applied before a sync, at most.
+/// The maximum number of batches per sync.
 const MAX_GROUP_BATCHES: usize = 256;
-/// Durable groups after which the high-water mark is moved under load.
+/// Under load, the high-water mark advances after this many commits.
 const GROUPS_PER_MARK: u64 = 64;
 
-/// Rows to write, and whom to tell once they are durable.
+/// Rows to write, and an optional callback for when they are durable.
 pub(super) struct TableJob {
     pub(super) rows: Vec<Row>,
     pub(super) done: Option<Completion>,
@@ -50,9 +51,9 @@ pub(super) struct TableWriter {
     pub(super) queue: Receiver<TableJob>,
     pub(super) mark: MarkFile,
     pub(super) commits: u64,
-    /// Rows that sled is still to be given, of each the newest.
+    /// The latest value of each row not yet passed to sled.
     pub(super) pending: BTreeMap<(Table, Bytes), Option<Bytes>>,
-    /// Who waits until what was written is durable.
+    /// Callbacks waiting for the next sync.
     pub(super) completions: Vec<Completion>,
     pub(super) is_full: bool,
     pub(super) failed: Option<StoreError>,
@@ -80,7 +81,7 @@ impl TableWriter {
         self.complete_all(&Err(StoreError::Closed(closed.into())));
     }
 
-    /// Writes this batch and those that wait behind it; answers whether something is left that is not durable.
+    /// Writes `first` and the queued batches. Returns whether unsynced rows remain.
     fn group_commit(&mut self, first: TableJob) -> bool {
         let mut next = Some(first);
         for _ in 0..MAX_GROUP_BATCHES {
@@ -111,7 +112,7 @@ impl TableWriter {
         self.remains_dirty(result)
     }
 
-    /// Whether something is left that is not durable. After a failure there is nothing: it ends the writing.
+    /// Returns whether unsynced rows remain. An error stops the writer, so none remain.
     fn remains_dirty(&mut self, is_durable: Result<bool, StoreError>) -> bool {
         match is_durable {
             Ok(is_durable) => !is_durable,
@@ -134,7 +135,7 @@ impl TableWriter {
         self.completions.extend(job.done);
     }
 
-    /// Hands the pending rows to sled. Answers whether it has all of them, and may write them: without room they wait.
+    /// Passes the pending rows to sled while there is disk space. Returns whether all were passed.
     fn apply(&mut self) -> Result<bool, StoreError> {
         while self.has_space() {
             let Some(((table, key), value)) = self.pending.pop_first() else {
@@ -159,8 +160,8 @@ impl TableWriter {
         !is_full
     }
 
-    /// Makes everything so far durable, and answers who waits for that: sled's flush writes, the sync after it makes it last. Answers
-    /// whether it did: without room nothing is written.
+    /// Flushes sled, syncs its file, and completes the waiting writes. Returns `false`, without
+    /// committing, if the disk is full.
     fn commit(&mut self) -> Result<bool, StoreError> {
         if !self.apply()? {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! What is kept must be what would be made anew.
+//! Tests that cached resources always equal freshly built ones.
 #![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use crate::xds::names::{ListenerName, PodPort};
 use crate::xds::scope::{ClientContext, Dialect, Scope};
 use crate::xds::translate::native::tests::{sample, sample_text};
 
-/// Every resource that is or could be in these dialects, through the cache.
+/// Fetches the version of every possible resource in `dialects` through the cache.
 fn all_versions(
     cache: &ResourceCache,
     published: &MeshSnapshot,
@@ -61,7 +61,7 @@ fn all_versions(
     found
 }
 
-/// What is called by pods' own addresses.
+/// Returns the names of resources addressed by pod IP.
 fn pod_names(mesh: &Mesh, kind: TypeUrl) -> Vec<Arc<str>> {
     let pods = mesh.instances().values().map(|entry| &entry.instance);
     let pods = pods.filter(|pod| pod.source.is_some());
@@ -79,7 +79,7 @@ fn pod_names(mesh: &Mesh, kind: TypeUrl) -> Vec<Arc<str>> {
     ports.map(name).collect()
 }
 
-/// What is an Envoy's own, and what depends on where it is.
+/// Returns the names of Envoy-specific and locality-dependent resources.
 fn envoy_names(mesh: &Mesh, kind: TypeUrl) -> Vec<Arc<str>> {
     match kind {
         TypeUrl::Endpoints | TypeUrl::Listener => all_names(mesh, kind).into_iter().collect(),
@@ -124,16 +124,16 @@ enum Step {
     Trust(u8),
     Stage(usize),
     Roll(i32),
-    /// Pods take addresses over from each other.
+    /// Pods reuse each other's addresses.
     Pod {
         pod: u8,
         address: u8,
         serves: bool,
     },
     DeletePod(u8),
-    /// Somebody writes an address down as their service's endpoint.
+    /// Lists an address manually as a service endpoint.
     ManualEndpoint(u8),
-    /// Their service has an address of its own, or none.
+    /// Writes the Kubernetes Service, with or without a cluster IP.
     K8sService {
         headless: bool,
         port: u16,
@@ -164,7 +164,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 const APPS: [&str; 3] = ["web", "api", "db"];
 
-/// Routes of another namespace, for its own clients; and what is said of Kubernetes' service.
+/// Consumer routes from another namespace, and a policy for the Kubernetes Service.
 const EXTRA_MANIFESTS: [&str; 7] = [
     "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: shop}, {kind: Service, name: api, namespace: shop, port: 80}], rules: [{backendRefs: [{name: web-v2, namespace: shop, port: 80}]}]}\n",
     "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web, namespace: desk}\nspec: {parentRefs: [{kind: Service, name: web, namespace: shop, port: 81}], rules: [{filters: [{type: CORS, cors: {allowOrigins: ['*']}}], backendRefs: [{name: web, namespace: shop, port: 80}]}]}\n",
@@ -189,7 +189,7 @@ fn key(document: &str) -> Option<(Kind, Name)> {
     Some((key.kind(), key.name.clone()))
 }
 
-/// They are of two namespaces.
+/// Spreads the pods over two namespaces.
 fn pod_name(pod: u8) -> Name {
     let namespace = if pod == 0 { "fair" } else { "stall" };
     Name::new(namespace, format!("web-{pod}"))
@@ -205,7 +205,7 @@ fn observe(log: &mut TestLog, edit: impl FnOnce(&mut Observe)) {
     log.run(Command::Observe(observation));
 }
 
-/// Refusals are part of the game: a route whose service is gone is not written.
+/// Applies a step. Rejections are expected, for example of a route whose service is gone.
 fn apply_step(log: &mut TestLog, step: &Step) {
     let name = |workload: &u8| Name::new("shop", format!("web-{workload}"));
     match step {
@@ -221,7 +221,7 @@ fn apply_step(log: &mut TestLog, step: &Step) {
                 .insert("app".into(), APPS[usize::from(*app)].into());
             registered.identity =
                 format!("spiffe://test.mesh/ns/shop/sa/{}", APPS[usize::from(*app)]);
-            // One is a gRPC program, one an Envoy; and they are not all in one place.
+            // Include a proxyless gRPC app and an Envoy, and vary the locality.
             registered.mesh = [1, 1, 2, 3][usize::from(*workload)];
             registered.envoy = (*workload == 2).then(EnvoyListeners::default);
             registered.locality = ["eu/a", "eu/b", ""][usize::from(*app)].into();
@@ -369,7 +369,7 @@ fn apply_step(log: &mut TestLog, step: &Step) {
 fn check(steps: &[Step], dialects: &[Dialect]) -> Result<(), TestCaseError> {
     let mut log = sample();
     let cache = ResourceCache::new(&log.state);
-    // It is full before each step, so that everything stale would be seen.
+    // Fill the cache before each step, so that any stale entry is detected.
     all_versions(&cache, &cache.published(), dialects);
     for step in steps {
         apply_step(&mut log, step);
@@ -400,7 +400,7 @@ fn check(steps: &[Step], dialects: &[Dialect]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-// Two tests, for they take longest of all: they run side by side.
+// These are the slowest tests, so they are split in two to run in parallel.
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
@@ -456,7 +456,7 @@ fn simultaneous_service_changes_invalidate_the_union() {
     let (web, api) = (keys(&["web"]), keys(&["api"]));
     assert_eq!(keys(&["web", "api"]), &web | &api);
     let name = |name| Name::new("shop", name);
-    // One calls the service at a listener of its own, the other is behind it.
+    // One workload has an explicit listener for the service, and the other backs it.
     for workload in ["legacy", "web-1"] {
         assert!(
             web.contains(&InvalidationKey::Workload(name(workload))),
@@ -467,9 +467,9 @@ fn simultaneous_service_changes_invalidate_the_union() {
             "{workload}"
         );
     }
-    // No policy is about this one.
+    // No policy targets this service.
     assert!(keys(&["db"]).contains(&InvalidationKey::Workload(name("legacy"))));
-    // A route of that service sends there.
+    // A route of `web` has `api` as a backend.
     assert!(api.contains(&InvalidationKey::Routes(name("web"))));
 }
 
@@ -523,7 +523,7 @@ fn wildcard_set_is_not_recomputed_on_endpoint_changes() {
     };
     apply_step(&mut log, &step);
     let next = cache.publish(&log.state).unwrap();
-    // Whoever looked there would find nothing.
+    // Recomputing from this empty mesh would yield an empty set.
     let found = next.wildcards[0].get_or_compute(&Mesh::default());
     assert!(Arc::ptr_eq(&first, &found));
 }

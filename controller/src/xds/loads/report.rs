@@ -1,4 +1,4 @@
-//! One report, read: what was counted of each port of a service. Pure.
+//! Parses and validates one load report into per-service-port counts. Pure.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use crate::xds::scope::Dialect;
 use crate::xds::translate::PodTarget;
 use crate::xds::translate::envoy::OPAQUE_SUFFIX;
 
-/// Clusters in one report: an Envoy names every cluster that it has, two a port, whether it called it or not.
+/// An Envoy reports all its clusters, two per port, even unused ones.
 pub(super) const MAX_CLUSTERS: usize = 32_768;
-/// Localities of one cluster, with their priorities.
+/// Locality and priority combinations per cluster.
 pub(super) const MAX_LOCALITIES: usize = 256;
-/// Metrics of one locality; programs behind a gRPC client name their own.
+/// Metrics per locality. The backends of a gRPC client define their own.
 pub(super) const MAX_METRICS: usize = 256;
-/// No report covers more: what a client says beyond is a broken clock.
+/// A longer report interval means that the client's clock is broken.
 const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// What was counted since the last report.
+/// Counts since the previous report.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct LoadCounts {
     pub(super) issued: u64,
     pub(super) succeeded: u64,
     pub(super) failed: u64,
     pub(super) dropped: u64,
-    /// Requests whose answers' beginnings were timed, and how long they took together.
+    /// The number of requests whose time to first response was measured. `seconds` is their total.
     pub(super) timed: u64,
     pub(super) seconds: f64,
     pub(super) connections: u64,
@@ -35,7 +35,7 @@ pub(super) struct LoadCounts {
 }
 
 impl LoadCounts {
-    /// Takes another in. A client that counts without end spoils its own line, and no more.
+    /// Adds `other`, saturating, so that absurd counts affect only that client's own entry.
     pub(super) fn add(&mut self, other: &Self) {
         let sum = |total: &mut u64, other: u64| *total = total.saturating_add(other);
         sum(&mut self.issued, other.issued);
@@ -49,7 +49,7 @@ impl LoadCounts {
     }
 }
 
-/// What is so at the moment of a report.
+/// The requests and connections in flight at the time of a report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct InFlight {
     pub(super) requests: u64,
@@ -57,23 +57,22 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// Takes another in.
     pub(super) fn add(&mut self, other: Self) {
         self.requests = self.requests.saturating_add(other.requests);
         self.connections = self.connections.saturating_add(other.connections);
     }
 }
 
-/// What was called.
+/// The destination of the reported traffic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LoadTarget {
-    /// Of a pod that no headless service leads to, its own.
+    /// For a pod that is not behind a headless service, the pod's own name and port.
     pub(super) port: ServicePortRef,
-    /// The pod, where it was called by its own address.
+    /// The pod, if it was addressed by IP.
     pub(super) pod: Option<Name>,
 }
 
-/// What a report says of one target.
+/// The load reported for one target.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct TargetLoad {
     pub(super) target: LoadTarget,
@@ -81,18 +80,19 @@ pub(super) struct TargetLoad {
     pub(super) in_flight: InFlight,
 }
 
-/// A report.
+/// A parsed load report.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct LoadReport {
     pub(super) loads: Vec<TargetLoad>,
-    /// The time that it covers, as far as the client says so.
+    /// The period that the report covers, according to the client.
     pub(super) interval: Duration,
 }
 
-/// What a report says of services and pods that there are. Of what else a client calls (its own application, addresses outside of the mesh) nothing is kept.
+/// Parses a report, keeping only existing services and pods. Other clusters, such as the local
+/// application or external addresses, are ignored.
 ///
 /// # Errors
-/// It says what no client can mean; the text names the cluster.
+/// Fails if the report is invalid. The message names the cluster.
 pub(super) fn parse(
     mesh: &Mesh,
     dialect: Dialect,
@@ -141,7 +141,7 @@ pub(super) fn parse(
     Ok(report)
 }
 
-/// What a cluster stands for, and whether it carries opaque connections only.
+/// Returns a cluster's target, and whether the cluster carries only opaque connections.
 fn resolve_target(mesh: &Mesh, dialect: Dialect, cluster: &str) -> Option<(LoadTarget, bool)> {
     let (name, opaque) = match (dialect, cluster.strip_suffix(OPAQUE_SUFFIX)) {
         (Dialect::Envoy, Some(name)) => (name, true),
@@ -179,7 +179,8 @@ fn report_interval(cluster: &ClusterStats) -> Result<Duration, String> {
     Ok(Duration::new(seconds, nanos))
 }
 
-/// An Envoy counts an opaque connection as a request that is issued and neither succeeds nor fails.
+/// Extracts a locality's counts. Envoy reports an opaque connection as an issued request that
+/// neither succeeds nor fails.
 fn locality_counts(
     dialect: Dialect,
     opaque: bool,
@@ -209,7 +210,7 @@ fn locality_counts(
         requests: locality.total_requests_in_progress,
         ..InFlight::default()
     };
-    // Others count the connections under their requests.
+    // Other clients count the underlying transport connections, so ignore those.
     if dialect == Dialect::Native {
         counts.connections = locality.total_new_connections;
         counts.connections_failed = locality.total_fail_connections;
@@ -218,7 +219,8 @@ fn locality_counts(
     Ok((counts, in_flight))
 }
 
-/// Only the native proxy times anything. What gRPC clients pass on was named by the program that they called.
+/// Returns the count and total of response times. Only the native proxy measures them. A gRPC
+/// client's metrics are named by its backends.
 fn response_times(
     dialect: Dialect,
     locality: &UpstreamLocalityStats,
@@ -244,7 +246,7 @@ fn response_times(
     Ok((metric.num_requests_finished_with_metric, seconds))
 }
 
-/// A name that somebody else chose, at a length that a log can take.
+/// Quotes and truncates an untrusted name for logging.
 fn truncate(name: &str) -> String {
     const MAX_CHARS: usize = 100;
     match name.char_indices().nth(MAX_CHARS) {

@@ -1,4 +1,4 @@
-//! The service: who may open a stream of load reports, and what is known of all of them.
+//! The LRS gRPC service: authenticates load reporting streams and serves queries on their data.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,18 +26,19 @@ use crate::tls::DrainHandle;
 use crate::xds::server::auth::{authorize, client_certificate};
 use crate::xds::server::open::{first_request, time_until};
 
-/// The largest report: an Envoy that names tens of thousands of clusters.
+/// Fits a report from an Envoy with tens of thousands of clusters.
 pub(super) const MAX_REQUEST_BYTES: usize = 4 << 20;
-/// What is on its way to the client: the one answer, and why the stream ends.
+/// A stream sends only one response and a final status.
 const RESPONSE_BUFFER: usize = 2;
 
-/// Answers `envoy.service.load_stats.v3.LoadReportingService`, and knows what was said there. Cheap to clone.
+/// Implements `envoy.service.load_stats.v3.LoadReportingService` and stores the reports. Cheap to
+/// clone.
 #[derive(Debug, Clone)]
 pub struct LoadReportService {
     shared: Arc<LrsShared>,
 }
 
-/// What every stream shares.
+/// State shared by all streams.
 #[derive(Debug)]
 pub(super) struct LrsShared {
     pub(super) stage: Stage,
@@ -48,7 +49,6 @@ pub(super) struct LrsShared {
     pub(super) metrics: LrsMetrics,
 }
 
-/// The counters.
 #[derive(Debug, Default)]
 pub(super) struct LrsMetrics {
     pub(super) streams: Gauge,
@@ -75,7 +75,7 @@ impl LrsMetrics {
 }
 
 impl LoadReportService {
-    /// Nothing has been reported yet. Clients are asked for a report every `interval`.
+    /// Creates the service. Clients are asked to report every `interval`.
     pub fn new(
         stage: &Stage,
         states: watch::Receiver<Arc<State>>,
@@ -96,15 +96,12 @@ impl LoadReportService {
         }
     }
 
-    /// The tonic service. Its requests must carry a `tls::Caller` and a [`Link`] in their extensions.
+    /// Builds the tonic service. Each request needs `tls::Caller` and [`DrainHandle`] extensions.
     pub fn server(&self) -> LoadReportingServiceServer<Self> {
         LoadReportingServiceServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    /// What was reported to this controller.
-    ///
-    /// # Errors
-    /// There is no such window.
+    /// Returns the loads reported to this controller. Fails if the window is out of range.
     pub fn query(&self, request: &api::LoadsRequest) -> Result<api::LoadsResponse, Status> {
         let window = query_window(request)?;
         let query = LoadQuery { window, request };
@@ -122,7 +119,7 @@ impl LoadReportService {
     }
 }
 
-/// The window that a request is answered for.
+/// Validates the request's window, applying the default.
 fn query_window(request: &api::LoadsRequest) -> Result<Duration, Status> {
     if request.window_seconds == 0 {
         return Ok(DEFAULT_WINDOW);
@@ -150,7 +147,7 @@ impl LrsShared {
 impl LoadReportingService for LoadReportService {
     type StreamLoadStatsStream = ReceiverStream<Result<LoadStatsResponse, Status>>;
 
-    /// The answer's head goes out once the first request was read and admitted.
+    /// Sends the response headers only after the first request has been read and authorized.
     async fn stream_load_stats(
         &self,
         request: Request<Streaming<LoadStatsRequest>>,
@@ -174,7 +171,7 @@ impl LoadReportingService for LoadReportService {
         }
         let stream = LrsStream::open(self.shared.clone(), client, &claim, drain)?;
         let (responses, outgoing) = mpsc::channel(RESPONSE_BUFFER);
-        // The channel is new: there is room.
+        // This cannot fail, because the channel is new.
         drop(responses.try_send(Ok(initial_response(self.shared.interval))));
         let expires = Instant::now() + time_until(leaf.validity.not_after);
         self.shared.stage.spawn("load reports", async move {

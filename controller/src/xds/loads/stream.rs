@@ -1,4 +1,4 @@
-//! One stream: what its client is asked for, what it reports, and when it ends.
+//! One LRS stream: the initial response, report handling, rate limiting and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,34 +17,34 @@ use crate::tls::DrainHandle;
 use crate::xds::scope::ClientIdentity;
 use crate::xds::server::auth::check_not_revoked;
 
-/// Reports that may come early: the first at once, and some that have waited for the connection.
+/// Reports allowed ahead of schedule: the initial one, and some queued before the connection.
 const REPORT_BURST: u32 = 8;
-/// Beyond those, so many for each that was asked for.
+/// Beyond the burst, a client may report this many times per interval.
 const MAX_RATE_FACTOR: u32 = 2;
 
-/// A client that reports. The table knows of it until this is dropped.
+/// A reporting client. Registered in the load table until dropped.
 #[derive(Debug)]
 pub(super) struct LrsStream {
     shared: Arc<LrsShared>,
     client: ClientIdentity,
-    /// Its number in the table.
+    /// The stream's ID in the table.
     stream: u64,
-    /// The node's id.
+    /// The node ID.
     node: String,
     drain: DrainHandle,
     started: Instant,
     received: u32,
 }
 
-/// Why a stream is over.
+/// Why a stream closed.
 enum LrsClose {
-    /// The client has gone; there is nobody to tell.
+    /// The client disconnected, so no status is sent.
     ByClient,
-    /// With a status that the client is told.
+    /// The server closes the stream with this status.
     WithStatus(Status),
 }
 
-/// What a client is asked for. By endpoint would be more than anybody looks at.
+/// Builds the response that requests reports. Per-endpoint detail is not needed.
 pub(super) fn initial_response(interval: Duration) -> LoadStatsResponse {
     LoadStatsResponse {
         clusters: Vec::new(),
@@ -85,7 +85,7 @@ impl LrsStream {
         })
     }
 
-    /// Takes reports until either side ends it.
+    /// Handles reports until either side closes the stream.
     pub(super) async fn run(
         mut self,
         first: LoadStatsRequest,
@@ -98,7 +98,7 @@ impl LrsStream {
             LrsClose::ByClient => debug!(node, "load reporting stream closed by the client"),
             LrsClose::WithStatus(status) => {
                 info!(node, code = ?status.code(), reason = status.message(), "closing load reporting stream");
-                // A client that reads nothing learns it from the connection alone.
+                // A client that is not reading sees only the connection close.
                 drop(responses.try_send(Err(status)));
             }
         }
@@ -135,7 +135,7 @@ impl LrsStream {
         }
     }
 
-    /// Takes one report, or says why it is refused.
+    /// Validates and stores one report.
     fn handle_report(&mut self, request: &LoadStatsRequest) -> Result<(), Status> {
         self.received = self.received.saturating_add(1);
         if self.received > max_reports(self.started.elapsed(), self.shared.interval) {
@@ -144,7 +144,7 @@ impl LrsStream {
                 self.shared.interval
             )));
         }
-        // An Envoy repeats its node every time.
+        // Envoy repeats its node in every report.
         let other = request.node.as_ref().filter(|node| node.id != self.node);
         if let Some(other) = other {
             return Err(Status::permission_denied(format!(
@@ -177,7 +177,7 @@ impl Drop for LrsStream {
     }
 }
 
-/// How many reports may have come after so long.
+/// Returns how many reports are allowed after `elapsed`.
 fn max_reports(elapsed: Duration, interval: Duration) -> u32 {
     let due = elapsed.as_secs() / interval.as_secs().max(1);
     REPORT_BURST.saturating_add(

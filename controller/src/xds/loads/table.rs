@@ -1,4 +1,5 @@
-//! What was reported lately, by client and what it called: in slots of some seconds, forgotten by age, and bounded. Pure: time comes in as an argument.
+//! The load table: recent reports by client and target, in time buckets, bounded in age and size.
+//! Pure: time is an argument.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,28 +11,28 @@ use super::RETENTION;
 use super::report::{InFlight, LoadCounts, LoadReport, LoadTarget};
 use crate::model::Name;
 
-/// Reports within so long stand as one.
+/// Reports within this period are merged into one bucket.
 pub(super) const BUCKET_WIDTH: Duration = Duration::from_secs(10);
-/// Streams of one client at once: one, and the one before that is not known to be gone; a gRPC program has one for each of its targets.
+/// Concurrent streams per client. Usually one, plus an old one not yet known to be dead. A
+/// proxyless gRPC app has one per target.
 pub(super) const MAX_STREAMS: u32 = 64;
-/// Clients at once.
 const MAX_CLIENTS: usize = 16_384;
-/// What all clients call together. At a hundred bytes a slot this is a hundred megabytes where every client calls for five minutes without a pause.
+/// Client-target pairs in total. At 100 bytes a bucket, this is 100 MB if all are active for five
+/// minutes.
 const MAX_PAIRS: usize = 32_768;
-/// What one client calls: as many names as a native proxy may ask for.
+/// Targets per client: as many as a native proxy may subscribe to.
 const MAX_TARGETS: usize = 2_048;
 
-/// Everything that was reported to this controller.
+/// All loads reported to this controller.
 #[derive(Debug)]
 pub(super) struct LoadTable {
     clients: BTreeMap<Name, ClientLoads>,
-    /// The number of the last stream.
     last_stream_id: u64,
     pairs: usize,
-    /// When there was no room the last time.
+    /// When a report was last truncated because the table was full.
     last_full: Option<Instant>,
     last_sweep: Instant,
-    /// What clients were asked for.
+    /// The requested report interval.
     interval: Duration,
 }
 
@@ -39,7 +40,7 @@ pub(super) struct LoadTable {
 struct ClientLoads {
     agent: String,
     streams: u32,
-    /// Since when it is measured.
+    /// When measurement began.
     since: Instant,
     last_report: Option<Instant>,
     targets: BTreeMap<LoadTarget, LoadSeries>,
@@ -48,7 +49,7 @@ struct ClientLoads {
 #[derive(Debug, Default)]
 struct LoadSeries {
     buckets: VecDeque<LoadBucket>,
-    /// By the stream that has said so.
+    /// By reporting stream.
     in_flight: BTreeMap<u64, InFlight>,
 }
 
@@ -59,7 +60,7 @@ struct LoadBucket {
     counts: LoadCounts,
 }
 
-/// There is no room for another stream.
+/// The table cannot accept another stream.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum LoadTableFull {
     #[error("the workload has reached the limit of {MAX_STREAMS} load reporting streams")]
@@ -70,7 +71,7 @@ pub(super) enum LoadTableFull {
     Clients,
 }
 
-/// What is asked.
+/// A query's window and filters.
 #[derive(Debug, Clone)]
 pub(super) struct LoadQuery<'a> {
     pub(super) window: Duration,
@@ -89,7 +90,7 @@ impl LoadTable {
         }
     }
 
-    /// A stream of this client begins. Answers its number.
+    /// Registers a client's stream and returns its ID.
     pub(super) fn open_stream(
         &mut self,
         name: &Name,
@@ -120,7 +121,7 @@ impl LoadTable {
         Ok(self.last_stream_id)
     }
 
-    /// A stream of this client has ended; what it has reported stays for a while.
+    /// Unregisters a stream. Its reports are kept until they expire.
     pub(super) fn close_stream(&mut self, name: &Name, stream: u64) {
         let Some(client) = self.clients.get_mut(name) else {
             return;
@@ -132,7 +133,8 @@ impl LoadTable {
         }
     }
 
-    /// Takes a report of a client that has entered, by this stream. Answers for how much of what was called there was no room.
+    /// Records a report from a registered stream. Returns the number of targets dropped for lack of
+    /// capacity.
     pub(super) fn record(
         &mut self,
         name: &Name,
@@ -159,7 +161,8 @@ impl LoadTable {
                 self.pairs += 1;
             }
             let series = client.targets.entry(line.target).or_default();
-            // An Envoy's opaque connections to a port have a cluster of their own.
+            // Add rather than replace, because Envoy has a separate cluster for a port's opaque
+            // connections.
             if line.in_flight != InFlight::default() {
                 series
                     .in_flight
@@ -175,7 +178,8 @@ impl LoadTable {
         dropped
     }
 
-    /// What was reported within a window, by client, service and port; who reports; and whether there was no room for something.
+    /// Returns the loads in the window by client, service and port; the reporters; and whether any
+    /// data was dropped.
     pub(super) fn query(
         &mut self,
         query: &LoadQuery<'_>,
@@ -223,7 +227,7 @@ impl LoadTable {
         (loads, reporters, self.last_full.is_some_and(within))
     }
 
-    /// Forgets what is too old, and whoever has gone and left nothing. No more often than slots begin.
+    /// Evicts expired buckets and disconnected clients without data, at most once per bucket width.
     fn sweep(&mut self, now: Instant) {
         if now.saturating_duration_since(self.last_sweep) < BUCKET_WIDTH {
             return;
@@ -248,10 +252,10 @@ impl LoadTable {
     }
 }
 
-/// The part of a client's time that an answer is about.
+/// The span of a client's reports that a query covers.
 #[derive(Debug)]
 struct ObservedSpan {
-    /// What ended before this is not in it. `None`: everything is.
+    /// Buckets that ended before this are excluded. `None` includes all.
     cutoff: Option<Instant>,
     measured: Duration,
     connected: bool,
@@ -264,15 +268,16 @@ impl ObservedSpan {
 }
 
 impl ClientLoads {
-    /// What a stream has said to be under way is so no more, or it says it again.
+    /// Clears a stream's in-flight counts, before it reports again or when it closes.
     fn clear_in_flight(&mut self, stream: u64) {
         for series in self.targets.values_mut() {
             series.in_flight.remove(&stream);
         }
     }
 
-    /// A client that is there is seen up to its last report, or to where one is due: those that have nothing to say may keep silent. One that has gone is
-    /// seen up to its last report, too, but leaves the window with time.
+    /// Returns the span to query. For a connected client it ends at the last report or when one was
+    /// last due, since idle clients may skip reports. For a disconnected client it ends at the last
+    /// report, and shrinks as the window moves on.
     fn observed_span(&self, window: Duration, interval: Duration, now: Instant) -> ObservedSpan {
         let connected = self.streams > 0;
         let Some(last_report) = self.last_report else {
@@ -314,7 +319,7 @@ impl LoadSeries {
         });
     }
 
-    /// `None`: nothing within the time.
+    /// Sums the buckets in the span. Returns `None` if there are none.
     fn load(&self, span: &ObservedSpan) -> Option<api::Load> {
         let within = |bucket: &&LoadBucket| span.cutoff.is_none_or(|cutoff| bucket.until > cutoff);
         let mut buckets = self.buckets.iter().filter(within).peekable();
@@ -344,7 +349,7 @@ impl LoadSeries {
     }
 }
 
-/// Whether a filter takes a name; an empty one takes all.
+/// Returns whether `name` matches the filter. An empty filter matches everything.
 fn matches_filter(filter: &str, name: &str) -> bool {
     filter.is_empty() || filter == name
 }

@@ -1,4 +1,4 @@
-//! What is read of a report, and what is kept of it.
+//! Tests for parsing and storing load reports.
 #![allow(clippy::unwrap_used)]
 
 mod reports;

@@ -1,4 +1,5 @@
-//! Who may have a stream: the node id is a claim, the certificate decides, and it may be revoked.
+//! xDS stream authentication: checks the claimed node against the client certificate and
+//! revocations.
 
 use tonic::{Extensions, Status};
 use xds_api::envoy::config::core::v3::Node;
@@ -11,10 +12,11 @@ use crate::tls::Caller;
 use crate::xds::scope::{ClientIdentity, Dialect};
 use crate::xds::translate::identity;
 
-/// The first Envoy whose access log has functions on texts, which ours uses.
+/// The first Envoy version with the string functions that the access log uses.
 const ACCESS_LOG_MIN_VERSION: &[u32] = &[1, 40];
 
-/// The certificate with which a request came, which has a SPIFFE id. To be asked before anything is read: a first request may have megabytes.
+/// Returns the request's client certificate, which must have a SPIFFE ID. Call this before reading
+/// the body, because the first request may be megabytes long.
 pub(in crate::xds) fn client_certificate(
     extensions: &Extensions,
 ) -> Result<&CertificateInfo, Status> {
@@ -88,19 +90,20 @@ pub(in crate::xds) fn authorize(
     }
 }
 
-/// The feature level in whose words a native client is told what it is told. Before the lowest that is implemented it refuses what it does not know.
+/// Returns the feature level to serve a native client. A client below the lowest implemented level
+/// is served that level, and rejects what it does not know.
 fn client_level(claim: &Claim) -> u32 {
     claim.level.unwrap_or(FIRST_LEVEL).max(*LEVELS.start())
 }
 
-/// Whether an Envoy of this version takes a listener with our access log.
+/// Returns whether this Envoy version accepts the access log configuration.
 fn supports_access_log(version: &str) -> bool {
     let numbers = version.split('.').map_while(|part| part.parse().ok());
     let version: Vec<u32> = numbers.collect();
     version.as_slice() >= ACCESS_LOG_MIN_VERSION
 }
 
-/// A stream ends with the right to it.
+/// Fails if the client's certificate or identity has been revoked.
 pub(in crate::xds) fn check_not_revoked(
     mesh: &Mesh,
     client: &ClientIdentity,

@@ -1,4 +1,5 @@
-//! What the clients of this controller were sent, and what they said to it: client status, of CSDS.
+//! CSDS (Client Status Discovery Service): the config sent to this controller's clients, and their
+//! ACKs and NACKs.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,23 +17,23 @@ use xds_api::google::protobuf::Any;
 use super::XdsShared;
 use super::query::{StreamContext, StreamQuery};
 
-/// All that one answer may be. A whole mesh at a few clients, or the names of what thousands hold.
+/// Fits the whole mesh for a few clients, or the resource names for thousands.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// Which clients are asked for, by their nodes: `<namespace>/<workload>`.
+/// Selects clients by node (`<namespace>/<workload>`).
 pub(super) type NodeFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 struct ClientStatusQuery {
     filter: NodeFilter,
     contents: bool,
-    /// Bytes that the answer has taken so far.
+    /// The size of the response so far.
     used_bytes: AtomicUsize,
     replies: mpsc::Sender<StatusReply>,
 }
 
 #[derive(Debug)]
 enum StatusReply {
-    /// It is not asked for.
+    /// The filter does not match the stream's node.
     NotSelected,
     Config(Box<ClientConfig>),
     TooLarge,
@@ -46,7 +47,7 @@ impl fmt::Debug for ClientStatusQuery {
 
 impl StreamQuery for ClientStatusQuery {
     fn respond(&self, stream: StreamContext<'_>) {
-        // There is room for every stream that was asked; one that came since is not missed.
+        // The channel has a slot for each queried stream. Streams opened since can be ignored.
         drop(self.replies.try_send(self.reply(stream)));
     }
 }
@@ -68,7 +69,8 @@ impl ClientStatusQuery {
     }
 }
 
-/// The status of the clients that are chosen, by node, one for each of their streams; and how many streams did not answer.
+/// Returns the status of each selected stream, sorted by node, and the number of streams that did
+/// not reply.
 pub(super) async fn client_status(
     shared: &XdsShared,
     filter: NodeFilter,
@@ -98,7 +100,8 @@ pub(super) async fn client_status(
     Ok((clients, unresponsive))
 }
 
-/// One stream. A client's metadata and features are left out: they are its own, and have no bound but a request's.
+/// Returns one stream's status. Omits the node's metadata and features, which the client controls
+/// and only the request size limits.
 fn client_config(stream: StreamContext<'_>, contents: bool) -> ClientConfig {
     let session = stream.session;
     let node = session.node().map(|node| Node {
@@ -124,7 +127,8 @@ fn client_config(stream: StreamContext<'_>, contents: bool) -> ClientConfig {
     }
 }
 
-/// Of what was refused the client has an older version still, if any; what is known is the one that it refused.
+/// Converts a resource's status. After a NACK the client keeps an older version, if any, but only
+/// the rejected one is known.
 fn generic_config(state: Stand, body: Option<Any>) -> GenericXdsConfig {
     use {ClientResourceStatus as Client, ConfigStatus as Server};
     let (client, server) = match &state.standing {

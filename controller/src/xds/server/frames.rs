@@ -1,4 +1,4 @@
-//! A response as gRPC bytes: a small head of its own, then the resources' shared bytes.
+//! gRPC framing of xDS responses: a small per-stream head, then the resources' shared bytes.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use xds_api::envoy::service::discovery::v3::{
 use xds_api::google::rpc::Status;
 use xds_api::mesh_version::MeshVersion;
 
-/// Below this a resource is copied next to its neighbours: a frame of its own would cost more than the copy.
+/// Smaller resources are copied, because a separate frame would cost more than the copy.
 const ZERO_COPY_THRESHOLD: usize = 8 * 1024;
 
-/// gRPC's prefix of a message: one byte for "not compressed", four for the length.
+/// The gRPC message prefix: a compression flag and a 4-byte length.
 const GRPC_PREFIX_BYTES: usize = 5;
 
-/// gRPC's code of what does not exist.
+/// The gRPC status code `NOT_FOUND`.
 const NOT_FOUND: i32 = 5;
 
-/// The pieces of one response, in order. Large resources are not copied.
+/// Encodes a response as a sequence of frames, without copying large resources.
 ///
-/// A protobuf message may be written in pieces: fields in any order, a repeated field in several runs.
+/// Protobuf allows this: fields may come in any order, and a repeated field in several runs.
 pub(super) fn frames(
     response: &Response,
     version: MeshVersion,
@@ -64,7 +64,7 @@ pub(super) fn frames(
     }
 }
 
-/// What a client is told of the names that it asked for in vain.
+/// Builds the errors for subscribed resources that do not exist.
 fn resource_errors(response: &Response) -> Vec<ResourceError> {
     let error = |name: &Arc<str>| ResourceError {
         resource_name: Some(ResourceName {
@@ -82,7 +82,7 @@ fn resource_errors(response: &Response) -> Vec<ResourceError> {
     response.missing.iter().map(error).collect()
 }
 
-/// A message's head and the rest of it, which stands ready.
+/// Joins a message's head with its pre-encoded segments.
 fn assemble<'a, Segments: Iterator<Item = &'a Bytes>>(
     head: &impl Message,
     segments: impl Fn() -> Segments,
@@ -95,7 +95,7 @@ fn assemble<'a, Segments: Iterator<Item = &'a Bytes>>(
     buffer.put_u8(0);
     buffer.put_u32(u32::try_from(total).expect("a response is bounded far below 4 GiB"));
     head.encode(&mut buffer)
-        .expect("the buffer has room for what was measured");
+        .expect("the buffer was sized for the head");
     let mut frames = Vec::new();
     for segment in segments() {
         if is_small(&segment) {
@@ -119,7 +119,8 @@ mod tests {
 
     use super::*;
 
-    /// The pieces of a response with resources of these sizes, and its bytes without the prefix.
+    /// Encodes a response with resources of these sizes. Returns the frame count, the message
+    /// without its prefix, and the response.
     fn encode(sizes: &[usize], version: Option<Version>) -> (usize, Vec<u8>, Response) {
         let resource = |(number, size): (usize, &usize)| {
             let listener = Listener {

@@ -1,5 +1,6 @@
-//! What a stream has this controller keep: the names that it asks for, and a buffer as large as its largest request. All streams of one workload have a quota,
-//! and its certificate says whose a stream is: what a node calls itself is its own choice.
+//! Per-workload memory quota for xDS streams. A stream is charged for its subscribed names and for
+//! a buffer the size of its largest request. The workload is identified by certificate, because a
+//! client chooses its own node ID.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,37 +13,36 @@ use tonic::body::Body;
 
 use crate::quota::{Quota, QuotaExceeded, QuotaPermit};
 
-/// Bytes for all streams of one workload. An Envoy that asks for 100,000 names, and comes back while its last stream is not known to be gone, takes a third of
-/// it; ten thousand streams of a load generator take half.
+/// The quota for all streams of one workload. An Envoy with 100,000 subscriptions uses a third of
+/// it when it reconnects before its old stream is detected as dead. A load generator's 10,000
+/// streams use half.
 pub(super) const MAX_WORKLOAD_BYTES: usize = 256 << 20;
-/// What a stream takes that has asked for nothing yet.
+/// The memory of a stream without subscriptions.
 const STREAM_OVERHEAD: usize = 8 << 10;
-/// Names are counted again once as many bytes have come as they took the last time, and at least these: so that costs no more than to read them.
+/// Names are recounted once the bytes received reach their last size, and at least this many.
+/// Recounting then costs no more than reading.
 const MIN_RECOUNT_BYTES: usize = 4 << 10;
 
-/// One stream's part of its workload's quota, given back when this is dropped.
+/// One stream's share of its workload's quota, released on drop.
 #[derive(Debug)]
 pub(super) struct StreamMemory(Mutex<MemoryUsage>);
 
-/// In bytes.
+/// A stream's memory use, in bytes.
 #[derive(Debug)]
 struct MemoryUsage {
     permit: QuotaPermit,
-    /// What has come of the request that is being read.
+    /// The bytes received of the current request.
     request: usize,
-    /// The largest request so far: what it was read into stays as large.
+    /// The largest request so far. The read buffer never shrinks.
     buffer: usize,
-    /// All names that are kept, when they were counted last.
+    /// The size of all subscribed names at the last count.
     names: usize,
-    /// What has come since then.
+    /// The bytes received since that count.
     since_recount: usize,
 }
 
 impl StreamMemory {
-    /// A stream of this workload begins.
-    ///
-    /// # Errors
-    /// Its others take all that it may have.
+    /// Charges a new stream to `workload`. Fails if the quota is exhausted.
     pub(super) fn new(quota: &Arc<Quota>, workload: String) -> Result<Arc<Self>, Status> {
         let permit = quota
             .acquire(workload, STREAM_OVERHEAD)
@@ -52,12 +52,13 @@ impl StreamMemory {
             request: 0,
             buffer: 0,
             names: 0,
-            // An Envoy's first request may say nothing, and mean everything.
+            // Force a count at once: an Envoy's first request may be an empty wildcard
+            // subscription.
             since_recount: MIN_RECOUNT_BYTES,
         }))))
     }
 
-    /// A call's body, whose bytes are counted as they come.
+    /// Wraps a request body to count its bytes as they arrive.
     pub(super) fn meter(self: &Arc<Self>, body: Body) -> MeteredBody {
         MeteredBody {
             body,
@@ -77,10 +78,8 @@ impl StreamMemory {
         Ok(())
     }
 
-    /// A request was taken in. `names` tells how many bytes all that are kept take by now.
-    ///
-    /// # Errors
-    /// That is too much.
+    /// Records a processed request. `names` returns the current size of all subscribed names. Fails
+    /// if that exceeds the quota.
     pub(super) fn on_request(&self, names: impl FnOnce() -> usize) -> Result<(), Status> {
         let usage = &mut *self.usage();
         usage.request = 0;
@@ -104,7 +103,7 @@ fn to_status(error: QuotaExceeded) -> Status {
     ))
 }
 
-/// The body of a stream's requests. It breaks off where they are too much.
+/// A request body that fails once the quota is exceeded.
 #[derive(Debug)]
 pub(super) struct MeteredBody {
     body: Body,
@@ -172,7 +171,7 @@ mod tests {
         open_stream(&quota)
             .on_data(MAX_WORKLOAD_BYTES / 2)
             .unwrap_err();
-        // It goes into the same buffer.
+        // The next request reuses the buffer.
         stream.on_data(MAX_WORKLOAD_BYTES / 2).unwrap();
         drop(stream);
         open_stream(&quota).on_data(MAX_WORKLOAD_BYTES / 2).unwrap();

@@ -1,4 +1,4 @@
-//! What the xDS server counts.
+//! Metrics of the xDS server.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -8,7 +8,7 @@ use xds_api::type_url::TypeUrl;
 
 use crate::telemetry::Metrics;
 
-/// One type of resource.
+/// The resource type label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct TypeLabels {
     kind: &'static str,
@@ -20,11 +20,10 @@ impl TypeLabels {
     }
 }
 
-/// The counters.
 #[derive(Debug, Default)]
 pub(super) struct XdsMetrics {
     pub(super) streams: Gauge,
-    /// In the order of [`TypeUrl::ALL`]: looked up once, not with each response.
+    /// Indexed like [`TypeUrl::ALL`], to avoid a label lookup per response.
     responses: [Counter; TypeUrl::ALL.len()],
     pub(super) resource_bytes: Counter,
     pub(super) nacks: Family<TypeLabels, Counter>,
@@ -66,7 +65,7 @@ impl XdsMetrics {
         });
         this
     }
-    /// The counter of responses of a type.
+    /// Returns the response counter for a type.
     pub(super) fn responses(&self, kind: TypeUrl) -> &Counter {
         &self.responses[kind.index()]
     }

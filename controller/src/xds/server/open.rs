@@ -1,4 +1,5 @@
-//! A stream's beginning: its first request, who is asking, and a view that is new enough.
+//! Opening an xDS stream: reads the first request, authenticates the client, and waits for a fresh
+//! snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,16 +25,16 @@ use crate::xds::clients::ClientInfo;
 use crate::xds::scope::Dialect;
 use crate::xds::session::Session;
 
-/// How long the first request may take: a client sends it with the call.
+/// Clients send the first request together with the call.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long this controller may take to apply what the read index asks for.
+/// How long this controller may take to apply the read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest request: a client that returns with 100,000 names and their versions.
+/// Fits a reconnecting client's 100,000 names and their versions.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
-/// Says, in the response's head, that this controller could not confirm that its view is the newest.
+/// The response header that marks config whose freshness could not be confirmed.
 const STALE_HEADER_NAME: HeaderName = HeaderName::from_static(xds_api::mesh_version::STALE_HEADER);
 
-/// Opens a stream. The response's head goes out once the first request was read and admitted.
+/// Opens a stream. Sends the response headers only after the first request has been authorized.
 pub(super) async fn open(
     shared: Arc<XdsShared>,
     service: Service,
@@ -44,7 +45,7 @@ pub(super) async fn open(
     let drain = head.extensions.get::<DrainHandle>().cloned();
     let drain =
         drain.ok_or_else(|| Status::internal("the request has no connection information"))?;
-    // A client may not have read yet that its connection is to go.
+    // The client may not have seen the GOAWAY yet.
     if drain.is_draining() {
         return Err(Status::unavailable(
             "this connection is closing; connect to another controller",
@@ -69,7 +70,7 @@ pub(super) async fn open(
     check_not_revoked(&view.mesh, &client_identity)?;
     check_not_ahead(&claim, view.version)?;
 
-    // No gRPC library means everything by a request without names.
+    // No gRPC library uses an empty name list as a wildcard.
     let names_only = client_identity.dialect == Dialect::Grpc;
     let session = Session::new(client_identity.clone(), &shared.cache, view)
         .with_variant(variant, names_only);
@@ -104,7 +105,7 @@ pub(super) async fn open(
     Ok(response(stream, stale))
 }
 
-/// The request with which a stream begins.
+/// Reads a stream's first request, with a timeout.
 pub(in crate::xds) async fn first_request<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
     let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
     let timed_out = |_| {
@@ -116,8 +117,8 @@ pub(in crate::xds) async fn first_request<T>(requests: &mut Streaming<T>) -> Res
     first.ok_or_else(|| Status::invalid_argument("the stream closed before its first request"))
 }
 
-/// Waits until this controller has applied all that any client can have seen. `true`: it could not be confirmed, and
-/// the client has nothing to lose by an old view.
+/// Waits until this controller has applied everything that any client may have seen. Returns `true`
+/// if that is unconfirmed but the client has no config, so stale config is harmless.
 async fn await_read_barrier(
     shared: &XdsShared,
     claim: &Claim,
@@ -153,7 +154,7 @@ async fn await_read_barrier(
     Ok(false)
 }
 
-/// A client that has seen a later state than `here` must not be taken back.
+/// Fails if the client has seen a later version than `served`, so that it is never rolled back.
 fn check_not_ahead(claim: &Claim, served: MeshVersion) -> Result<(), Status> {
     match claim.view.filter(|seen| *seen > served) {
         Some(seen) => Err(Status::unavailable(format!(
@@ -163,10 +164,10 @@ fn check_not_ahead(claim: &Claim, served: MeshVersion) -> Result<(), Status> {
     }
 }
 
-/// From now to a Unix time in seconds.
+/// Returns the time remaining until a Unix timestamp in seconds.
 pub(in crate::xds) fn time_until(unix: i64) -> Duration {
     let deadline = UNIX_EPOCH + Duration::from_secs(u64::try_from(unix).unwrap_or(0));
-    // A certificate that has expired meanwhile: no time is left.
+    // The certificate may have expired in the meantime.
     deadline
         .duration_since(SystemTime::now())
         .unwrap_or_default()

@@ -1,32 +1,33 @@
-//! What a controller that is cut off learns from its clients. Whether others know more it cannot ask them; but a client that is sent away and finds a better one
-//! stays there, and one that finds none comes back. So a few go first, and the rest follows or stays.
+//! Load shedding during a partition. A partitioned controller cannot ask whether its peers are more
+//! up to date, so it infers this from its clients: one that is shed and finds a better controller
+//! stays there, and one that finds none returns. A few are shed first, to decide about the rest.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Looks at first, while clients of controllers that are gone may tell that there is no other.
+/// Ticks to wait first. Clients of failed controllers may show that no other is available.
 const OBSERVE_TICKS: u32 = 10;
-/// Streams that go first.
+/// Streams that are shed first, as a probe.
 const PROBE_STREAMS: usize = 3;
-/// Looks after that: a client tries the others for some seconds each.
+/// Ticks to wait after the probe. A client tries each other controller for a few seconds.
 const PROBE_TICKS: u32 = 30;
-/// So many clients that come back are no accident: one may know no other controller.
+/// Returning clients needed to stop shedding. A single one may just know no other controller.
 const RETURN_THRESHOLD: usize = 2;
-/// What a client asks for within this is one try: some have a stream for each type.
+/// Streams opened within this window count as one attempt. Some clients open one per type.
 const ATTEMPT_WINDOW: Duration = Duration::from_secs(5);
-/// Who has come back counts for so long: nobody is sent away again and again.
+/// How long a returning client is remembered, so that clients are not shed repeatedly.
 const RETURN_TTL: Duration = Duration::from_secs(300);
 
-/// A controller's time without the others.
+/// The state of one partition.
 #[derive(Debug, Default)]
 pub(super) struct PartitionState {
-    /// Looks in a row at which nobody had come back.
+    /// Consecutive ticks without enough returning clients.
     ticks: u32,
-    /// Who has asked for a stream meanwhile, by node.
+    /// Connection attempts during the partition, by node.
     attempts: BTreeMap<String, AttemptTimes>,
 }
 
-/// When a client has asked.
+/// A client's first and latest connection attempts.
 #[derive(Debug)]
 struct AttemptTimes {
     first: Instant,
@@ -34,7 +35,7 @@ struct AttemptTimes {
 }
 
 impl PartitionState {
-    /// Notes that a client asks for a stream.
+    /// Records that a client is opening a stream.
     pub(super) fn record_attempt(&mut self, node: String, now: Instant) {
         let new = AttemptTimes {
             first: now,
@@ -43,7 +44,8 @@ impl PartitionState {
         self.attempts.entry(node).or_insert(new).last = now;
     }
 
-    /// How many streams are to go now, where it may be `pace` at once. Asked once a second.
+    /// Returns how many streams to shed now, at most `max_count` after the probe. Called once a
+    /// second.
     pub(super) fn tick(&mut self, max_count: usize, now: Instant) -> usize {
         self.attempts
             .retain(|_, times| now < times.last + RETURN_TTL);
@@ -60,7 +62,7 @@ impl PartitionState {
         }
     }
 
-    /// Whether clients that went have stayed away.
+    /// Returns whether the shed clients have stayed away.
     pub(super) fn peers_are_healthier(&self) -> bool {
         self.ticks > OBSERVE_TICKS + PROBE_TICKS
     }
@@ -73,7 +75,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const MAX_COUNT: usize = 20;
 
-    /// So many seconds, in each of which these clients ask. Answers how many streams went.
+    /// Simulates `seconds` ticks in which the given clients connect. Returns the streams shed.
     fn run_for(
         partition: &mut PartitionState,
         now: &mut Instant,
@@ -98,7 +100,7 @@ mod tests {
             run_for(&mut partition, &mut now, OBSERVE_TICKS, &[]),
             PROBE_STREAMS
         );
-        // One that knows no other controller holds nobody.
+        // A single client that knows no other controller does not stop the shedding.
         let alone = &["shop/alone"];
         assert_eq!(run_for(&mut partition, &mut now, PROBE_TICKS, alone), 0);
         assert!(!partition.peers_are_healthier());
@@ -116,7 +118,7 @@ mod tests {
         let returning = &["shop/a", "shop/b", "shop/c"];
         assert_eq!(run_for(&mut partition, &mut now, 3_600, returning), 0);
         assert!(!partition.peers_are_healthier());
-        // The others are there again, and this one is still cut off.
+        // The other controllers recover while this one is still partitioned.
         let later = run_for(&mut partition, &mut now, 600, &[]);
         assert!(later > PROBE_STREAMS, "{later}");
     }

@@ -1,4 +1,4 @@
-//! What a change would send to the streams of this controller: each works it out on a copy of itself.
+//! Change previews (dry runs). Each stream computes its updates on a copy of its session.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,14 +17,13 @@ use crate::xds::cache::{MeshSnapshot, ResourceCache};
 use crate::xds::scope::Dialect;
 use crate::xds::session::{CachedSnapshot, ResourceUpdate};
 
-/// How long the xDS side may take to follow the state that is asked about: it publishes every 10 ms.
+/// How long to wait for the requested index to be published, which normally takes 10 ms.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Messages in one answer, before and after together; what is beyond is named only.
+/// Limit on the before and after bodies in one response. Further resources are only named.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// What a change would send.
+/// Asks each stream what a change would send.
 #[derive(Debug)]
 struct PreviewQuery {
     current: Arc<MeshSnapshot>,
@@ -58,12 +57,12 @@ impl StreamQuery for PreviewQuery {
             dialect: session.dialect(),
             updates: session.preview(current, next, stream.single_type),
         };
-        // There is room for every stream that was asked; one that came since is not missed.
+        // The channel has a slot for each queried stream. Streams opened since can be ignored.
         drop(self.replies.try_send(reply));
     }
 }
 
-/// What a command would send to whom, tried on a state of at least this mesh index.
+/// Dry-runs `command` on a state of at least `index`, and returns the updates for each client.
 pub(super) async fn preview(
     shared: &XdsShared,
     command: Command,
@@ -91,7 +90,7 @@ pub(super) async fn preview(
     Ok(collector.preview)
 }
 
-/// The state that is served now, once it is new enough.
+/// Waits until the served snapshot is current and has reached `index`.
 async fn wait_for_index(
     shared: &XdsShared,
     index: u64,
@@ -111,10 +110,10 @@ async fn wait_for_index(
     }
 }
 
-/// A resource's change, however many clients it goes to.
+/// Identifies a resource update, to deduplicate it across clients.
 type UpdateKey = (Dialect, &'static str, Arc<str>, String, String);
 
-/// Answers become one.
+/// Merges the streams' replies into one preview.
 struct PreviewCollector<'a> {
     controller: &'a str,
     preview: api::Preview,

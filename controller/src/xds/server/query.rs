@@ -1,4 +1,5 @@
-//! Questions to every stream of this controller. Each answers from its own session, between two steps of its work.
+//! Broadcasts a query to all of this controller's streams. Each replies from its own session
+//! between two steps of its work.
 
 use std::fmt::Debug;
 use std::sync::{Arc, Weak};
@@ -11,29 +12,29 @@ use crate::xds::cache::ResourceCache;
 use crate::xds::clients::{ClientRegistry, StreamHandle};
 use crate::xds::session::Session;
 
-/// How long streams may take to answer. One that is in the middle of writing to a slow client does not.
+/// A stream that is blocked on a slow client misses this timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A stream that is asked.
+/// The stream that is answering a query.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StreamContext<'a> {
     pub(super) cache: &'a ResourceCache,
     pub(super) session: &'a Session,
     pub(super) handle: &'a StreamHandle,
-    /// The stream is of one type.
+    /// Whether the stream serves a single resource type.
     pub(super) single_type: bool,
 }
 
-/// What every stream is asked. A stream holds it no longer than it takes to answer.
+/// A query for every stream. A stream holds it only while it replies.
 pub(super) trait StreamQuery: Debug + Send + Sync {
-    /// Lets a stream answer.
+    /// Computes and sends one stream's reply.
     fn respond(&self, stream: StreamContext<'_>);
 }
 
-/// Where streams hear questions.
+/// The channel on which streams receive queries.
 pub(super) type QueryReceiver = watch::Receiver<Option<Weak<dyn StreamQuery>>>;
 
-/// Asks, one question at a time.
+/// Broadcasts one query at a time.
 #[derive(Debug)]
 pub(super) struct QueryBroadcaster {
     clients: Arc<ClientRegistry>,
@@ -41,7 +42,7 @@ pub(super) struct QueryBroadcaster {
     lock: Mutex<()>,
 }
 
-/// The right to ask, until it is dropped.
+/// Exclusive permission to broadcast, until dropped.
 #[derive(Debug)]
 pub(super) struct QueryPermit<'a> {
     broadcaster: &'a QueryBroadcaster,
@@ -61,7 +62,7 @@ impl QueryBroadcaster {
         self.queries.subscribe()
     }
 
-    /// Waits until nobody else asks.
+    /// Waits until no other query is running.
     pub(super) async fn acquire(&self) -> QueryPermit<'_> {
         QueryPermit {
             broadcaster: self,
@@ -71,7 +72,8 @@ impl QueryBroadcaster {
 }
 
 impl QueryPermit<'_> {
-    /// Asks every stream what `question` makes of the way back, and takes in the answers until all are there or the time is up. Answers how many streams were silent.
+    /// Broadcasts the query that `query` builds from the reply channel, and collects replies until
+    /// all arrive or the timeout expires. Returns how many streams did not reply.
     pub(super) async fn broadcast<A, Q: StreamQuery + 'static>(
         &self,
         query: impl FnOnce(mpsc::Sender<A>) -> Q,
@@ -79,7 +81,7 @@ impl QueryPermit<'_> {
     ) -> u32 {
         let queries = &self.broadcaster.queries;
         let expected = queries.receiver_count();
-        // There is room for every stream that was asked; one that came since is not missed.
+        // One slot for each queried stream. Streams opened later can be ignored.
         let (replies, mut inbox) = mpsc::channel(expected.max(1));
         let query: Arc<dyn StreamQuery> = Arc::new(query(replies));
         queries.send_replace(Some(Arc::downgrade(&query)));

@@ -1,4 +1,5 @@
-//! The read index that every stream waits for as it opens, so that no client goes back in time when it changes replica.
+//! The read barrier at stream open. Each stream waits for a linearizable read, so that a client
+//! never sees older config after switching replicas.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,24 +12,24 @@ use tokio_util::sync::CancellationToken;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::State;
 
-/// Reads begin at most this often: all streams that open meanwhile share the next one. A thousand reconnecting clients
-/// cost a hundred reads a second, not a thousand.
+/// Streams that open within this interval share one read, so a thousand reconnecting clients cost
+/// at most a hundred reads a second.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(10);
-/// How long one read may take. An election is over by then, or there is no quorum.
+/// By this time an election has finished, or there is no quorum.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Streams that may wait for a read to begin; the next ones wait for room.
+/// Streams that may queue for the next read. Further ones wait for capacity.
 const QUEUE_CAPACITY: usize = 1024;
 
 type ReadResult = Result<Arc<State>, ConsensusError>;
 
-/// Gives out read indices. Cheap to clone.
+/// Batches linearizable reads. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct ReadBarrier {
     queue: mpsc::Sender<oneshot::Sender<ReadResult>>,
 }
 
 impl ReadBarrier {
-    /// A gate, and the task that must run for it.
+    /// Returns the barrier and the task that must run for it.
     pub(super) fn new(
         consensus: Arc<dyn Consensus>,
         stopping: CancellationToken,
@@ -37,7 +38,7 @@ impl ReadBarrier {
         (Self { queue }, run(consensus, stopping, requests))
     }
 
-    /// A state that is at least as new as everything that anybody had seen before the call.
+    /// Returns a state at least as new as any that was observed before the call.
     pub(super) async fn read(&self) -> ReadResult {
         let stopping =
             || ConsensusError::Unavailable("this controller is shutting down".to_owned());
@@ -70,7 +71,7 @@ async fn run(
             |_| ConsensusError::Unavailable(format!("no quorum responded within {READ_TIMEOUT:?}"));
         let result = result.map_err(timed_out).and_then(|result| result);
         for waiter in waiters {
-            // A stream that has gone meanwhile does not need it any more.
+            // The stream may have closed in the meantime.
             waiter.send(result.clone()).ok();
         }
     }
@@ -125,12 +126,13 @@ mod tests {
         let (barrier, task) = ReadBarrier::new(consensus.clone(), CancellationToken::new());
         let opens = async {
             barrier.read().await.unwrap();
-            // Without the budget's forced yields, all are queued before the gate's task runs again.
+            // Disable cooperative yielding, so that all reads are queued before the barrier's task
+            // runs again.
             let results = unconstrained(join_all((0..200).map(|_| barrier.read()))).await;
             assert!(results.iter().all(Result::is_ok));
         };
         tokio::select! {
-            () = task => panic!("the gate's task ended"),
+            () = task => panic!("the barrier's task exited"),
             () = opens => {}
         }
         assert_eq!(consensus.reads.load(Ordering::SeqCst), 2);

@@ -1,4 +1,4 @@
-//! What a stream reads: a request in the form of the method that opened it.
+//! Decodes discovery requests in the protocol variant of the stream's method.
 
 use prost::Message;
 use tonic::Status;
@@ -8,10 +8,11 @@ use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
 use xds_api::services::Service;
 
-/// Requests are small but for the first of a type; a big buffer for each of ten thousand streams would be most of their memory.
+/// Only the first request of a type is large. Big buffers would dominate the memory of ten thousand
+/// streams.
 const READ_BUFFER: usize = 512;
 
-/// A request in either form.
+/// A delta or state-of-the-world request.
 #[derive(Debug)]
 pub(super) enum XdsRequest {
     Delta(DeltaDiscoveryRequest),
@@ -33,7 +34,7 @@ impl XdsRequest {
         }
     }
 
-    /// Whether the client has resources from an earlier stream.
+    /// Returns whether the client has resources from an earlier stream.
     pub(super) fn has_prior_state(&self) -> bool {
         match self {
             Self::Delta(request) => !request.initial_resource_versions.is_empty(),
@@ -41,7 +42,7 @@ impl XdsRequest {
         }
     }
 
-    /// Puts in the type that the service implies.
+    /// Fills in the type URL that a single-type service implies, and rejects any other.
     pub(super) fn fill_type_url(&mut self, service: &Service) -> Result<(), Status> {
         let Some(kind) = service.kind else {
             return Ok(());
@@ -63,7 +64,7 @@ impl XdsRequest {
     }
 }
 
-/// Reads requests of one form.
+/// Decodes requests of one protocol variant.
 #[derive(Debug)]
 pub(super) struct RequestDecoder(pub(super) Form);
 

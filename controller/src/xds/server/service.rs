@@ -1,5 +1,6 @@
-//! xDS as an HTTP service, so that its response bodies can share bytes. It stands before the other services of its port and not among them: tonic's routes
-//! put three boxes around each body, and a change would pass through all of them at every client.
+//! xDS as a plain HTTP service, so that response bodies can share bytes. It wraps the port's other
+//! services rather than joining their router: tonic's routes box each body three times, and every
+//! update to every client would pass through those boxes.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -16,7 +17,7 @@ use xds_api::services;
 use super::XdsShared;
 use super::open::open;
 
-/// xDS, and what else its port serves. Cheap to clone.
+/// Serves xDS, and passes other requests to the port's remaining services. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DiscoveryService {
     pub(super) shared: Arc<XdsShared>,

@@ -1,5 +1,6 @@
-//! One stream at work, as the body of its response: whenever the connection can take more, requests are read, and what there is to say is said. So there
-//! is no task, no queue and no timer a stream, and what a slow client does not take waits in the session, where changes coalesce.
+//! A running xDS stream, implemented as its response body. Whenever the connection can accept more,
+//! it reads requests and produces the next response. A stream therefore needs no task, queue or
+//! timer, and updates for a slow client coalesce in the session.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -34,16 +35,18 @@ use crate::xds::clients::StreamHandle;
 use crate::xds::scope::Dialect;
 use crate::xds::session::Session;
 
-/// An idle client hears this often that its view is still the newest, as far as this controller can know.
+/// How often an idle client gets a heartbeat, which confirms that its config is current as far as
+/// this controller knows.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// A client that takes or answers nothing for this long is gone or stuck; it comes back with what it has.
+/// A client that does not read or acknowledge for this long is dead or stuck. It can reconnect with
+/// its current state.
 pub(super) const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a stream needs to run.
+/// The state of a running stream.
 #[derive(Debug)]
 pub(super) struct XdsStream {
     pub(super) session: Session,
-    /// The service that was called.
+    /// The discovery service that the client called.
     pub(super) service: Service,
     pub(super) shared: Arc<XdsShared>,
     pub(super) published: watch::Receiver<Arc<MeshSnapshot>>,
@@ -51,34 +54,33 @@ pub(super) struct XdsStream {
     pub(super) requests: Streaming<XdsRequest>,
     pub(super) memory: Arc<StreamMemory>,
     pub(super) handle: StreamHandle,
-    /// The connection that it came by.
+    /// The stream's connection.
     pub(super) drain: DrainHandle,
-    /// The end of the client's certificate.
+    /// When the client certificate expires.
     pub(super) expires: Instant,
-    /// When the client last said something.
+    /// When the client last sent a request.
     pub(super) last_request: Instant,
-    /// When it is time for a sign of life.
     pub(super) next_heartbeat: Instant,
     pub(super) logged: LoggedAnomalies,
-    /// What is left of the response that is going out.
+    /// The unsent frames of the current response.
     pub(super) pending_frames: VecDeque<Bytes>,
-    /// Why it is to end before anything else happens.
+    /// Set if the stream must close on the next poll.
     pub(super) close_reason: Option<CloseReason>,
 }
 
-/// What is odd about a client and was logged. Once a stream is enough: it may say it again with every request.
+/// Client anomalies that were already logged. Each is logged once, as every request may repeat it.
 #[derive(Debug, Default)]
 pub(super) struct LoggedAnomalies {
     unknown_type: bool,
     other_node: bool,
 }
 
-/// Why a stream is over.
+/// Why a stream closed.
 #[derive(Debug)]
 pub(super) enum CloseReason {
-    /// The client has gone; there is nobody to tell.
+    /// The client disconnected, so no status is sent.
     ByClient,
-    /// With a status that the client is told.
+    /// The server closes the stream with this status.
     WithStatus(Status),
 }
 
@@ -114,17 +116,17 @@ impl Body for XdsStream {
 }
 
 impl XdsStream {
-    /// Takes in what has happened; answers what there is to say now.
+    /// Processes pending events and returns the next response, if any.
     fn step(
         &mut self,
         context: &mut Context<'_>,
         now: Instant,
     ) -> Result<Option<Response>, CloseReason> {
-        // First: whoever calls after this wakes the stream.
+        // Register the waker first, so that no later notification is lost.
         if self.handle.take_notified(context.waker()) {
             self.poll_shared()?;
         }
-        // A client's requests come in bursts: all that are there are taken before anything is answered.
+        // Requests come in bursts, so read all available ones before responding.
         while let Poll::Ready(request) = self.requests.poll_next_unpin(context) {
             self.on_message(request.transpose(), now)?;
         }
@@ -143,7 +145,7 @@ impl XdsStream {
         Ok(response)
     }
 
-    /// Looks at what there is for every stream.
+    /// Checks for draining, a new snapshot and a new query.
     fn poll_shared(&mut self) -> Result<(), CloseReason> {
         if self.drain.is_draining() {
             return Err(self.draining_status().into());
@@ -159,7 +161,7 @@ impl XdsStream {
         Ok(())
     }
 
-    /// Answers what every stream is asked, where anybody still wants to know.
+    /// Replies to the current query, if it is still running.
     fn answer_query(&mut self) {
         let query = self.queries.borrow_and_update().clone();
         if let Some(query) = query.and_then(|item| item.upgrade()) {
@@ -187,12 +189,12 @@ impl XdsStream {
         match request {
             Ok(Some(request)) => self.handle_request(request, now),
             Err(status) if is_invalid_request(&status) => Err(status.into()),
-            // The client has closed its half, or the connection is gone: either way it wants no more.
+            // The client half-closed or the connection is gone. Either way it wants no more
+            // responses.
             Ok(None) | Err(_) => Err(CloseReason::ByClient),
         }
     }
 
-    /// Takes a request.
     pub(super) fn handle_request(
         &mut self,
         mut request: XdsRequest,
@@ -224,7 +226,7 @@ impl XdsStream {
         Ok(())
     }
 
-    /// Logs what is odd about a request and no reason to end the stream.
+    /// Logs request anomalies that do not justify closing the stream.
     fn log_anomalies(&mut self, request: &XdsRequest) {
         let (node, url) = (self.handle.node(), request.type_url());
         if !url.is_empty() && TypeUrl::parse(url).is_none() && !self.logged.unknown_type {
@@ -260,8 +262,8 @@ impl XdsStream {
         self.next_heartbeat = now + HEARTBEAT_INTERVAL;
     }
 
-    /// What a native client is told with every response while this controller is cut off: there may be something newer. Not an Envoy, which would go on showing it
-    /// when that is over.
+    /// Returns the stale-config warning that native clients get with each response during a
+    /// partition. Envoy does not get it, because it would keep showing it after the partition ends.
     fn partition_notice(&self) -> Option<ControlPlane> {
         let is_native = self.session.client().dialect == Dialect::Native;
         let should_notify = is_native && self.shared.partition().is_some();
@@ -273,15 +275,15 @@ impl XdsStream {
         })
     }
 
-    /// A sign of life, where nothing else was one.
+    /// Returns a heartbeat for an idle stream. Closes the stream if the client is stuck.
     fn heartbeat(&mut self, now: Instant) -> Result<Option<Response>, CloseReason> {
         if self.session.is_idle() {
-            // Who owes nothing is waited for from now on.
+            // The timeout runs only while a response is unacknowledged.
             self.last_request = now;
         }
         if now > self.last_request + STUCK_TIMEOUT {
             self.shared.metrics.stuck.inc();
-            // With the stream goes its connection: what a client does not read would stay in its buffers.
+            // Close the connection too, or the unread data would stay in its buffers.
             self.drain.start_drain();
             return Err(stuck_status("acknowledged").into());
         }
@@ -291,7 +293,7 @@ impl XdsStream {
             .as_ref()
             .is_some_and(PartitionState::peers_are_healthier)
         {
-            // A client that hears nothing goes elsewhere by itself.
+            // Without heartbeats, the client fails over to another controller.
             true => Ok(None),
             false => Ok(self.session.heartbeat()),
         }
@@ -310,7 +312,7 @@ impl XdsStream {
         ))
     }
 
-    /// The end of the response: its status, where there is somebody to tell.
+    /// Logs the close, and returns the trailers unless the client has disconnected.
     fn final_frame(&self, close_reason: CloseReason) -> Option<Frame<Bytes>> {
         let node = self.handle.node();
         let status = match close_reason {
@@ -333,14 +335,15 @@ impl Drop for XdsStream {
     }
 }
 
-/// What a client did not do for too long.
+/// Returns the status for a client that has not done `action` in time.
 pub(super) fn stuck_status(action: &str) -> Status {
     Status::unavailable(format!(
         "the client has not {action} any response for {STUCK_TIMEOUT:?}; reconnect"
     ))
 }
 
-/// Whether a request was one that no client may send: too large, not a message, compressed. What else fails is the connection.
+/// Returns whether the request was invalid: too large, malformed or compressed. Other errors come
+/// from the connection.
 fn is_invalid_request(status: &Status) -> bool {
     matches!(
         status.code(),

@@ -1,4 +1,5 @@
-//! Streams over loopback: the native proxy's with the fake client of `xds-api`, the other forms by hand.
+//! Tests of xDS streams over loopback. Native proxy streams use the fake client of `xds-api`, and
+//! the other variants use raw requests.
 #![allow(clippy::unwrap_used)]
 
 mod variants;
@@ -93,7 +94,7 @@ fn sidecar_without_a_feature_level_gets_the_first_level() {
     };
     check(claim(NATIVE_AGENT, None), Some(1));
     check(claim(NATIVE_AGENT, Some(7)), Some(7));
-    // Its messages are Envoy's own, and it passes over what it does not know.
+    // Envoy receives its own message types, and ignores unknown fields.
     check(claim(ENVOY_AGENT, None), None);
 }
 
@@ -146,7 +147,10 @@ async fn nack_is_recorded_in_the_client_registry() {
     drop(client);
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     while server.xds.streams() > 0 {
-        assert!(tokio::time::Instant::now() < deadline, "the stream stays");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the stream was not closed"
+        );
         tokio::task::yield_now().await;
     }
 }
@@ -161,12 +165,12 @@ async fn memory_quota_covers_all_streams_of_a_workload() {
     others
         .on_request(|| MAX_WORKLOAD_BYTES - (512 << 10))
         .unwrap();
-    // A hundred kilobytes each, for which alone there is room.
+    // Each batch is 100 kB, which alone would fit.
     for batch in 0..10 {
         let name = |number| format!("host/{batch}-{number}-{}", "n".repeat(1_000));
         let names: Vec<String> = (0..100).map(name).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        // It may have ended by now.
+        // The stream may already be closed.
         client.subscribe(TypeUrl::Listener, &names).await.ok();
     }
     let status = loop {
@@ -288,7 +292,7 @@ async fn without_quorum_only_a_client_without_config_is_served() {
     );
 }
 
-/// Looks of a controller that is cut off, as in a minute. Answers how many streams went.
+/// Simulates a minute of partition. Returns the number of streams shed.
 fn run_partitioned(xds: &XdsServer) -> usize {
     (0..60).map(|_| xds.shed_partitioned(1)).sum()
 }
@@ -314,7 +318,7 @@ async fn returning_clients_stop_a_partitioned_controller_from_shedding() {
     let server = TestServer::start(Some(WEB)).await;
     assert_eq!(server.xds.shed_partitioned(1), 0);
     let _client = server.proxy(&["host/nope.shop"]).await;
-    // The one that has just asked, and another one, ask again later.
+    // The client that just connected and one other both return later.
     let later = Instant::now() + Duration::from_secs(20);
     let connect = |node: &str, at| {
         let mut isolation = server.xds.shared.partition();
@@ -348,7 +352,7 @@ async fn shutdown_closes_streams_with_a_status() {
 
 #[tokio::test]
 async fn busy_stream_closes_when_its_certificate_expires() {
-    // The stream is to be there before.
+    // Leave enough time to open the stream first.
     let not_after = crate::identity::now() + 4;
     let mut server = TestServer::start_with_expiry(Some(WEB), not_after).await;
     let mut client = server.proxy(&["out/web.shop:80"]).await;
@@ -362,7 +366,10 @@ async fn busy_stream_closes_when_its_certificate_expires() {
             Ok(_) => {}
             Err(status) => break status,
         }
-        assert!(crate::identity::now() < not_after + 6, "the stream goes on");
+        assert!(
+            crate::identity::now() < not_after + 6,
+            "the stream outlived its certificate"
+        );
     };
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");
 }

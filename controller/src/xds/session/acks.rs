@@ -1,15 +1,16 @@
-//! How far a client has answered what it was sent, as mesh indexes.
+//! A client's ACK/NACK progress, as mesh indexes.
 
 use xds_api::conversation::Progress;
 use xds_api::delta::{Response, Server, Verdict};
 use xds_api::type_url::TypeUrl;
 
-/// By type, for each is answered for itself: a client that is told of changes without a pause still answers them, one after the other.
+/// Progress is tracked per type, because each is acknowledged separately. A client that receives
+/// continuous updates thus still advances.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AckProgress {
-    /// The index of the last response; 0 where it told nothing new.
+    /// The index of the last response, or 0 if it was only a resend.
     sent: [u64; TypeUrl::ALL.len()],
-    /// The index up to which a response that is unanswered settles everything.
+    /// The index that the in-flight response settles once it is acknowledged.
     settling: [Option<u64>; TypeUrl::ALL.len()],
     settled: [u64; TypeUrl::ALL.len()],
     acked_through: u64,
@@ -17,31 +18,31 @@ pub(crate) struct AckProgress {
 }
 
 impl AckProgress {
-    /// Up to where everything that concerns the client is answered, be it with a refusal.
+    /// Returns the index up to which the client has ACKed or NACKed all its updates.
     pub(crate) fn answered_through(&self) -> u64 {
         self.settled.iter().min().copied().unwrap_or_default()
     }
 
-    /// Up to where it is acknowledged.
+    /// Returns the index up to which the client has ACKed all its updates.
     pub(crate) fn acked_through(&self) -> u64 {
         self.acked_through
     }
 
-    /// What is refused was sent at this index or before; 0: nothing is.
+    /// Returns an upper bound on the index of the rejected updates, or 0 if there are none.
     pub(crate) fn nacked_through(&self) -> u64 {
         self.nacked_through
     }
 
-    /// Notes a response that goes out, made from the mesh at `index`.
+    /// Records a response built from the mesh at `index`.
     pub(super) fn record_sent(&mut self, response: &Response, server: &Server, index: u64) {
         let kind = response.kind;
-        // What is only repeated was refused at an index that is noted already: a change that was taken since is not to blame.
+        // A resend was rejected at an index that is already recorded. Do not blame later changes.
         self.sent[kind.index()] = if response.again { 0 } else { index };
         let is_complete = server.progress(kind) == Progress::Sent;
         self.settling[kind.index()] = is_complete.then_some(index);
     }
 
-    /// Notes what the client says to the response that is unanswered.
+    /// Records the client's ACK or NACK of the in-flight response.
     pub(super) fn record_verdict(&mut self, kind: TypeUrl, verdict: &Verdict) {
         let settles = self.settling[kind.index()].take();
         match verdict {
@@ -49,14 +50,14 @@ impl AckProgress {
                 let settled = &mut self.settled[kind.index()];
                 *settled = settles.unwrap_or_default().max(*settled);
             }
-            // Which of its resources are meant may still have to be found out.
+            // It may not be known yet which of the response's resources were rejected.
             Verdict::Rejected(_) => {
                 self.nacked_through = self.sent[kind.index()].max(self.nacked_through);
             }
         }
     }
 
-    /// Notes that nothing may go out now, with the mesh at `index`.
+    /// Records that there is nothing to send, with the mesh at `index`.
     pub(super) fn record_idle(&mut self, server: &Server, index: u64) {
         for kind in TypeUrl::ALL {
             if server.progress(kind) == Progress::Settled {

@@ -1,4 +1,4 @@
-//! What the client was sent, and what it said to it.
+//! Per-session CSDS data: the resources sent to the client and their ACK status.
 
 use std::sync::Arc;
 
@@ -10,17 +10,18 @@ use xds_api::resource::Resource;
 use super::{ClientView, ResourceCache, Session, SubscribedView};
 
 impl Session {
-    /// Who the client says it is; `None` before its first request.
+    /// Returns the node that the client reported, or `None` before its first request.
     pub(crate) fn node(&self) -> Option<&Node> {
         self.server.node()
     }
 
-    /// Where everything stands that the client holds or has asked for by name.
+    /// Returns the state of each resource that the client has or subscribes to by name.
     pub(crate) fn resource_states(&self) -> Vec<Stand> {
         self.server.stands()
     }
 
-    /// The resource in the version that the client was sent. `None` where the mesh has moved on since: old versions are not kept.
+    /// Returns the resource at the version sent to the client. Returns `None` if it has changed
+    /// since, because old versions are not retained.
     pub(crate) fn sent_resource(
         &self,
         cache: &ResourceCache,

@@ -1,4 +1,4 @@
-//! What a stream would be sent by a change, found out on a copy.
+//! Previews the updates that a change would send, on a copy of the session.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use xds_api::type_url::TypeUrl;
 
 use super::{ClientView, MeshSnapshot, ResourceCache, Response, Session};
 
-/// One resource of a response that would go out.
+/// One resource in a previewed response.
 #[derive(Debug, Clone)]
 pub(crate) struct ResourceUpdate {
     pub(crate) kind: TypeUrl,
     pub(crate) name: Arc<str>,
-    /// As the client was to have it before; `None`: not at all.
+    /// The resource before the change, or `None` if it is new.
     pub(crate) before: Option<Arc<Resource>>,
-    /// As it would be; `None`: removed.
+    /// The resource after the change, or `None` if it is removed.
     pub(crate) after: Option<Arc<Resource>>,
 }
 
-/// A state of the mesh, and resources made from it.
+/// A mesh snapshot and its resource cache.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CachedSnapshot<'a> {
     pub(crate) cache: &'a ResourceCache,
@@ -26,7 +26,8 @@ pub(crate) struct CachedSnapshot<'a> {
 }
 
 impl Session {
-    /// What would be sent as the mesh goes from one state to another, were everything until then accepted. `alone`: the stream is of one type.
+    /// Returns the updates for a change from `current` to `next`, assuming that all earlier ones
+    /// were accepted. `single_type` is whether the stream serves a single type.
     pub(crate) fn preview(
         &self,
         current: CachedSnapshot<'_>,

@@ -1,4 +1,5 @@
-//! A session in the forms that the native proxy does not use: the state of the world, and a stream of one type alone.
+//! Session support for variants that the native proxy does not use: state-of-the-world (SotW) and
+//! single-type streams.
 
 use xds_api::conversation::Form;
 use xds_api::envoy::service::discovery::v3::DiscoveryRequest;
@@ -8,8 +9,8 @@ use super::{
 };
 
 impl Session {
-    /// Settles how the stream speaks, before its first request. `names_only`: its client never means everything by
-    /// naming nothing.
+    /// Sets the protocol variant, before the first request. With `names_only`, an empty name list
+    /// is not a wildcard.
     pub(crate) fn with_variant(mut self, variant: Form, names_only: bool) -> Self {
         let server = match variant {
             Form::Delta => Server::new(),
@@ -23,7 +24,7 @@ impl Session {
         self
     }
 
-    /// Takes a request that names all that is wanted.
+    /// Handles a state-of-the-world request.
     pub(crate) fn request_sotw(
         &mut self,
         cache: &ResourceCache,
@@ -33,8 +34,8 @@ impl Session {
         self.request(cache, request)
     }
 
-    /// The next response that may go out now on a stream of one type: what its names would be reached from is asked for
-    /// elsewhere, so nothing waits for it.
+    /// Returns the next response on a single-type stream. It never waits for parent resources,
+    /// because those are requested on other streams.
     pub(crate) fn next_single_type(&mut self, cache: &ResourceCache) -> Option<Response> {
         let client_view = ClientView::new(cache, &self.published, &self.client);
         let view = SubscribedView {

@@ -1,4 +1,4 @@
-//! Streams by hand: what a subscription brings, and what a change of the mesh does.
+//! Session tests: which resources a subscription or a mesh change sends.
 #![allow(clippy::unwrap_used)]
 
 mod locality;
@@ -64,7 +64,7 @@ impl Fixture {
         self.session.request(&self.cache, request).unwrap()
     }
 
-    /// All that goes out until nothing does, each acknowledged: `CDS +name -name`, sorted within a response.
+    /// ACKs all pending responses and returns each as `CDS +name -name`, with names sorted.
     fn drain(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         while let Some(response) = self.session.next(&self.cache) {
@@ -83,7 +83,7 @@ impl Fixture {
         lines
     }
 
-    /// Accepts a response, or refuses it with these words.
+    /// ACKs a response, or NACKs it with the given message.
     fn reply(&mut self, response: &Response, nack_message: Option<&str>) {
         let status = |message: &str| Status {
             message: message.to_owned(),
@@ -96,7 +96,7 @@ impl Fixture {
         });
     }
 
-    /// Takes all that goes out until nothing does, but for responses with this resource in them.
+    /// Drains pending responses: NACKs those that contain this resource and ACKs the rest.
     fn drain_rejecting(&mut self, name: &str) {
         while let Some(response) = self.session.next(&self.cache) {
             let mut resources = response.resources.iter();
@@ -152,7 +152,7 @@ fn request(kind: TypeUrl) -> DeltaDiscoveryRequest {
     }
 }
 
-/// It would refuse the listener, and with it all that changes there later.
+/// Such an Envoy would NACK the listener, and every later update to it.
 #[test]
 fn envoy_without_access_log_support_gets_no_access_log() {
     let identity = "spiffe://test.mesh/ns/shop/sa/envoy";
@@ -193,7 +193,7 @@ fn raised_feature_level_applies_only_to_clients_that_support_it() {
         assert_eq!(fixture.session.older_level(), None);
         fixture.log.set_level(2);
         fixture.publish();
-        assert_eq!(fixture.drain(), expected, "it reads {reads:?}");
+        assert_eq!(fixture.drain(), expected, "supported level: {reads:?}");
         assert_eq!(fixture.session.older_level(), older);
     };
     check(None, None, &["EDS +shop/web:80"]);
@@ -308,7 +308,7 @@ fn route_change_adds_new_cluster_first_and_removes_old_one_last() {
     );
 }
 
-/// Of a client of another namespace.
+/// Creates a fixture for a client in another namespace.
 fn desk_client() -> Fixture {
     let mut fixture = Fixture::new();
     let client = ClientIdentity {
@@ -336,7 +336,7 @@ fn consumer_route_is_sent_only_to_its_namespace() {
     assert_eq!(shop.drain(), [""; 0]);
     let sent = desk.drain();
     assert!(sent.contains(&"RDS +shop/web:80".to_owned()), "{sent:?}");
-    // It goes, and what holds for everybody holds again.
+    // Deleting the consumer route restores the producer's routes.
     desk.log
         .delete(Kind::HttpRoute, "desk", "web")
         .into_result()
@@ -452,7 +452,8 @@ fn workload_resources_do_not_invalidate_other_clients() {
     check("web-2", false);
 }
 
-/// Rule H5 of what an xDS server must keep: a key stays with the agent that made it, and who may call a workload is told to that workload alone.
+/// A private key never leaves the agent that generated it, and only a workload itself receives the
+/// list of its allowed callers.
 #[test]
 fn secrets_contain_no_keys_and_are_sent_only_to_their_workload() {
     let (callers, peers) = ("callers/shop/web-4:8080", "peers/shop/web");
@@ -460,7 +461,7 @@ fn secrets_contain_no_keys_and_are_sent_only_to_their_workload() {
         let identity = format!("spiffe://test.mesh/ns/shop/sa/{account}");
         let mesh = envoy::tests::mesh();
         let mut fixture = Fixture::with_dialect(Dialect::Envoy, mesh, workload, &identity);
-        // An Envoy's own certificate is `own`, at its agent.
+        // `own` is the Envoy's certificate, which its agent serves.
         fixture.request(TypeUrl::Secret, &[callers, peers, "own"]);
         let response = fixture.session.next(&fixture.cache).unwrap();
         let mut served = BTreeSet::new();
@@ -489,7 +490,7 @@ fn nack_persists_until_a_newer_version_is_acked() {
     fixture.reply(&heartbeat, None);
     assert!(
         fixture.session.nack().unwrap().contains("no"),
-        "an empty response settles nothing"
+        "an empty response must not clear the NACK"
     );
     fixture.set_ttl(9);
     assert_eq!(fixture.drain().len(), 1);
@@ -526,7 +527,7 @@ fn change_acked_while_isolating_a_nack_is_not_counted_as_rejected() {
     fixture.reply(&response, Some("no"));
     let rejected_at = fixture.log.state.mesh().index();
 
-    // This goes out before the parts of what was refused.
+    // This change is sent before the rejected resources are resent separately.
     fixture.set_health("web-1", 2);
     fixture.request(TypeUrl::Listener, &["out/web.shop:80"]);
     fixture.drain_rejecting("host/web.shop");
@@ -545,7 +546,7 @@ fn acked_index_advances_under_continuous_changes() {
     let mut in_flight = None;
     for ttl in 1..5 {
         fixture.set_ttl(ttl);
-        // What was sent before is answered only now that the next change is there.
+        // ACK the previous response only after the next change has been published.
         if let Some(response) = in_flight.take() {
             fixture.reply(&response, None);
         }
@@ -578,7 +579,7 @@ fn reconnecting_client_is_not_resent_cached_resources() {
             ..request(response.kind)
         });
     }
-    // Another controller, made from the same log.
+    // A second controller, built from the same log.
     let mut other = Fixture::new();
     for kind in [
         TypeUrl::Listener,
@@ -603,7 +604,7 @@ fn reconnecting_client_is_not_resent_cached_resources() {
 fn reconnecting_client_keeps_clusters_until_routes_are_sent() {
     let mut fixture = Fixture::new();
     fixture.request(TypeUrl::Listener, &["out/web.shop:80"]);
-    // Its routes led there when it went.
+    // The client's routes pointed to this cluster when it disconnected.
     let mut clusters = request(TypeUrl::Cluster);
     let cached = ("shop/db:5432".to_owned(), "old".to_owned());
     clusters.initial_resource_versions.extend([cached]);
@@ -615,7 +616,7 @@ fn reconnecting_client_keeps_clusters_until_routes_are_sent() {
     assert_eq!(fixture.drain(), late);
 }
 
-/// What a preview says, as `CDS +name -name`, sorted.
+/// Returns the preview of a command as sorted `CDS +name` and `CDS -name` lines.
 fn preview(fixture: &Fixture, command: &Command) -> Vec<String> {
     let mut next = TestLog {
         state: fixture.log.state.clone(),
@@ -645,7 +646,7 @@ fn preview(fixture: &Fixture, command: &Command) -> Vec<String> {
     lines
 }
 
-/// The same of what goes out.
+/// Drains the pending responses and returns them in the format of [`preview`].
 fn sent_changes(fixture: &mut Fixture) -> Vec<String> {
     let mut lines = Vec::new();
     for response in fixture.drain() {
@@ -699,7 +700,7 @@ fn preview_shows_resources_removed_from_a_grpc_client() {
 #[test]
 fn rollout_sends_each_change_to_a_client_once() {
     let Command::WriteObjects(write) = puts(MOVED_ROUTE) else {
-        panic!("it puts an object");
+        panic!("expected a WriteObjects command");
     };
     let mut fixture = Fixture::new();
     fixture.subscribe_as_proxy(&["out/web.shop:80"]);

@@ -1,4 +1,4 @@
-//! What a rule does with a request: send it on, redirect it or answer it.
+//! Route actions: forward a request, redirect it or respond directly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,23 +35,23 @@ use crate::model::{Mesh, Name};
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
-/// What a policy without conditions retries: what certainly, or very likely, was not processed.
+/// Default retry conditions: failures where the request was certainly or very likely not processed.
 const DEFAULT_RETRY_ON: [RetryOn; 3] = [
     RetryOn::ConnectFailure,
     RetryOn::RefusedStream,
     RetryOn::GatewayError,
 ];
-/// The longest pause before a retry, as a multiple of the first, where a policy does not say.
+/// Default maximum retry backoff, as a multiple of the base interval.
 const BACKOFF_FACTOR: u64 = 10;
-/// The answer to a request where there is no backend to send it to, by Gateway API.
+/// HTTP status for a request with no usable backend, as Gateway API specifies.
 pub(in crate::xds) const NO_BACKEND_STATUS: u32 = 500;
-/// The same for a call: it ends with UNAVAILABLE.
+/// HTTP status for a gRPC call with no usable backend. It maps to UNAVAILABLE.
 pub(in crate::xds) const UNAVAILABLE: u32 = 503;
 
-/// What no cluster's name ends with.
+/// A suffix that no real cluster name has.
 const REJECTED_SUFFIX: &str = "refused";
 
-/// Changes to headers, in Envoy's four lists.
+/// Header modifications, as Envoy's four lists.
 #[derive(Debug, Default)]
 pub(in crate::xds) struct HeaderChanges {
     pub(in crate::xds) request_add: Vec<HeaderValueOption>,
@@ -60,7 +60,7 @@ pub(in crate::xds) struct HeaderChanges {
     pub(in crate::xds) response_remove: Vec<String>,
 }
 
-/// Makes the actions of one port's routes, and notes the clusters that they need.
+/// Builder for the route actions of one port. Records the clusters that they reference.
 pub(in crate::xds) struct ActionBuilder<'a> {
     dialect: Dialect,
     mesh: &'a Mesh,
@@ -85,12 +85,12 @@ impl<'a> ActionBuilder<'a> {
         }
     }
 
-    /// Every cluster that an action so far sends to.
+    /// Returns the clusters referenced by the actions built so far.
     pub(in crate::xds) fn clusters(self) -> BTreeSet<Arc<str>> {
         self.clusters
     }
 
-    /// Sends to the service itself: what a service without routes does.
+    /// Builds the action of a service without routes, which forwards to the service itself.
     pub(in crate::xds) fn default_action(&mut self) -> Action {
         let cluster = self.require_cluster(self.port);
         Action::Route(RouteAction {
@@ -101,7 +101,8 @@ impl<'a> ActionBuilder<'a> {
         })
     }
 
-    /// What a rule does, with the path to match where that differs from the condition's own. `without`: the answer where there is no backend.
+    /// Builds a rule's actions, each with the path to match if it differs from that of `condition`.
+    /// `no_backend_status` is the status to return if there is no backend.
     pub(in crate::xds) fn for_rule(
         &mut self,
         route: &Name,
@@ -128,7 +129,8 @@ impl<'a> ActionBuilder<'a> {
         }
     }
 
-    /// What the native proxy knows from elsewhere: it sees whether a request is a call where a share has no cluster, and a cluster says what it hashes by.
+    /// Builds the fields that the native proxy does not need. That proxy detects gRPC itself when a
+    /// backend has no cluster, and reads the hash key from the cluster.
     fn base(&self, no_backend_status: u32) -> RouteAction {
         if self.dialect == Dialect::Native {
             return RouteAction::default();
@@ -187,7 +189,7 @@ impl<'a> ActionBuilder<'a> {
         Action::Route(action)
     }
 
-    /// Where copies go. A backend that gets nothing gets none either.
+    /// Builds the request mirror policies, skipping unusable backends.
     fn mirrors(&mut self, route: &Name, rule: &Rule) -> Vec<RequestMirrorPolicy> {
         let mut policies = Vec::new();
         for filter in &rule.filters {
@@ -212,7 +214,8 @@ impl<'a> ActionBuilder<'a> {
     }
 
     fn cluster_weight(&mut self, target: &ServicePortRef, backend: &BackendRef) -> ClusterWeight {
-        // A share without a cluster: the proxy answers it with an error. That of a backend that is refused must be without one, though there may be one.
+        // The proxy returns an error for the share of an unknown cluster. A rejected backend's
+        // cluster may exist, so it gets a name that cannot.
         let name = match (self.is_usable(target, backend), backend.refused) {
             (true, _) => self.require_cluster(target),
             (false, None) => target.to_string(),
@@ -229,7 +232,7 @@ impl<'a> ActionBuilder<'a> {
         }
     }
 
-    /// Whether a backend gets its share.
+    /// Returns whether a backend exists and may receive traffic.
     fn is_usable(&self, target: &ServicePortRef, backend: &BackendRef) -> bool {
         let service = self.mesh.services().get(&target.service);
         let exists = service.is_some_and(|entry| entry.object.spec.port(target.port).is_some());
@@ -242,11 +245,12 @@ impl<'a> ActionBuilder<'a> {
         name
     }
 
-    /// `attempt`: a route's own limit for one attempt, which wins over the policy's; zero: none.
+    /// Builds the retry policy. `attempt_timeout` is the route's per-try timeout, which overrides
+    /// the policy's. Zero disables it.
     fn retry(&self, attempt_timeout: Option<Duration>) -> Option<RetryPolicy> {
         let policy = match &self.policy.retries {
             Some(retries) => Some(retry_policy(retries, attempt_timeout)),
-            // Nothing is said of what is tried again.
+            // Without a retry policy, set only the per-try timeout.
             None => attempt_timeout
                 .filter(|attempt_timeout| !attempt_timeout.is_zero())
                 .map(|attempt_timeout| RetryPolicy {
@@ -261,7 +265,7 @@ impl<'a> ActionBuilder<'a> {
         }
     }
 
-    /// The header changes among some filters.
+    /// Collects the header changes from `filters`.
     pub(in crate::xds) fn header_changes(&self, filters: &[Filter]) -> HeaderChanges {
         let mut changes = HeaderChanges::default();
         for filter in filters {
@@ -287,7 +291,8 @@ impl<'a> ActionBuilder<'a> {
         changes
     }
 
-    /// Has requests changed as a rule says before they are as its backends say; all but an Envoy do so by themselves.
+    /// Makes a rule's request header changes apply before those of its backends. Only Envoy needs
+    /// this.
     pub(in crate::xds) fn order_header_changes(
         &self,
         actions: &mut [(Option<PathSpecifier>, Action)],
@@ -305,7 +310,7 @@ impl<'a> ActionBuilder<'a> {
             header: Some(HeaderValue {
                 key: header.name.to_ascii_lowercase(),
                 value: match self.dialect {
-                    // It would look for a variable after it.
+                    // Envoy would parse `%` as the start of a variable.
                     Dialect::Envoy => header.value.replace('%', "%%"),
                     _ => header.value.clone(),
                 },
@@ -319,8 +324,9 @@ impl<'a> ActionBuilder<'a> {
             .collect()
     }
 
-    /// Envoy writes whatever port it is told into the location, so one that goes without saying is left out. Told none, it keeps the request's, which only
-    /// requests to port 80 have not.
+    /// Returns the redirect port, or 0 to omit it. Envoy writes any configured port into
+    /// `Location`, even the scheme's default. Given 0, it keeps the request's port, which is absent
+    /// only for port 80.
     fn redirect_port(&self, redirect: &Redirect) -> u32 {
         let port = redirect_port(redirect, self.port.port);
         let default_port = match redirect.scheme.unwrap_or(Scheme::Http) {
@@ -364,7 +370,7 @@ impl<'a> ActionBuilder<'a> {
     }
 }
 
-/// How many requests are copied; `None`: all.
+/// Returns the fraction of requests to mirror, or `None` for all.
 fn mirror_fraction(mirror: &RequestMirror) -> Option<RuntimeFractionalPercent> {
     const ALL: u32 = 1_000_000;
     let numerator = mirror.per_million();
@@ -418,7 +424,7 @@ fn retry_policy(retries: &Retries, attempt_timeout: Option<Duration>) -> RetryPo
     }
 }
 
-/// Envoy's tokens, separated by commas, and the status codes beside them.
+/// Returns Envoy's comma-separated `retry_on` value and the retriable status codes.
 fn retry_on_tokens(on: &[RetryOn]) -> (String, Vec<u32>) {
     let mut names: Vec<&str> = on
         .iter()
@@ -464,7 +470,7 @@ fn scheme_name(scheme: Scheme) -> &'static str {
     }
 }
 
-/// By Gateway API: as written, else the scheme's well-known port, else the listener's.
+/// Follows Gateway API: the explicit port, else the scheme's well-known port, else the listener's.
 fn redirect_port(redirect: &Redirect, listener: u16) -> u16 {
     redirect.port.unwrap_or(match redirect.scheme {
         Some(Scheme::Http) => 80,
@@ -479,7 +485,7 @@ fn response_code(status: Option<u16>) -> RedirectResponseCode {
         Some(303) => RedirectResponseCode::SeeOther,
         Some(307) => RedirectResponseCode::TemporaryRedirect,
         Some(308) => RedirectResponseCode::PermanentRedirect,
-        // `apply` takes no other codes than these and 302.
+        // `apply` accepts only these codes and 302.
         _ => RedirectResponseCode::Found,
     }
 }

@@ -1,4 +1,4 @@
-//! Small parts that many messages share.
+//! Helpers for common Protobuf and xDS message fields.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use xds_api::google::protobuf::{Any, Duration, UInt32Value};
 
 use crate::model::kinds;
 
-/// The key of the dialect's own metadata.
+/// The filter metadata key of the native dialect.
 pub(in crate::xds) const METADATA_KEY: &str = "maille.v1";
 
-/// A message with its type.
+/// Packs a message into an `Any`.
 pub(in crate::xds) fn pack<M: Name>(message: &M) -> Any {
     Any {
         type_url: M::type_url(),
@@ -22,7 +22,7 @@ pub(in crate::xds) fn pack<M: Name>(message: &M) -> Any {
     }
 }
 
-/// The dialect's own metadata.
+/// Wraps a message as the native dialect's typed filter metadata.
 pub(in crate::xds) fn metadata<M: Name>(message: &M) -> Option<Metadata> {
     let typed_filter_metadata = BTreeMap::from([(METADATA_KEY.to_owned(), pack(message))]);
     Some(Metadata {
@@ -31,7 +31,7 @@ pub(in crate::xds) fn metadata<M: Name>(message: &M) -> Option<Metadata> {
     })
 }
 
-/// "From this same stream."
+/// Returns the config source for the current ADS stream.
 pub(in crate::xds) fn ads() -> Option<ConfigSource> {
     let ads = ConfigSourceSpecifier::Ads(AggregatedConfigSource {});
     Some(ConfigSource {
@@ -40,7 +40,7 @@ pub(in crate::xds) fn ads() -> Option<ConfigSource> {
     })
 }
 
-/// "To this same server."
+/// Returns the config source for the current management server.
 pub(in crate::xds) fn self_source() -> ConfigSource {
     let specifier = ConfigSourceSpecifier::Self_(SelfConfigSource::default());
     ConfigSource {
@@ -49,12 +49,12 @@ pub(in crate::xds) fn self_source() -> ConfigSource {
     }
 }
 
-/// A wrapped number.
+/// Wraps a value in a `UInt32Value`.
 pub(in crate::xds) fn uint32(value: u32) -> Option<UInt32Value> {
     Some(UInt32Value { value })
 }
 
-/// A length of time; the kinds' durations are bounded, so that it always fits.
+/// Converts to a Protobuf duration. Durations in the model are bounded, so they always fit.
 pub(in crate::xds) fn duration(value: kinds::Duration) -> Duration {
     let value = value.get();
     Duration {
@@ -63,7 +63,7 @@ pub(in crate::xds) fn duration(value: kinds::Duration) -> Duration {
     }
 }
 
-/// `<region>/<zone>`; nothing where it is empty.
+/// Parses `<region>/<zone>`. Returns `None` for an empty string.
 pub(in crate::xds) fn locality(text: &str) -> Option<Locality> {
     let (region, zone) = text.split_once('/').unwrap_or((text, ""));
     (!text.is_empty()).then(|| Locality {

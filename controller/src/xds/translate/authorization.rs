@@ -1,4 +1,4 @@
-//! The authorization policies of one workload as the dialect's rules, port by port.
+//! Expands a workload's authorization policies into native rules for each port.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{Kind, PortRef, ServicePort};
 use crate::model::{Mesh, Name};
 
-/// The ports that a policy is about.
+/// The ports that a policy applies to.
 #[derive(Debug)]
 enum PortScope {
     All,
@@ -28,12 +28,12 @@ struct AppliedPolicy<'a> {
     scope: PortScope,
 }
 
-/// What a workload's policies say.
+/// The authorization policies of one workload.
 #[derive(Debug)]
 pub(in crate::xds) struct WorkloadRules<'a> {
-    /// The denials first, then by name.
+    /// Sorted with deny policies first, then by name.
     policies: Vec<AppliedPolicy<'a>>,
-    /// What holds where none of them allows anything.
+    /// The mesh default, which applies if there is no allow policy.
     default: DefaultAuthorization,
 }
 
@@ -68,7 +68,7 @@ impl<'a> WorkloadRules<'a> {
         }
     }
 
-    /// Every port that a policy names.
+    /// Returns every port that a policy mentions.
     pub(in crate::xds) fn named_ports(&self) -> impl Iterator<Item = u16> + '_ {
         self.policies.iter().flat_map(|policy| {
             let targeted = match &policy.scope {
@@ -81,7 +81,7 @@ impl<'a> WorkloadRules<'a> {
         })
     }
 
-    /// The rules of a named port.
+    /// Returns the rules for a port.
     pub(in crate::xds) fn for_port(&self, port: u16) -> Vec<v1::AuthorizationRule> {
         let applies = |policy: &&AppliedPolicy| policy.covers(Some(port));
         let applies_to_port =
@@ -93,7 +93,7 @@ impl<'a> WorkloadRules<'a> {
             .collect()
     }
 
-    /// The rules of all ports that are not named.
+    /// Returns the rules for the ports that no policy mentions.
     pub(in crate::xds) fn for_other_ports(&self) -> Vec<v1::AuthorizationRule> {
         let applies = |policy: &&AppliedPolicy| policy.covers(None);
         let applies_to_port = |operation: &Operation| operation.ports.is_empty();
@@ -104,13 +104,13 @@ impl<'a> WorkloadRules<'a> {
             .collect()
     }
 
-    /// Whether a port needs a match; `None`: those that are not named.
+    /// Returns whether traffic to a port must match an allow rule. `None` means unmentioned ports.
     pub(in crate::xds) fn denies_by_default(&self, port: Option<u16>) -> bool {
         let is_default = self.default == DefaultAuthorization::Deny;
         is_default || self.allow_policies(port).any(|policy| !policy.spec.audit)
     }
 
-    /// Who would demand a match there if it were more than a rehearsal; empty: nobody.
+    /// Returns the audit-mode policy or setting that would make a port deny by default, or `""`.
     pub(in crate::xds) fn audited_by(&self, port: Option<u16>) -> String {
         let audited = self.allow_policies(port).find(|policy| policy.spec.audit);
         match (audited, self.default) {
@@ -127,7 +127,7 @@ impl<'a> WorkloadRules<'a> {
 }
 
 impl AppliedPolicy<'_> {
-    /// Whether it is about a port; `None`: about those that are not named.
+    /// Returns whether the policy applies to a port. `None` means unmentioned ports.
     fn covers(&self, port: Option<u16>) -> bool {
         match &self.scope {
             PortScope::All => true,
@@ -135,7 +135,7 @@ impl AppliedPolicy<'_> {
         }
     }
 
-    /// Every source with every operation that fits.
+    /// Returns one rule for each pair of source and applicable operation.
     fn rules(&self, applies_to_port: &impl Fn(&Operation) -> bool) -> Vec<v1::AuthorizationRule> {
         self.spec
             .rules
@@ -183,7 +183,7 @@ impl AppliedPolicy<'_> {
     }
 }
 
-/// The ports of the workload that a policy is about; `None` where it does not select the workload.
+/// Returns the ports that a policy applies to, or `None` if it does not select the workload.
 fn port_scope(
     mesh: &Mesh,
     workload: &Name,
@@ -225,7 +225,7 @@ fn targeted_ports(
     found
 }
 
-/// Where a port of a service that selects a workload leads there.
+/// Resolves a service port to its target port on a workload.
 pub(super) fn target_port(mesh: &Mesh, workload: &Name, port: &ServicePort) -> Option<u16> {
     match port.target() {
         PortRef::Number(number) => Some(number),

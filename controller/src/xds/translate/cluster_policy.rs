@@ -1,4 +1,5 @@
-//! A traffic policy in the words of a cluster: balancing, bounds, ejection.
+//! Translation of a traffic policy to cluster settings: load balancing, circuit breakers, retry
+//! budget and outlier ejection.
 
 use xds_api::envoy::config::cluster::v3::OutlierDetection;
 use xds_api::envoy::config::cluster::v3::circuit_breakers::Thresholds;
@@ -11,17 +12,17 @@ use super::policy::PortPolicy;
 use crate::model::kinds::Duration;
 use crate::model::kinds::traffic_policy::{self, Algorithm, Balancer, Ejection};
 
-/// Retries at once as a share of the requests at once, where a policy has retries and says nothing: Envoy's own default.
+/// Default retry budget, as a percentage of active requests. Same as Envoy's default.
 pub(in crate::xds) const BUDGET_PERCENT: u32 = 20;
-/// Retries that may run whatever the share, so that a quiet service is retried at all: Envoy's own default.
+/// Concurrent retries always allowed, so that a low-traffic service can retry. Envoy's default.
 const BUDGET_MIN_CONCURRENCY: u32 = 3;
-/// Ejection, where a policy leaves it out: Envoy's times, and half of the endpoints, since small services have few.
+/// Ejection defaults: Envoy's times, but up to half of the endpoints, as small services have few.
 const EJECTION_INTERVAL: Duration = Duration::from_secs(10);
 const EJECTION_BASE: Duration = Duration::from_secs(30);
 const EJECTION_MAX: Duration = Duration::from_secs(300);
 const EJECTION_PERCENT: u32 = 50;
 
-/// Envoy's policy that is nearest.
+/// Returns the Envoy load balancing policy closest to `balancer`.
 pub(in crate::xds) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
     match balancer.algorithm {
         Algorithm::PeakEwma | Algorithm::LeastRequest => LbPolicy::LeastRequest,
@@ -31,7 +32,7 @@ pub(in crate::xds) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
     }
 }
 
-/// What a cluster may be asked at once; `None`: nothing is said of it.
+/// Returns the circuit breaker thresholds, or `None` if the policy sets none.
 pub(in crate::xds) fn thresholds(policy: &PortPolicy) -> Option<Thresholds> {
     let wrap = |limit: Option<u32>| limit.and_then(uint32);
     let thresholds = Thresholds {
@@ -46,7 +47,7 @@ pub(in crate::xds) fn thresholds(policy: &PortPolicy) -> Option<Thresholds> {
     (thresholds != Thresholds::default()).then_some(thresholds)
 }
 
-/// How many retries may run at once, as it is written or not.
+/// Converts a retry budget, filling in the defaults.
 pub(in crate::xds) fn retry_budget(configured: Option<traffic_policy::RetryBudget>) -> RetryBudget {
     let percent = configured.map_or(BUDGET_PERCENT, |budget| budget.percent);
     let min_concurrency = configured.and_then(|budget| budget.min_concurrency);
@@ -58,9 +59,9 @@ pub(in crate::xds) fn retry_budget(configured: Option<traffic_policy::RetryBudge
     }
 }
 
-/// When an endpoint that fails is left alone.
+/// Converts an ejection policy to Envoy's outlier detection.
 pub(in crate::xds) fn to_outlier_detection(ejection: &Ejection) -> OutlierDetection {
-    // One of the two may be written alone, and an Envoy refuses a cluster whose longest time is shorter than the first.
+    // Either time may be set alone, and Envoy NACKs a cluster whose maximum is below the base.
     let configured_base = ejection.base_time.unwrap_or_default();
     let max_time = ejection
         .max_time

@@ -1,4 +1,4 @@
-//! What browsers are told of other sites, as a policy for Envoy's own filter. The native proxy reads the same.
+//! CORS policies for Envoy's CORS filter. The native proxy reads the same messages.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use xds_api::google::protobuf::{Any, BoolValue};
 use super::any::pack;
 use crate::model::kinds::http_route::cors::{Cors, WILDCARD};
 
-/// The filter.
+/// The name of Envoy's CORS filter.
 pub(in crate::xds) const FILTER: &str = "envoy.filters.http.cors";
-/// Seconds, where a route does not say (Gateway API).
+/// Gateway API's default preflight cache lifetime, in seconds.
 const DEFAULT_MAX_AGE: u32 = 5;
-/// A host by name or address, without a port.
+/// The regex for a host name or address, without a port.
 const HOST_NAME: &str = "[a-zA-Z0-9._-]+";
 const ANY_HOST: &str = r"(?:[a-zA-Z0-9._-]+|\[[0-9a-f:.]+\])";
 
-/// What the filter is told of a route.
+/// Builds a route's per-filter CORS config.
 pub(in crate::xds) fn policies(cors: &Cors) -> BTreeMap<String, Any> {
     let exposes_all = cors.expose_headers == [WILDCARD];
     let exposed = match exposes_all && cors.allow_credentials {
-        // It would mean a header of that name.
+        // With credentials, browsers treat `*` as a literal header name.
         true => String::new(),
         false => cors.expose_headers.join(", "),
     };
@@ -44,14 +44,14 @@ pub(in crate::xds) fn policies(cors: &Cors) -> BTreeMap<String, Any> {
     BTreeMap::from([(FILTER.to_owned(), pack(&policy))])
 }
 
-/// What an application says itself of who may read its answers: the route's word holds in its place.
+/// The application's CORS response headers, which the route's policy replaces.
 pub(in crate::xds) const REPLACED_HEADERS: [&str; 3] = [
     "access-control-allow-origin",
     "access-control-allow-credentials",
     "access-control-expose-headers",
 ];
 
-/// Answers differ by who asks: caches must know.
+/// Returns `Vary: Origin`, so that caches know that responses depend on the origin.
 pub(in crate::xds) fn vary_origin() -> HeaderValueOption {
     HeaderValueOption {
         header: Some(HeaderValue {
@@ -62,7 +62,7 @@ pub(in crate::xds) fn vary_origin() -> HeaderValueOption {
     }
 }
 
-/// Browsers write hosts in lower case, and leave out a port that goes without saying.
+/// Builds an origin matcher. Browsers send the host in lower case and omit the default port.
 fn origin_matcher(allowed: &str) -> StringMatcher {
     let text = allowed.to_ascii_lowercase();
     let default_port = match text.starts_with("https:") {

@@ -1,7 +1,10 @@
-//! The dialect of stock Envoy: `docs/guides/envoy.md` says what it carries. One file per kind of resource.
+//! The xDS dialect for stock Envoy, with one file per resource kind. See `docs/guides/envoy.md` for
+//! what it supports.
 //!
-//! As in the native dialect, a translation is a function of the mesh and a name. What is everybody's (services, their routes, clusters and endpoints)
-//! is made once and shared by all Envoys; what is a workload's own (its inbound and outbound listeners, its application, its rules) carries its name.
+//! As in the native dialect, a translation is a function of the mesh and a resource name. Services
+//! and their routes, clusters and endpoints are built once and shared by all Envoys. Per-workload
+//! resources (inbound and outbound listeners, application clusters, authorization rules) have the
+//! workload in their name.
 
 mod access_log;
 pub(in crate::xds) mod action;
@@ -37,9 +40,9 @@ use crate::xds::names::{
 };
 use crate::xds::scope::Dialect;
 
-/// The cluster of connections that leave the mesh, to where they were made to.
+/// The original-destination cluster for connections that leave the mesh.
 const PASSTHROUGH: &str = "passthrough";
-/// The ending of the name of a cluster that carries opaque connections.
+/// The name suffix of a cluster that carries opaque connections.
 pub(in crate::xds) const OPAQUE_SUFFIX: &str = "/tcp";
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
 /// about 100 KiB. Connections to further node ports are passed through.
@@ -96,7 +99,8 @@ fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<Transla
     }
 }
 
-/// What a workload's Envoy of before 1.40 takes in: without an access log, and with fewer forged names taken out; nothing for other listeners.
+/// Translates an inbound listener for Envoy before 1.40: no access log, and fewer spoofed header
+/// names stripped. Returns `None` for other listeners.
 pub(crate) fn legacy_inbound(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResource> {
     match ListenerName::parse(name)? {
         ListenerName::Inbound(workload) => inbound::translate(mesh, name.clone(), &workload, false),
@@ -104,7 +108,8 @@ pub(crate) fn legacy_inbound(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedR
     }
 }
 
-/// Where every client's view of the mesh begins: the listeners of services, and of pods behind headless ones.
+/// Returns the wildcard resources that all Envoys share: the listeners of services and of pods
+/// behind headless services.
 pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     let services = mesh.services().iter().flat_map(|(service, entry)| {
         let external = entry.object.spec.exposure.addresses.iter().copied();
@@ -120,14 +125,14 @@ pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     listeners.chain(clusters).collect()
 }
 
-/// Returns the lowest node ports that fit [`NODE_PORT_LISTENERS`], each at every node.
+/// Returns the lowest node ports that fit [`MAX_NODE_PORT_LISTENERS`], each at every node.
 fn node_port_addresses(mesh: &Mesh) -> impl Iterator<Item = SocketAddr> + '_ {
     let max_ports = MAX_NODE_PORT_LISTENERS / mesh.node_ips().len().max(1);
     let ports = mesh.node_ports().take(max_ports);
     ports.flat_map(|port| mesh.node_ips().map(move |ip| SocketAddr::new(ip, port)))
 }
 
-/// Where one client's does besides: its own listeners.
+/// Returns the listeners that a workload's Envoy receives in addition to the shared ones.
 pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<ResourceRef> {
     let redirected = [
         ListenerName::Inbound(workload_name.clone()),
@@ -143,8 +148,10 @@ pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<
         .collect()
 }
 
-/// What stands for a resource that was asked for and is not there. Envoy never gets ready on the removal of routes or of an extension, and answers
-/// every request with 500 where an extension goes; without endpoints it waits (measured on 1.40).
+/// Returns a placeholder for a subscribed resource that does not exist.
+///
+/// Envoy never becomes ready if a route config or extension is removed, and responds 500 to every
+/// request once an extension is gone. Without endpoints it keeps waiting (measured on 1.40).
 pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource>> {
     Some(Arc::new(match kind {
         TypeUrl::Route => Resource::new(
@@ -176,16 +183,16 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
     }))
 }
 
-/// The registered sidecar of a workload, where that is an Envoy.
+/// Returns a workload's registered instance if its sidecar is an Envoy.
 fn envoy_instance<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Instance> {
     workload::instance(mesh, workload).filter(|instance| instance.envoy.is_some())
 }
 
-/// Where the Envoy beside a workload reaches the application.
+/// Returns the address at which a workload's Envoy reaches the application.
 fn application_address(instance: &Instance, port: u16) -> Option<SocketAddr> {
     let declared = instance.port(port)?;
     match declared.app_address.as_str() {
-        // In a pod at its own address: many programs trust whoever calls from the loopback.
+        // Use the pod's IP address, because many applications trust loopback clients.
         "" if instance.source.is_some() => {
             let pod_ip = instance.addresses.first()?.parse().ok()?;
             Some(SocketAddr::new(pod_ip, port))
@@ -195,12 +202,12 @@ fn application_address(instance: &Instance, port: u16) -> Option<SocketAddr> {
     }
 }
 
-/// The name of the cluster that carries the opaque connections to a port.
+/// Returns the name of the cluster that carries opaque connections to a port.
 fn opaque_cluster(port: &impl Display) -> String {
     format!("{port}{OPAQUE_SUFFIX}")
 }
 
-/// The name of an application's cluster.
+/// Returns the name of the cluster for a local application port.
 fn application_cluster(workload: &Name, port: u16) -> String {
     let application = AppClusterName {
         workload: workload.clone(),

@@ -1,7 +1,9 @@
-//! The dialect of programs with gRPC's xDS in them: `docs/guides/proxyless-grpc.md` says what it carries. One file per kind of resource.
+//! The xDS dialect for proxyless gRPC, with one file per resource kind. See
+//! `docs/guides/proxyless-grpc.md` for what it supports.
 //!
-//! A program asks for everything by its name. A client begins with the name that it calls, a server with the address that it is bound to; what a gRPC
-//! library cannot do is left out where it is tuning, and refused where leaving it out would let through what must not be.
+//! gRPC subscribes to every resource by name. A client starts from its target name, and a server
+//! from its bound address. Unsupported tuning is omitted. Where omitting a feature would let
+//! forbidden traffic through, the traffic is rejected instead.
 
 mod cluster;
 pub(super) mod endpoints;
@@ -19,7 +21,7 @@ use super::TranslatedResource;
 use crate::model::{Mesh, MeshMode, ServiceEndpoint};
 use crate::xds::names::{ListenerName, ServicePortRef};
 
-/// The cluster without endpoints, for the share of a service that does not exist.
+/// A cluster without endpoints, for the share of a service that does not exist.
 const BLACKHOLE: &str = "nowhere";
 
 /// See `super::translate`.
@@ -51,15 +53,15 @@ pub(crate) fn translate(
     }
 }
 
-/// Whom a port of a service is called at.
+/// The endpoints that gRPC clients use for a service port.
 struct UpstreamEndpoints {
     endpoints: Vec<ServiceEndpoint>,
-    /// In clear text, for none of them is in the mesh.
+    /// Whether to use plaintext, because no endpoint is meshed.
     plaintext: bool,
 }
 
-/// A cluster of gRPC's has one transport socket. Beside endpoints in the mesh those outside are left out, rather than the other way round; and where
-/// there is none at all, none can be called in clear text.
+/// Selects a port's endpoints. A gRPC cluster has one transport socket, so unmeshed endpoints are
+/// dropped if any is meshed. A cluster without endpoints does not use plaintext.
 fn upstream_endpoints(mesh: &Mesh, port: &ServicePortRef) -> UpstreamEndpoints {
     let mut endpoints = mesh.endpoints(&port.service, port.port);
     let meshed = |endpoint: &ServiceEndpoint| endpoint.mesh != MeshMode::None;

@@ -1,4 +1,5 @@
-//! Calls of gRPC as requests: what a `GRPCRoute` matches in `HTTPRoute`'s terms, and Gateway API's precedence among its matches.
+//! `GRPCRoute` translation: converts gRPC matches to `HTTPRoute` matches and ranks them by Gateway
+//! API precedence.
 
 use std::cmp::Reverse;
 
@@ -6,9 +7,9 @@ use super::matching::Precedence;
 use crate::model::kinds::grpc_route::{GrpcMatch, MethodMatch};
 use crate::model::kinds::http_route::{Match, PathMatch, PathMatchType, ValueMatchType};
 
-/// The method of every call.
+/// The HTTP method of every gRPC call.
 pub(in crate::xds) const POST: &str = "POST";
-/// A name that is not asked about: absent, or empty.
+/// The regex for an absent or empty service or method name, which matches anything.
 const ANY_SEGMENT: &str = "[^/]+";
 /// The feature level from which a leading dot in a service name is ignored.
 const LEADING_DOT_LEVEL: u32 = 2;
@@ -26,7 +27,7 @@ pub(in crate::xds) fn without_leading_dot(mut grpc_match: GrpcMatch, level: u32)
     grpc_match
 }
 
-/// A call is `POST /<service>/<method>`.
+/// Converts a gRPC match to an HTTP match on `POST /<service>/<method>`.
 pub(in crate::xds) fn to_http_match(grpc_match: &GrpcMatch) -> Match {
     Match {
         path: grpc_match.method.as_ref().and_then(path),
@@ -45,7 +46,7 @@ fn path(method: &MethodMatch) -> Option<PathMatch> {
         (ValueMatchType::Exact, Some(service), None) => {
             (PathMatchType::PathPrefix, format!("/{service}"))
         }
-        // The name of a method has no letter that means something in an expression.
+        // An exact method name contains no regex metacharacters, so it needs no escaping.
         (_, service, method) => {
             let part = |text: &Option<String>| match text.as_deref() {
                 None | Some("") => ANY_SEGMENT.to_owned(),
@@ -58,8 +59,8 @@ fn path(method: &MethodMatch) -> Option<PathMatch> {
     Some(PathMatch { match_type, value })
 }
 
-/// Where a condition stands: by the service, then by the method, then by how many headers. An exact name comes before an expression, and both before
-/// none; Gateway API counts characters, which orders expressions.
+/// Ranks a match by service, then method, then header count. An exact name precedes a regex, and
+/// both precede no name. Gateway API ranks by length, which also orders regexes.
 pub(in crate::xds) fn precedence(grpc_match: &GrpcMatch) -> Precedence {
     let unset = MethodMatch::default();
     let method = grpc_match.method.as_ref().unwrap_or(&unset);
@@ -116,7 +117,7 @@ mod tests {
             r#"{"type":"RegularExpression","service":"shop[.]C.*|x"}"#,
             Some((PathMatchType::RegularExpression, "/(?:shop[.]C.*|x)/[^/]+")),
         );
-        // What is left empty is not asked about, by Gateway API.
+        // Gateway API treats an empty name as a wildcard.
         check(
             r#"{"type":"RegularExpression","service":"","method":"Add"}"#,
             Some((PathMatchType::RegularExpression, "/[^/]+/(?:Add)")),

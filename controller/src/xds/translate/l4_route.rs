@@ -1,5 +1,5 @@
-//! What becomes of the connections to a port that nothing looks into: they go to the service itself, or a `TCPRoute` shares them out, or
-//! `TLSRoute`s do, by the name that they ask for.
+//! L4 routing of opaque connections: to the service itself, split by a `TCPRoute`, or by SNI with
+//! `TLSRoute`s.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use crate::model::kinds::tcp_route::TcpRule;
 use crate::model::{Kind, Mesh, Name};
 use crate::xds::names::ServicePortRef;
 
-/// The cluster without endpoints, for what must not be passed on.
+/// A cluster without endpoints, for connections that must be dropped.
 pub(in crate::xds) const BLACKHOLE: &str = "nowhere";
 
-/// Where connections go.
+/// The cluster, or weighted clusters, that connections are forwarded to.
 pub(in crate::xds) struct TcpSplit {
     pub(in crate::xds) specifier: ClusterSpecifier,
-    /// The clusters that this needs.
+    /// The clusters that the split references.
     pub(in crate::xds) clusters: BTreeSet<Arc<str>>,
 }
 
 impl TcpSplit {
-    /// All to one cluster.
+    /// Forwards all connections to one cluster.
     pub(in crate::xds) fn single(cluster: String) -> Self {
         Self {
             clusters: BTreeSet::from([cluster.as_str().into()]),
@@ -36,7 +36,7 @@ impl TcpSplit {
         }
     }
 
-    /// Those of a client to a port. `cluster`: what the cluster of a port is called.
+    /// Builds the split for a client's connections to a port. `cluster` names a port's cluster.
     pub(in crate::xds) fn for_port(
         mesh: &Mesh,
         port: &ServicePortRef,
@@ -54,7 +54,7 @@ impl TcpSplit {
         }
     }
 
-    /// Those that a `TLSRoute` is about; where it is gone, nowhere.
+    /// Builds the split of a `TLSRoute`. Drops all connections if the route does not exist.
     pub(in crate::xds) fn for_tls_route(
         mesh: &Mesh,
         route: &Name,
@@ -65,7 +65,7 @@ impl TcpSplit {
         Self::from_rules(mesh, route, rules.unwrap_or_default(), cluster)
     }
 
-    /// By the one rule of a route.
+    /// Builds the split from a route's only rule.
     fn from_rules(
         mesh: &Mesh,
         route: &Name,
@@ -95,7 +95,7 @@ impl TcpSplit {
     }
 }
 
-/// What is spoken at a port, for a client. Where a route is about all connections, nothing but what it is about is looked for in them.
+/// Returns a port's protocol for a client. An L4 route replaces protocol detection with TCP or TLS.
 pub(in crate::xds) fn effective_protocol(
     mesh: &Mesh,
     port: &ServicePortRef,
@@ -113,7 +113,7 @@ pub(in crate::xds) fn effective_protocol(
     })
 }
 
-/// Whether a `TCPRoute` holds for a client's connections to a port.
+/// Returns whether a `TCPRoute` applies to a client's connections to a port.
 pub(in crate::xds) fn has_tcp_route(
     mesh: &Mesh,
     port: &ServicePortRef,
@@ -122,7 +122,8 @@ pub(in crate::xds) fn has_tcp_route(
     !effective_routes(mesh, port, client, Kind::TcpRoute).is_empty()
 }
 
-/// The `TLSRoute`s that hold for a client's connections to a port, each with the names that no earlier one has.
+/// Returns the `TLSRoute`s that apply to a client's connections to a port, each with the hostnames
+/// that no earlier route claims.
 pub(in crate::xds) fn tls_routes_by_sni<'a>(
     mesh: &'a Mesh,
     port: &ServicePortRef,
@@ -141,7 +142,7 @@ pub(in crate::xds) fn tls_routes_by_sni<'a>(
     found.collect()
 }
 
-/// The routes that hold for a client's connections to a port, where they are of this kind.
+/// Returns the routes of `kind` that apply to a client's connections to a port.
 fn effective_routes<'a>(
     mesh: &'a Mesh,
     port: &ServicePortRef,
@@ -155,7 +156,7 @@ fn effective_routes<'a>(
     of_kind.map(|route| &route.name).collect()
 }
 
-/// Where a backend's share goes; none: nowhere.
+/// Resolves a backend to its service port. Returns `None` if its share must be dropped.
 fn target(mesh: &Mesh, route: &Name, backend: &BackendRef) -> Option<ServicePortRef> {
     let service = backend.service(route);
     let spec = &mesh.services().get(&service)?.object.spec;

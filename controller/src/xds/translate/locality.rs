@@ -1,8 +1,8 @@
-//! How near endpoints are to a client, for clients that know it from priorities alone: the own zone first, then the own region, then everywhere; and before
-//! them the own node, where a service wants that. Where it wants that nobody calls another node than the own, there are no others. All this depends on where
-//! the client is, so these endpoints are the same only for clients of one place.
+//! Locality-aware load balancing by xDS priorities: the client's zone, then its region, then the
+//! rest. A service can also prefer the client's node, or allow only that node. Endpoints are
+//! therefore shared only between clients in the same location.
 //!
-//! A place is a text: `<region>/<zone>`, and of a pod `@<node>` after it.
+//! A location is the string `<region>/<zone>`, followed by `@<node>` for a pod.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ use crate::model::{Mesh, Name, ServiceEndpoint};
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
-/// What stands before a node.
+/// Separates the locality from the node in a location.
 const NODE_SEPARATOR: char = '@';
 
 fn location<'a>(locality: &'a str, node: &str) -> Cow<'a, str> {
@@ -33,25 +33,26 @@ fn location<'a>(locality: &'a str, node: &str) -> Cow<'a, str> {
     }
 }
 
-/// Where a workload is; empty where that is unknown.
+/// Returns a workload's location, or an empty string if it is unknown.
 pub(crate) fn workload_location<'a>(mesh: &'a Mesh, name: &Name) -> Cow<'a, str> {
     let node = workload::instance(mesh, name).map_or("", |instance| &instance.node);
     location(workload::locality(mesh, name), node)
 }
 
-/// Where an endpoint is.
+/// Returns an endpoint's location.
 fn endpoint_location(endpoint: &ServiceEndpoint) -> String {
     location(&endpoint.locality, &endpoint.node).into_owned()
 }
 
-/// As much of a client's place as a service looks at. The native proxy knows by itself what is near, but where a service says what shall be.
+/// Returns the part of a client's location that affects a service's endpoints. The native proxy
+/// balances without priorities unless the service sets a traffic distribution.
 pub(crate) fn relevant_location<'a>(
     dialect: Dialect,
     mesh: &Mesh,
     port: &ServicePortRef,
     client: &'a str,
 ) -> &'a str {
-    // Of a pod that is called by its own address there is only one.
+    // A pod that is dialled by address is the only endpoint.
     let Some(service) = mesh.services().get(&port.service) else {
         return "";
     };
@@ -63,14 +64,14 @@ pub(crate) fn relevant_location<'a>(
     }
 }
 
-/// Whether clients of a port call their own node only.
+/// Returns whether clients of a port may use only endpoints on their own node.
 fn is_node_local(mesh: &Mesh, port: &ServicePortRef) -> bool {
     let service = mesh.services().get(&port.service);
     let policy = service.map(|entry| entry.object.spec.internal_traffic_policy);
     policy == Some(InternalTrafficPolicy::Local)
 }
 
-/// All endpoints of a service's port, as a resource; `None` where there is no such port.
+/// Builds the EDS resource of a service port. Returns `None` if the port does not exist.
 pub(super) fn endpoints(
     mesh: &Mesh,
     name: Arc<str>,
@@ -91,7 +92,8 @@ pub(super) fn endpoints(
     ))
 }
 
-/// The endpoints of a port as clients at `here` see them, each as `told` has it.
+/// Filters and prioritizes a port's endpoints for a client's location, converting each with
+/// `convert`.
 pub(super) fn prioritized(
     mesh: &Mesh,
     port: &ServicePortRef,
@@ -100,7 +102,7 @@ pub(super) fn prioritized(
     convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
 ) -> Vec<LocalityLbEndpoints> {
     if is_node_local(mesh, port) {
-        // Who is on no node has nobody beside it.
+        // A client without a node has no node-local endpoints.
         let client_node = client.split_once(NODE_SEPARATOR).map(|(_, node)| node);
         endpoints.retain(|endpoint| client_node == Some(endpoint.node.as_str()));
     }
@@ -111,7 +113,8 @@ pub(super) fn prioritized(
     group_by_locality(effective_location(mesh, port, client), located)
 }
 
-/// Where the clients of a port are, as far as that matters: a balancer that hashes takes the same endpoint for everybody.
+/// Ignores the client's location under a hashing balancer, which must pick the same endpoint for
+/// all clients.
 fn effective_location<'a>(mesh: &Mesh, port: &ServicePortRef, client: &'a str) -> &'a str {
     match policy(mesh, port).balancer.algorithm.uses_hash() {
         true => "",
@@ -119,14 +122,14 @@ fn effective_location<'a>(mesh: &Mesh, port: &ServicePortRef, client: &'a str) -
     }
 }
 
-/// Endpoints, each with its place, by locality. Priorities are counted from 0 without gaps, as they must be: of what is near to `here` nothing may be
-/// there.
+/// Groups `(location, endpoint)` pairs by locality and assigns priorities. xDS requires these to
+/// count from 0 without gaps, even if some distance has no endpoints.
 fn group_by_locality(
     client: &str,
     endpoints: impl IntoIterator<Item = (String, LbEndpoint)>,
 ) -> Vec<LocalityLbEndpoints> {
     let (client, client_node) = client.split_once(NODE_SEPARATOR).unwrap_or((client, ""));
-    // `eu/` is `eu`, and gRPC refuses all endpoints where one locality stands twice.
+    // Normalize `eu/` to `eu`, because gRPC NACKs an assignment with a duplicate locality.
     let client = client.trim_end_matches('/');
     let mut localities: BTreeMap<(String, bool), Vec<LbEndpoint>> = BTreeMap::new();
     for (server, endpoint) in endpoints {
@@ -162,7 +165,7 @@ enum Distance {
     Remote,
 }
 
-/// Who does not know where it stands is near to all.
+/// Returns the distance between localities. A client without a locality is near every endpoint.
 fn distance(client: &str, server: &str) -> Distance {
     fn region(locality: &str) -> &str {
         locality.split('/').next().unwrap_or_default()

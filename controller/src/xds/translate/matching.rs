@@ -1,4 +1,4 @@
-//! What a request must look like, and in which order conditions are tried: Gateway API's precedence.
+//! HTTP route matching: converts matches to Envoy's and ranks them by Gateway API precedence.
 
 use std::cmp::Reverse;
 
@@ -13,11 +13,12 @@ use crate::model::kinds::http_route::{
     Match, PathMatch, PathMatchType, ValueMatch, ValueMatchType,
 };
 
-/// The pseudo header by which methods are matched.
+/// The pseudo-header that holds the method.
 pub(in crate::xds) const METHOD: &str = ":method";
 
-/// Smaller is tried first. Of requests: exact paths, then regular expressions, then prefixes; longer before shorter; then a method (which has no length),
-/// then more headers, then more parameters. Of calls: see `calls`.
+/// A sort key: smaller is tried first. For HTTP: exact paths, then regexes, then prefixes; longer
+/// before shorter; then a method (which has no length), more headers, and more query parameters.
+/// For gRPC, see `calls`.
 pub(in crate::xds) type Precedence = (
     u8,
     Reverse<usize>,
@@ -27,7 +28,7 @@ pub(in crate::xds) type Precedence = (
     Reverse<usize>,
 );
 
-/// Where a condition stands.
+/// Returns the precedence of an HTTP match.
 pub(in crate::xds) fn precedence(condition: &Match) -> Precedence {
     let (class, length) = match &condition.path {
         Some(path) => match path.match_type {
@@ -47,7 +48,7 @@ pub(in crate::xds) fn precedence(condition: &Match) -> Precedence {
     )
 }
 
-/// A condition in Envoy's terms.
+/// Converts a match to Envoy's `RouteMatch`.
 pub(in crate::xds) fn route_match(condition: &Match) -> RouteMatch {
     let path = match &condition.path {
         Some(path) => match path.match_type {
@@ -84,7 +85,7 @@ pub(in crate::xds) fn route_match(condition: &Match) -> RouteMatch {
     }
 }
 
-/// A prefix of whole segments without the slash at its end: `""` is every path.
+/// Returns a path prefix without trailing slashes. `""` matches every path.
 pub(in crate::xds) fn prefix(path: &PathMatch) -> &str {
     path.value.trim_end_matches('/')
 }
@@ -107,7 +108,7 @@ fn exact(text: &str) -> StringMatcher {
 }
 
 fn regex(pattern: &str) -> RegexMatcher {
-    // Kubernetes takes an expression without a character, and an Envoy refuses all routes of the port for it.
+    // Kubernetes accepts an empty regex, but Envoy would NACK all of the port's routes.
     let pattern = match pattern {
         "" => "(?:)",
         pattern => pattern,

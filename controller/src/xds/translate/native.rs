@@ -1,7 +1,8 @@
-//! The native dialect: `docs/reference/native-xds.md` is its contract. One file per kind of resource.
+//! The native xDS dialect, with one file per resource kind. `docs/reference/native-xds.md` is its
+//! contract.
 //!
-//! A translation is a function of the mesh and a name. It reads no clock and keeps no order but the mesh's own, so that
-//! equal meshes give equal bytes on every controller.
+//! A translation is a function of the mesh and a resource name. It reads no clock and uses only the
+//! mesh's ordering, so that equal meshes produce identical bytes on every controller.
 
 mod cluster;
 pub(super) mod endpoints;
@@ -33,7 +34,7 @@ pub(crate) fn translate(
     client: Option<&str>,
 ) -> Option<TranslatedResource> {
     let name = name.clone();
-    // Listeners have names of their own.
+    // Listeners use a different naming scheme.
     let pod = PodPort::parse(&name).filter(|_| kind != TypeUrl::Listener);
     if let Some(port) = pod {
         return match kind {

@@ -1,5 +1,5 @@
-//! Pods that are called by their own addresses: by a headless service's names, or by whoever knows them. The connection goes to that very pod, and it has
-//! to prove itself as any endpoint does.
+//! Pods that are dialled by address, through a headless service's DNS names or directly. The
+//! connection goes to that exact pod, whose identity is verified like that of any endpoint.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use crate::model::{Health, Instance, Mesh, Name, ServiceEndpoint};
 use crate::xds::names::{PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
 
-/// One port of a pod as a client calls it.
+/// A pod port as a client's destination.
 pub(in crate::xds) struct PodTarget<'a> {
     pod: &'a Instance,
     changed_at: u64,
-    /// What says how it is called: a headless service that leads there.
+    /// A headless service that selects the pod and supplies its protocol and policy.
     pub(in crate::xds) service: Option<ServicePortRef>,
     pub(in crate::xds) protocol: Protocol,
 }
@@ -50,12 +50,12 @@ impl<'a> PodTarget<'a> {
         })
     }
 
-    /// Whose port it is.
+    /// Returns the pod's name.
     pub(in crate::xds) fn pod(&self) -> &'a Name {
         &self.pod.name
     }
 
-    /// What it counts as: the service that leads there, else the pod.
+    /// Returns the destination for metrics and policy: the headless service, or else the pod.
     pub(in crate::xds) fn target(&self, port: &PodPort) -> ServicePortRef {
         let pod_port = || ServicePortRef {
             service: self.pod.name.clone(),
@@ -64,7 +64,7 @@ impl<'a> PodTarget<'a> {
         self.service.clone().unwrap_or_else(pod_port)
     }
 
-    /// There is nowhere else to go: nothing is ejected.
+    /// Returns the traffic policy without outlier ejection, as there is no other endpoint.
     pub(in crate::xds) fn policy(&self, mesh: &Mesh, port: &PodPort) -> PortPolicy {
         PortPolicy {
             ejection: None,
@@ -73,7 +73,7 @@ impl<'a> PodTarget<'a> {
     }
 }
 
-/// What stands behind an address: the pod that has it now.
+/// Returns the port of the pod that currently has an address.
 pub(in crate::xds) fn pod_port_at(mesh: &Mesh, addr: SocketAddr) -> Option<PodPort> {
     let pod = &mesh.pod_at(&addr.ip())?.instance.name;
     let namespace = pod.namespace.clone();
@@ -83,7 +83,7 @@ pub(in crate::xds) fn pod_port_at(mesh: &Mesh, addr: SocketAddr) -> Option<PodPo
     })
 }
 
-/// All requests go to the pod.
+/// Builds the routes that send all requests to the pod.
 pub(in crate::xds) fn routes(
     dialect: Dialect,
     mesh: &Mesh,
@@ -119,7 +119,8 @@ pub(in crate::xds) fn routes(
     ))
 }
 
-/// The pod alone, as `told` has it, ready or not: whoever calls it by its address means it.
+/// Builds an EDS resource with only the pod, converted by `convert`. The pod counts as healthy even
+/// if it is not ready, because the client chose its address.
 pub(in crate::xds) fn endpoint(
     mesh: &Mesh,
     name: Arc<str>,

@@ -1,14 +1,15 @@
-//! How a port of a service is called: its `TrafficPolicy`, and the mesh's defaults for what that leaves out.
+//! The effective traffic policy of a service port: its `TrafficPolicy` over the mesh defaults.
 
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
 use crate::model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
 use crate::model::{Mesh, Name};
 use crate::xds::names::ServicePortRef;
 
-/// For a connect and the handshake, where nothing else is said: far above any sane round trip, well below a client's own patience.
+/// Default timeout for connect plus handshake: far above any normal round trip, and well below
+/// typical client timeouts.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What holds for one port.
+/// The effective traffic settings of one port.
 #[derive(Debug, Default)]
 pub(in crate::xds) struct PortPolicy {
     pub(in crate::xds) balancer: Balancer,
@@ -19,7 +20,8 @@ pub(in crate::xds) struct PortPolicy {
     pub(in crate::xds) limits: Limits,
 }
 
-/// The policy in force. A policy for the port wins over one for all ports; among equals the first by name.
+/// Returns a port's effective policy. A port-specific policy overrides a service-wide one. Ties go
+/// to the first by name.
 pub(in crate::xds) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
     let configured = matching_spec(mesh, port).cloned().unwrap_or_default();
     let defaults = mesh
@@ -33,7 +35,8 @@ pub(in crate::xds) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
             .or_else(|| affinity(mesh, port))
             .or(defaults.balancer)
             .unwrap_or_default(),
-        // Without attempts, too: a sidecar that is told of no policy repeats some requests by itself.
+        // Keep a policy with zero attempts: without any policy, a sidecar retries some requests by
+        // default.
         retries: configured.retries.or(defaults.retries),
         timeout: configured.timeout.or(defaults.timeout),
         connect_timeout: configured
@@ -45,7 +48,8 @@ pub(in crate::xds) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
     }
 }
 
-/// What a service says of itself: whoever calls from one address stays with an endpoint.
+/// Returns the balancer for `sessionAffinity: ClientIP`, which pins a client address to an
+/// endpoint.
 fn affinity(mesh: &Mesh, port: &ServicePortRef) -> Option<Balancer> {
     let spec = &mesh.services().get(&port.service)?.object.spec;
     (spec.session_affinity == SessionAffinity::ClientIP).then(|| Balancer {

@@ -1,4 +1,4 @@
-//! What is spoken at a port of a service.
+//! The application protocol of a service port.
 
 use xds_api::maille::v1::Protocol;
 
@@ -6,7 +6,7 @@ use crate::model::Mesh;
 use crate::model::kinds::AppProtocol;
 use crate::xds::names::ServicePortRef;
 
-/// What is spoken at a port; `None` where there is no such port.
+/// Returns a port's protocol, or `None` if the port does not exist.
 pub(in crate::xds) fn protocol_of(mesh: &Mesh, port: &ServicePortRef) -> Option<Protocol> {
     let service = mesh.services().get(&port.service)?;
     service
@@ -16,7 +16,7 @@ pub(in crate::xds) fn protocol_of(mesh: &Mesh, port: &ServicePortRef) -> Option<
         .map(|port| protocol(port.app_protocol))
 }
 
-/// A declared protocol in the dialect's terms.
+/// Converts a declared `appProtocol` to the native dialect's protocol.
 pub(in crate::xds) fn protocol(declared: Option<AppProtocol>) -> Protocol {
     match declared {
         None => Protocol::Detect,
@@ -28,7 +28,7 @@ pub(in crate::xds) fn protocol(declared: Option<AppProtocol>) -> Protocol {
     }
 }
 
-/// Whether requests may be seen at a port of this protocol.
+/// Returns whether a port with this protocol may carry HTTP.
 pub(in crate::xds) fn may_be_http(protocol: Protocol) -> bool {
     !matches!(protocol, Protocol::Tcp | Protocol::Tls)
 }

@@ -1,4 +1,5 @@
-//! The rules of one port of a workload in the words that Envoy and gRPC have for them. Denials and allowances are two sets, for a set has one action.
+//! Translation of a workload port's authorization rules to RBAC for Envoy and gRPC. An RBAC config
+//! has one action, so deny and allow rules are separate configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use crate::model::Mesh;
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
 
-/// Half of the rules of a port; `None`: this half lets everybody through.
+/// Builds a port's enforced deny or allow rules. Returns `None` if they pass everything.
 pub(in crate::xds) fn enforced_rules(
     mesh: &Mesh,
     filter: &AuthzName,
@@ -39,7 +40,8 @@ pub(in crate::xds) fn enforced_rules(
     is_needed.then(|| to_rbac(filter, policies))
 }
 
-/// The same half of what is only rehearsed; `None`: it would refuse nobody. Where a match is demanded already, another allowance refuses nobody more.
+/// Builds the audit-mode counterpart as shadow rules. Returns `None` if they would deny nothing, as
+/// is the case for extra allow rules on a port that already denies by default.
 pub(in crate::xds) fn shadow_rules(mesh: &Mesh, filter: &AuthzName) -> Option<Rbac> {
     let (rules, port) = (rules(mesh, filter), Some(filter.port));
     let policies = match filter.is_deny {
@@ -84,7 +86,7 @@ fn to_rbac(filter: &AuthzName, policies: BTreeMap<String, Policy>) -> Rbac {
     }
 }
 
-/// Lets nobody through.
+/// Builds rules that deny everything.
 pub(in crate::xds) fn deny_all() -> Rbac {
     Rbac {
         action: RbacAction::Allow as i32,
@@ -92,7 +94,8 @@ pub(in crate::xds) fn deny_all() -> Rbac {
     }
 }
 
-/// On an opaque connection nobody can tell the method or the path: a denial of some denies all, and an allowance of some allows none (`None`).
+/// Translates one rule. An opaque connection has no visible method or path, so a deny rule with
+/// such conditions denies it, and such an allow rule is dropped (`None`).
 fn policy(trust_domain: &str, rule: &AuthorizationRule, filter: &AuthzName) -> Option<Policy> {
     let permission = match filter.is_http {
         true => request_permission(rule, filter.is_deny),
@@ -106,16 +109,18 @@ fn policy(trust_domain: &str, rule: &AuthorizationRule, filter: &AuthzName) -> O
     })
 }
 
-/// Whether a rule is about some requests and not about others.
+/// Returns whether a rule has method or path conditions.
 pub(in crate::xds) fn has_http_conditions(rule: &AuthorizationRule) -> bool {
     !rule.methods.is_empty() || !rule.paths.is_empty()
 }
 
-/// `..` beside an encoded slash, or before a `;`: servlets take what follows that for parameters, and `..;` for `..`.
+/// Hidden path traversal: `..` next to an encoded slash, or before `;`. Servlets treat the text
+/// after `;` as parameters, and so `..;` as `..`.
 const TRAVERSAL_PATTERN: &str =
     r"(?i).*(?:(?:%2f|%5c)(?:\.|%2e){2}|(?:\.|%2e){2}(?:%2f|%5c|%3b|;)).*";
 
-/// An allowed beginning of a path must not be left unseen: an Envoy takes what is hidden for a part of a name, and the application for a way out.
+/// Denies hidden path traversal if a rule allows a path prefix. Envoy treats the sequence as part
+/// of a segment, but the application may use it to leave the prefix.
 fn deny_traversal(filter: &AuthzName, rules: &WorkloadRules<'_>) -> Option<(String, Policy)> {
     let allows_prefix = |rule: &AuthorizationRule| {
         rule.action() == Action::Allow && rule.paths.iter().any(|path| path.ends_with('*'))
@@ -136,7 +141,8 @@ fn deny_traversal(filter: &AuthzName, rules: &WorkloadRules<'_>) -> Option<(Stri
         .then(|| ("hidden/paths".to_owned(), policy()))
 }
 
-/// What some server may take for one of these paths. Many know no case in them (Express, ASP.NET).
+/// Returns matchers for everything that a server may treat as one of the denied paths. Many servers
+/// ignore case in paths (Express, ASP.NET).
 fn deny_path_matchers(paths: &[String]) -> Vec<StringMatcher> {
     let caseless = |pattern| StringMatcher {
         ignore_case: true,
@@ -150,7 +156,8 @@ fn deny_path_matchers(paths: &[String]) -> Vec<StringMatcher> {
     variants.chain(evasion).collect()
 }
 
-/// A path as it is written, with the other end where a `/` there makes no difference, and with parameters (`;`) behind each of its names.
+/// Returns a path as configured, with its trailing `/` toggled if it is exact, and with parameters
+/// (`;`) after each segment.
 fn path_variants(path: &str) -> Vec<MatchPattern> {
     let configured = path.trim_end_matches('*');
     let name = configured.trim_end_matches('/');
@@ -170,13 +177,14 @@ fn path_variants(path: &str) -> Vec<MatchPattern> {
         .collect()
 }
 
-/// Paths that have a character of these ones encoded. An Envoy decodes letters and the like alone, and an application may decode more: a denial could be
-/// walked around. So it could by parameters where no name is (`/;a/`, `/..;/`).
+/// Matches paths that could bypass a deny rule: those that percent-encode one of its characters,
+/// and those with parameters but no segment name (`/;a/`, `/..;/`). Envoy decodes only unreserved
+/// characters, and an application may decode more.
 fn evasion_pattern(paths: &[String]) -> MatchPattern {
     let configured = paths
         .iter()
         .flat_map(|path| path.trim_end_matches('*').bytes());
-    // To some applications that is a slash, too.
+    // Some applications treat a backslash as a slash.
     let chars = configured.chain([b'\\']);
     let codes: BTreeSet<String> = chars
         .filter(|byte| !byte.is_ascii_alphanumeric())
@@ -201,7 +209,7 @@ fn request_permission(rule: &AuthorizationRule, denies: bool) -> Permission {
         permission::Rule::Header(HeaderMatcher {
             name: ":method".to_owned(),
             header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
-                // Some servers take `delete` for DELETE.
+                // Some servers treat `delete` as DELETE.
                 ignore_case: denies,
                 ..string_matcher(MatchPattern::Exact(method.clone()))
             })),
@@ -246,7 +254,8 @@ fn any_permission() -> Permission {
     }
 }
 
-/// A peer without a verified certificate has no name, and so matches no rule that names anybody.
+/// Builds a rule's principal. A peer without a verified certificate has no identity, so it matches
+/// no rule with sources.
 fn peer_principal(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
     let named = |pattern| Principal {
         identifier: Some(principal::Identifier::Authenticated(
@@ -272,7 +281,8 @@ fn peer_principal(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
     }
 }
 
-/// Whom a rule is about: a peer whose name matches something in each of these lists. Without a list it is about anybody, with a name or without.
+/// Returns a rule's source patterns. A peer must match one pattern in each list. Without lists, the
+/// rule matches every peer, including anonymous ones.
 pub(in crate::xds) fn source_patterns(
     trust_domain: &str,
     rule: &AuthorizationRule,
@@ -287,7 +297,8 @@ pub(in crate::xds) fn source_patterns(
     lists.into_iter().filter(|list| !list.is_empty()).collect()
 }
 
-/// Exact, or what stands before a `*` at the end; `least` is what every text of the kind begins with, since Envoy knows no empty prefix.
+/// Parses an exact value, or a prefix that ends in `*`. A lone `*` becomes `common_prefix`, the
+/// prefix of all such values, because Envoy rejects an empty prefix.
 fn pattern(configured: &str, common_prefix: &str) -> MatchPattern {
     match configured.strip_suffix('*') {
         Some("") => MatchPattern::Prefix(common_prefix.to_owned()),

@@ -1,4 +1,5 @@
-//! The deny list in the words of each dialect: whole for sidecars; for Envoys and gRPC programs as rules that stand beside a port's own.
+//! Translation of the revocation list. Sidecars receive the whole list. Envoy and gRPC receive deny
+//! rules in addition to each port's own.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::capabilities::Feature;
 use crate::model::Mesh;
 use crate::xds::scope::Dialect;
 
-/// Refused identities of workloads, in order.
+/// Returns the revoked workload identities, sorted.
 pub(in crate::xds) fn identities(mesh: &Mesh) -> impl Iterator<Item = &str> {
     let identities = mesh
         .revocations()
@@ -26,7 +27,7 @@ pub(in crate::xds) fn identities(mesh: &Mesh) -> impl Iterator<Item = &str> {
     identities.map(|entry| entry.subject.as_str())
 }
 
-/// SHA-256 of refused certificates in hex, in order.
+/// Returns the hex SHA-256 digests of the revoked certificates, sorted.
 fn certificates(mesh: &Mesh) -> impl Iterator<Item = &str> {
     let certificates = mesh
         .revocations()
@@ -35,7 +36,7 @@ fn certificates(mesh: &Mesh) -> impl Iterator<Item = &str> {
     certificates.map(|entry| entry.subject.as_str())
 }
 
-/// For a sidecar's trust resource; nothing where nobody is refused.
+/// Builds the validator config for a sidecar's trust resource, or `None` if nothing is revoked.
 pub(super) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
     let digest = |text: &str| hex::decode(text).map(Bytes::from).ok();
     let revoked = Revoked {
@@ -48,7 +49,7 @@ pub(super) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
     })
 }
 
-/// Denials for every port. Names of policies have a `#`, these have none.
+/// Builds the deny policies for every port. Their names lack the `#` of user policies.
 pub(super) fn policies(mesh: &Mesh, dialect: Dialect) -> BTreeMap<String, Policy> {
     let mut policies = BTreeMap::new();
     let principal_for = |identity: &str| Principal {
@@ -89,7 +90,7 @@ fn deny_policy(principals: Vec<Principal>, condition: Option<Expr>) -> Policy {
     }
 }
 
-/// `connection.sha256_peer_certificate_digest in [...]`.
+/// Builds the CEL expression `connection.sha256_peer_certificate_digest in [...]`.
 fn peer_digest_in(digests: Vec<Expr>) -> Expr {
     let connection = Ident {
         name: "connection".to_owned(),
@@ -120,9 +121,12 @@ fn expression(kind: ExprKind) -> Expr {
     }
 }
 
-/// What makes an Envoy's filter chain another than it was before the last revocation. Envoy ends the connections of a chain that changes, after its drain
-/// time, and has no other way to end opaque ones and WebSockets: whoever was let in stays. It says when something was revoked, not what is: so nothing ends
-/// when entries go. Nothing before the first revocation.
+/// Returns metadata that changes Envoy's filter chains on every revocation, or `None` before the
+/// first one.
+///
+/// Envoy closes a changed chain's connections after its drain time. Nothing else closes opaque
+/// connections and WebSockets that are already established. The marker holds the index of the last
+/// revocation rather than the list, so removing entries closes nothing.
 pub(super) fn revocation_marker(mesh: &Mesh) -> Option<Metadata> {
     if mesh.revoked_at() == 0 {
         return None;

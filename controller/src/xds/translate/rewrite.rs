@@ -1,7 +1,7 @@
-//! Changes of a request's path by prefix, with Gateway API's care for slashes.
+//! Path rewrites and redirects, with Gateway API's handling of slashes.
 //!
-//! Envoy replaces prefixes by bytes. Where bytes alone would double or lose a slash, the condition or the change is put
-//! in other words.
+//! Envoy replaces a prefix byte for byte. Where that would double or drop a slash, the match or the
+//! rewrite is expressed differently.
 
 use xds_api::envoy::config::route::v3::redirect_action::PathRewriteSpecifier;
 use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
@@ -10,14 +10,14 @@ use xds_api::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher}
 use super::matching::prefix;
 use crate::model::kinds::http_route::{Match, PathMatchType, PathModifier};
 
-/// What becomes of the path of a request that is sent on.
+/// A rewrite of a forwarded request's path.
 #[derive(Debug, PartialEq)]
 pub(in crate::xds) enum PathRewrite {
     Prefix(String),
     Regex(RegexMatchAndSubstitute),
 }
 
-/// The change in Envoy's terms, for requests that fit `one`.
+/// Converts a path modifier to an Envoy rewrite for requests that match `condition`.
 pub(in crate::xds) fn rewrite(condition: &Match, modifier: &PathModifier) -> PathRewrite {
     match modifier {
         PathModifier::ReplaceFullPath { replace_full_path } => {
@@ -39,7 +39,8 @@ pub(in crate::xds) fn rewrite(condition: &Match, modifier: &PathModifier) -> Pat
     }
 }
 
-/// The conditions and paths of a redirect: one, or two where the matched prefix goes and a slash must stay.
+/// Returns a redirect's path matches and rewrites. Two are needed if the matched prefix is removed
+/// and a slash must remain.
 pub(in crate::xds) fn redirects(
     condition: &Match,
     modifier: &PathModifier,
@@ -84,8 +85,8 @@ fn regex_rewrite(regex: String, substitution: String) -> PathRewrite {
     })
 }
 
-/// The prefix that the condition matches, without the slash at its end. Other conditions have no prefix to replace;
-/// `apply` refuses such a change.
+/// Returns the matched prefix without its trailing slash. Other match types have no prefix to
+/// replace, and `apply` rejects such a modifier.
 fn matched_prefix(condition: &Match) -> &str {
     match &condition.path {
         Some(path) if path.match_type == PathMatchType::PathPrefix => prefix(path),

@@ -1,4 +1,4 @@
-//! RDS: what becomes of the requests to one port of a service.
+//! RDS: the HTTP routes of a service port.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -24,18 +24,18 @@ use crate::model::{Kind, Mesh, Name, ObjectKey};
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
-/// One condition of one rule: what Gateway API orders.
+/// One match of one rule, the unit that Gateway API orders by precedence.
 struct RouteCandidate<'a> {
     route: &'a Name,
     rule_number: usize,
     rule: Cow<'a, Rule>,
     condition: Match,
     precedence: Precedence,
-    /// The answer where there is no backend.
+    /// The status to return if there is no backend.
     no_backend_status: u32,
 }
 
-/// `client`: the namespace whose clients it is for, where that has routes of its own to the service.
+/// Translates a port's routes. `client` is the clients' namespace, if it has consumer routes.
 pub(in crate::xds) fn translate(
     dialect: Dialect,
     mesh: &Mesh,
@@ -52,7 +52,7 @@ pub(in crate::xds) fn translate(
     ))
 }
 
-/// The routes of a port, and the clusters that they send to.
+/// Builds a port's route config and returns it with the clusters that it references.
 pub(in crate::xds) fn route_config(
     dialect: Dialect,
     mesh: &Mesh,
@@ -67,20 +67,20 @@ pub(in crate::xds) fn route_config(
     let mut actions = ActionBuilder::new(dialect, mesh, port, &policy);
     let mut effective = mesh.effective_routes(&port.service, port.port, client);
     if dialect != Dialect::Grpc {
-        // Others hear of connections by the port's listener.
+        // Other dialects receive L4 routes in the port's listener.
         effective.retain(|route| !route.kind().routes_connections());
     }
     let mut candidates = candidates(mesh, &effective);
     for candidate in &mut candidates {
         drop_unsupported(dialect, &mut candidate.rule);
     }
-    // Ties are settled by the routes' names and the order within a route, which the walk has; the sort keeps it.
+    // The stable sort leaves ties in order of route name, then position within the route.
     candidates.sort_by_key(|candidate| candidate.precedence);
     let mut routes: Vec<Route> = candidates
         .iter()
         .flat_map(|candidate| candidate.routes(&mut actions))
         .collect();
-    // A service with routes serves only what they match.
+    // A service with routes serves only the requests that they match.
     if effective.is_empty() {
         routes.push(Route {
             name: "default".to_owned(),
@@ -142,7 +142,7 @@ impl RouteCandidate<'_> {
     }
 }
 
-/// Every condition of every rule, by the routes' names. They are of one kind: `relations` lets no others stand beside each other.
+/// Lists every match of every rule, by route name. `relations` ensures that all are of one kind.
 fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidate<'a>> {
     let expand = |route: &&'a ObjectKey| match route.kind() {
         Kind::HttpRoute => {
@@ -157,7 +157,7 @@ fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidat
             let entry = mesh.tcp_routes().get(&route.name);
             entry.map(|entry| tcp_candidates(&route.name, &entry.object.spec))
         }
-        // A request asks for no name.
+        // A `TLSRoute` matches on SNI, which a request does not have.
         _ => None,
     };
     routes.iter().filter_map(expand).flatten().collect()
@@ -199,7 +199,7 @@ fn grpc_candidates<'a>(
     out
 }
 
-/// Who has no connections to share out has requests.
+/// Converts a `TCPRoute` to request routes, for gRPC clients, which cannot split connections.
 fn tcp_candidates<'a>(route: &'a Name, spec: &TcpRouteSpec) -> Vec<RouteCandidate<'a>> {
     let any = |(rule_number, rule): (usize, &TcpRule)| RouteCandidate {
         route,
@@ -217,7 +217,8 @@ fn tcp_candidates<'a>(route: &'a Name, spec: &TcpRouteSpec) -> Vec<RouteCandidat
     spec.rules.iter().enumerate().map(any).collect()
 }
 
-/// Takes out of a rule what the dialect's clients do not keep. Where that is no tuning, all that the rule matches is refused.
+/// Removes the filters that a dialect does not support. If one is not mere tuning, the rule rejects
+/// all requests that it matches.
 fn drop_unsupported(dialect: Dialect, rule: &mut Cow<'_, Rule>) {
     let support = |filter: &Filter| Feature::from_filter(filter).support(dialect);
     let backend_filters = rule
@@ -245,7 +246,7 @@ fn drop_unsupported(dialect: Dialect, rule: &mut Cow<'_, Rule>) {
     }
 }
 
-/// A rule without conditions is for everything.
+/// Returns the matches, or a match-all if there are none.
 fn or_match_all<M: Clone + Default>(conditions: &[M]) -> impl Iterator<Item = M> + '_ {
     let any = conditions.is_empty().then(M::default);
     conditions.iter().cloned().chain(any)

@@ -1,4 +1,4 @@
-//! What one rule becomes in every dialect.
+//! Tests of how a single rule translates in each dialect.
 #![allow(clippy::unwrap_used)]
 
 use prost::Message;
@@ -38,7 +38,7 @@ metadata: {name: copy, namespace: shop}
 spec: {selector: {app: copy}, ports: [{port: 80, appProtocol: http}]}
 ";
 
-/// `web` has one `HTTPRoute`, whose only rule sends to it.
+/// Returns a mesh where `web` has one `HTTPRoute`, whose only rule forwards to it.
 fn mesh(filters: &str) -> TestLog {
     let route = format!(
         "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{filters: [{filters}], backendRefs: [{{name: web, port: 80}}]}}]}}\n"
@@ -50,7 +50,7 @@ fn mesh(filters: &str) -> TestLog {
     log
 }
 
-/// The routes of `web`, and what they lead to.
+/// Returns the routes of `web` and the clusters that they reference.
 fn routes(dialect: Dialect, filters: &str) -> (Vec<Route>, Vec<String>) {
     let log = mesh(filters);
     let (mesh, port) = (log.state.mesh(), ServicePortRef::new("shop", "web", 80));
@@ -89,7 +89,7 @@ fn mirrors_are_sent_to_dialects_that_support_them() {
             let fraction = item.runtime_fraction.as_ref();
             let fraction =
                 fraction.map(|fraction| fraction.default_value.as_ref().unwrap().numerator);
-            // Only an Envoy would change the host.
+            // Only Envoy appends a suffix to the mirrored request's host.
             assert_eq!(
                 item.disable_shadow_host_suffix_append,
                 dialect == Dialect::Envoy
@@ -180,7 +180,7 @@ fn redirect_does_not_inherit_the_request_port() {
         assert_eq!(actual, expected, "{port} {redirect}");
     };
     check(80, "scheme: https", [443, 0]);
-    // An Envoy that is told of no port would send to https://web:8080.
+    // Without an explicit port, Envoy would redirect to https://web:8080.
     check(8080, "scheme: https", [443, 443]);
     check(8080, "scheme: https, hostname: a.test", [443, 0]);
     check(8080, "port: 80", [80, 80]);
@@ -223,7 +223,7 @@ fn header_values_are_escaped_for_envoy() {
     check(Dialect::Envoy, "50%% %%REQ(x)%%");
 }
 
-/// By itself an Envoy would do as the rule says last.
+/// By default, Envoy applies the rule's changes last.
 #[test]
 fn backend_request_header_changes_apply_last() {
     let change = |changes: &str| {
@@ -282,7 +282,7 @@ fn cors_route_gets_a_policy_and_its_listener_the_filter() {
         assert_eq!(policy.allow_origin_string_match.len(), 1);
         assert_eq!(policy.allow_methods, "PUT, DELETE");
         assert_eq!((&*policy.expose_headers, &*policy.max_age), ("", "5"));
-        // Or caches would give one site what another was told.
+        // Otherwise caches would serve one origin's response to another.
         let added = routes[0].response_headers_to_add.iter();
         let mut added = added.filter_map(|item| item.header.as_ref());
         assert!(added.any(|header| header.key == "vary" && header.value == "origin"));
@@ -297,11 +297,11 @@ fn cors_route_gets_a_policy_and_its_listener_the_filter() {
     }
 }
 
-/// Whether an Envoy's listener for `web` has the filter, for clients of a namespace.
+/// Returns whether Envoy's listener for `web` has the CORS filter for a client namespace.
 fn has_cors_filter(mesh: &Mesh, client: Option<&str>) -> bool {
     let vip = mesh.vips()[&Name::new("shop", "web")].v4;
     let name: Arc<str> = format!("out/{vip}:80").into();
-    // Only then they get one of their own.
+    // A namespace gets its own listener only if its routes affect it.
     let client =
         client.filter(|_| routing_service(mesh, TypeUrl::Listener, &name, client).is_some());
     let listener = translate(Dialect::Envoy, mesh, TypeUrl::Listener, &name, client);
@@ -347,7 +347,7 @@ fn service_without_a_vip_is_reached_at_its_cluster_ip() {
     for dialect in [Dialect::Native, Dialect::Envoy] {
         assert!(links(dialect, "out/10.96.0.7:80") > 0, "{dialect:?}");
     }
-    // To DNS the name is there, and has no address.
+    // The DNS name exists but has no address.
     assert_eq!(links(Dialect::Native, "host/web.shop"), 0);
 }
 
@@ -420,11 +420,11 @@ fn node_local_service_has_only_endpoints_on_the_clients_node() {
     };
     check("");
     check(r#""trafficDistribution":"PreferSameZone","#);
-    // Though it takes all places alike.
+    // Applies even though a hashing balancer ignores locality.
     check(r#""sessionAffinity":"ClientIP","#);
 }
 
-/// What the connections of a client to `db` are told, in a dialect: the listener's protocol or filters, and where it sends them.
+/// Returns the cluster specifier and dependencies of a client's TCP proxy for `db`.
 fn tcp_split(dialect: Dialect, log: &TestLog, client: &str) -> (ClusterSpecifier, Vec<String>) {
     let mesh = log.state.mesh();
     let fetch = |kind, name: &str| {
@@ -439,7 +439,7 @@ fn tcp_split(dialect: Dialect, log: &TestLog, client: &str) -> (ClusterSpecifier
     let vip = mesh.vips()[&Name::new("shop", "db")].v4;
     let (listener, mut links) = fetch(TypeUrl::Listener, &format!("out/{vip}:1"));
     let listener = Listener::decode(listener).unwrap();
-    // Nothing is looked for in what a `TCPRoute` is about, though nobody has declared it.
+    // A `TCPRoute` disables protocol detection, even on an undeclared port.
     assert_eq!(listener.listener_filters, []);
     let chains = listener.filter_chains.into_iter();
     let chains: Vec<_> = chains.chain(listener.default_filter_chain).collect();
@@ -474,12 +474,12 @@ spec: {selector: {app: db}, ports: [{name: any, port: 1}, {name: sql, port: 2, a
             r#"{{"apiVersion":"gateway.networking.k8s.io/v1","kind":"TCPRoute","metadata":{{"name":"db","namespace":"shop"}},"spec":{{"parentRefs":[{{"kind":"Service","name":"db","port":1}}],"rules":[{{"backendRefs":[{backends}]}}]}}}}"#
         );
         let Command::WriteObjects(services) = puts(&format!("{SERVICES}---{services}")) else {
-            unreachable!("that is what is written")
+            unreachable!("puts returns WriteObjects")
         };
         let services = services.puts.into_iter().map(|put| (put.key, put.json));
         let key = ObjectKey::new(Kind::TcpRoute, Name::new("shop", "db"));
         let objects = services.chain([(key, route)]);
-        // As Kubernetes has it: a backend may be nowhere, or not be permitted.
+        // Routes from Kubernetes can have backends that are missing or not permitted.
         let observed = objects.map(|(key, json)| ObservedObject {
             source: source(&key.to_string(), 1),
             key,
@@ -530,7 +530,7 @@ spec: {selector: {app: db}, ports: [{name: any, port: 1}, {name: sql, port: 2, a
         &format!(r#"{db},{{"name":"none","port":2,"weight":3}}"#),
         &[("db:1", 9), (BLACKHOLE, 3)],
     );
-    // It understands requests alone.
+    // This backend accepts only HTTP.
     check(r#"{"name":"web","port":80}"#, &[(BLACKHOLE, 0)]);
     check(
         r#"{"name":"db","port":2,"refused":"RefNotPermitted"}"#,

@@ -1,4 +1,4 @@
-//! Where an endpoint is called by those who are no sidecars of ours, and who is expected there.
+//! Upstream addresses, SNI and expected peer identities for Envoy and gRPC clients.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,7 +9,8 @@ use xds_api::envoy::config::core::v3::{Address, SocketAddress};
 
 use crate::model::{Mesh, MeshMode, ServiceEndpoint};
 
-/// A sidecar and an Envoy are called at their mesh port, a gRPC server and what has no sidecar at the application's own.
+/// Returns the mesh port for a sidecar or Envoy, or the application's port for a gRPC server or an
+/// unmeshed endpoint.
 pub(in crate::xds) fn dial_address(endpoint: &ServiceEndpoint) -> Option<SocketAddr> {
     let port = match endpoint.mesh {
         MeshMode::Native | MeshMode::Envoy => endpoint.mesh_port,
@@ -18,7 +19,7 @@ pub(in crate::xds) fn dial_address(endpoint: &ServiceEndpoint) -> Option<SocketA
     Some(SocketAddr::new(*endpoint.addresses.first()?, port))
 }
 
-/// What is written in the SNI of a connection that means a port.
+/// Returns the SNI that selects an application port.
 pub(in crate::xds) fn sni(port: u16) -> String {
     format!("{port}.maille")
 }
@@ -33,7 +34,8 @@ pub(in crate::xds) fn address(address: SocketAddr) -> Option<Address> {
     })
 }
 
-/// The identities of some endpoints; where they have none, one that nobody has, since an empty list would mean anybody.
+/// Returns the endpoints' identities. If there are none, returns one that matches no certificate,
+/// because an empty list would accept any peer.
 pub(in crate::xds) fn identities(
     mesh: &Mesh,
     endpoints: impl IntoIterator<Item = ServiceEndpoint>,
@@ -47,7 +49,7 @@ pub(in crate::xds) fn identities(
     identities
 }
 
-/// A name that no certificate has.
+/// Returns a SPIFFE ID that no certificate has.
 pub(in crate::xds) fn unmatchable_identity(mesh: &Mesh) -> String {
     format!("spiffe://{}/nobody", mesh.trust_domain())
 }

@@ -1,4 +1,4 @@
-//! What a workload is to those that call it: its identity, its ports and which of them take plain text.
+//! A workload's effective settings: identity, locality, port protocols, mTLS modes and access log.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::{self, Instance, Mesh, MeshMode, Name};
 
-/// The service account of a workload that names none.
+/// The service account of a workload that specifies none.
 const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 
-/// The SPIFFE id that a workload must have: what its registered sidecar proved, else what its description says.
+/// Returns a workload's SPIFFE ID: the one that its sidecar registered with, else its spec's.
 pub(crate) fn identity(mesh: &Mesh, workload: &Name) -> Option<String> {
     if let Some(instance) = instance(mesh, workload) {
         return Some(instance.identity.clone());
@@ -37,7 +37,7 @@ pub(in crate::xds) fn spec<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Wo
         .map(|entry| &entry.object.spec)
 }
 
-/// Where a workload is, `<region>/<zone>`: as the operator says, else as its sidecar does. May be empty.
+/// Returns a workload's `<region>/<zone>` from its spec, else from its sidecar. May be empty.
 pub(crate) fn locality<'a>(mesh: &'a Mesh, workload: &Name) -> &'a str {
     let configured = spec(mesh, workload).map_or("", |spec| spec.locality.as_str());
     match configured.is_empty() {
@@ -46,7 +46,7 @@ pub(crate) fn locality<'a>(mesh: &'a Mesh, workload: &Name) -> &'a str {
     }
 }
 
-/// Every port that is known, with its protocol: as the operator says, else as the sidecar does.
+/// Returns the protocol of every known port. The workload's spec overrides its sidecar.
 pub(in crate::xds) fn protocols(
     instance: Option<&Instance>,
     spec: Option<&WorkloadSpec>,
@@ -78,7 +78,7 @@ fn registered_protocol(protocol: model::Protocol) -> Protocol {
     }
 }
 
-/// The overrides that concern a workload.
+/// Returns the mTLS overrides that select a workload.
 pub(in crate::xds) fn overrides<'a>(
     mesh: &'a Mesh,
     workload: &Name,
@@ -96,7 +96,8 @@ pub(in crate::xds) fn overrides<'a>(
         .collect()
 }
 
-/// Port over workload over namespace; among equals the first.
+/// Returns the mTLS mode. Port overrides beat workload overrides, which beat namespace overrides.
+/// Ties go to the first.
 pub(in crate::xds) fn mtls_mode(
     mesh: &Mesh,
     overrides: &[&MtlsOverride],
@@ -127,7 +128,7 @@ pub(in crate::xds) fn mtls_mode(
     best.map_or_else(mesh_default, |candidate| candidate.mode)
 }
 
-/// Whether the sidecar of a workload takes plain text at a port; nothing where the workload has none.
+/// Returns the mTLS mode of a workload's port, or `None` if the workload has no sidecar.
 pub(crate) fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMode> {
     let sidecar = instance(mesh, workload)?.mesh();
     matches!(sidecar, MeshMode::Native | MeshMode::Envoy).then(|| {
@@ -136,7 +137,8 @@ pub(crate) fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMod
     })
 }
 
-/// What a workload's sidecar writes of whatever comes in: as its description says, else as its pod does, else as the mesh's settings do.
+/// Returns the inbound access log format from the workload's spec, else its pod, else the mesh
+/// settings.
 pub(in crate::xds) fn access_log(
     mesh: &Mesh,
     workload: &Name,

@@ -1,37 +1,37 @@
-//! `CORS`: which other sites' scripts may call, and see the answers.
+//! The CORS filter: which origins may send requests and read the responses.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Filter, is_default};
 
-/// What stands for everything in each of the lists, and then alone.
+/// Matches everything in any of the lists, where it must be the only item.
 pub const WILDCARD: &str = "*";
 
-/// What browsers are told of other sites.
+/// A CORS policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Cors {
-    /// `<scheme>://<host>` with or without a port; the host may be or begin with `*`.
+    /// Origins as `<scheme>://<host>` with an optional port. The host may be, or start with, `*`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_origins: Vec<String>,
-    /// Whether cookies and the like may come along.
+    /// Whether requests may include credentials such as cookies.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_credentials: bool,
-    /// Beside GET, HEAD and POST.
+    /// The methods allowed in addition to GET, HEAD and POST.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_methods: Vec<String>,
-    /// Of requests.
+    /// The allowed request headers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_headers: Vec<String>,
-    /// Of answers.
+    /// The response headers that scripts may read.
     #[serde(default, skip_serializing_if = "is_default")]
     pub expose_headers: Vec<String>,
-    /// Seconds for which a browser need not ask again; 5 where it is absent.
+    /// How long a browser may cache a preflight response, in seconds. Defaults to 5.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_age: Option<u32>,
 }
 
-/// The one among a rule's filters.
+/// Returns the CORS policy in a rule's filters, if any.
 pub fn find_cors(filters: &[Filter]) -> Option<&Cors> {
     filters.iter().find_map(|filter| match filter {
         Filter::Cors { cors } => Some(cors),

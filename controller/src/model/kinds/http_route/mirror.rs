@@ -1,4 +1,4 @@
-//! `RequestMirror`: copies of requests. And where a rule names backends, as one that gets copies is one, too.
+//! Request mirroring, and iteration over a rule's backends including its mirrors.
 
 use std::fmt;
 
@@ -6,21 +6,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{BackendRef, Filter, is_default};
 
-/// Copies of requests, whose answers nobody gets.
+/// A filter that sends copies of requests to a backend and discards the responses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RequestMirror {
-    /// Where they go; without weight and filters.
+    /// The mirror's backend, without weight or filters.
     pub backend_ref: BackendRef,
-    /// How many of a hundred requests are copied; all where neither this nor `fraction` is there.
+    /// The percentage of requests to mirror. Defaults to 100 unless `fraction` is set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub percent: Option<u32>,
-    /// The same more exactly.
+    /// A more precise alternative to `percent`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub fraction: Option<Fraction>,
 }
 
-/// A part of a whole.
+/// A fraction between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Fraction {
@@ -36,7 +36,7 @@ const fn hundred() -> u32 {
 }
 
 impl RequestMirror {
-    /// How many of a million requests are copied.
+    /// Returns the mirrored share of requests, in parts per million.
     pub fn per_million(&self) -> u32 {
         const MILLION: u32 = 1_000_000;
         let Fraction {
@@ -51,12 +51,12 @@ impl RequestMirror {
     }
 }
 
-/// Where something that names a backend stands in a rule.
+/// The position of a backend reference in a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BackendPosition {
-    /// In `backendRefs`, by number.
+    /// An index into `backendRefs`.
     Backend(usize),
-    /// In the mirror that is the filter of this number.
+    /// The index of a mirror in `filters`.
     Mirror(usize),
 }
 
@@ -69,7 +69,7 @@ impl fmt::Display for BackendPosition {
     }
 }
 
-/// Every backend that a rule of these names.
+/// Returns every backend reference of a rule, including mirrors, with its position.
 pub fn all_backends<'a>(
     backends: &'a [BackendRef],
     filters: &'a [Filter],
@@ -85,7 +85,7 @@ pub fn all_backends<'a>(
     }))
 }
 
-/// The same, to change them.
+/// The mutable version of [`all_backends`].
 pub fn all_backends_mut<'a>(
     backends: &'a mut [BackendRef],
     filters: &'a mut [Filter],

@@ -1,4 +1,4 @@
-//! Reports as messages: honest ones and others.
+//! Tests for parsing valid and invalid load reports.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 use crate::xds::translate::native::tests::sample;
 
-/// A locality in which everything was counted.
+/// Returns a locality with all counters set.
 pub(super) fn locality() -> UpstreamLocalityStats {
     UpstreamLocalityStats {
         total_successful_requests: 5,
@@ -227,7 +227,7 @@ fn invalid_response_times_are_rejected_only_from_the_native_proxy() {
     for value in [-0.1, f64::NAN, f64::INFINITY, 7.0 * 86_400.5] {
         let reason = read(Dialect::Native, value).unwrap_err();
         assert!(reason.contains("maille.answer_seconds is"), "{reason}");
-        // A program behind a gRPC client may have named a metric of its own so.
+        // A gRPC client's backend may use the same metric name.
         assert_eq!(read(Dialect::Grpc, value).unwrap().loads[0].counts.timed, 0);
     }
 }

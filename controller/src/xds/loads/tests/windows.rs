@@ -1,4 +1,4 @@
-//! What is kept, for how long, and how much of it.
+//! Tests for the load table's windows, retention and limits.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::xds::names::ServicePortRef;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const MINUTE: Duration = Duration::from_secs(60);
-/// At this port a pod of the service was called by its own address.
+/// Reports for this port are for a pod addressed by IP.
 const POD_PORT: u16 = 9999;
 
 struct Fixture {
     table: LoadTable,
-    /// The one that began last reports, and leaves.
+    /// The most recently opened stream, which reports and disconnects.
     stream: u64,
     now: Instant,
 }
@@ -48,7 +48,7 @@ impl Fixture {
             .close_stream(&Name::new("shop", client), self.stream);
     }
 
-    /// A report of requests to ports of one service, as many to each.
+    /// Reports `issued` requests to each of one service's `ports`.
     fn report(&mut self, client: &str, ports: &[u16], issued: u64) -> usize {
         let line = |port: &u16| TargetLoad {
             target: LoadTarget {
@@ -80,7 +80,7 @@ impl Fixture {
         self.table.query(&query, self.now)
     }
 
-    /// Requests, those under way, and measured seconds, of the only line there is.
+    /// Returns the issued requests, in-flight requests and measured seconds of the only load.
     fn single_load(&mut self) -> Option<(u64, u64, u64)> {
         let (loads, _, _) = self.query(&api::LoadsRequest::default());
         assert!(loads.len() < 2, "{loads:?}");
@@ -127,7 +127,7 @@ fn in_flight_counts_persist_until_their_stream_reports_or_closes() {
     let first = fixture.stream;
     fixture.advance(10);
     fixture.report("web-1", &[80], 5);
-    // Of another target of a gRPC program.
+    // A second stream, as a proxyless gRPC app opens for another target.
     fixture.connect("web-1").unwrap();
     fixture.report("web-1", &[], 0);
     assert_eq!(fixture.single_load(), Some((5, 5, 10)));
@@ -242,11 +242,11 @@ fn targets_are_limited_per_client_and_in_total_and_drops_are_reported() {
     }
     fixture.connect("another").unwrap();
     assert_eq!(fixture.report("another", &[1, 2, 3], 1), 3);
-    // What is there goes on.
+    // Existing targets are still updated.
     assert_eq!(fixture.report("w0", &[1, 2, 3], 1), 0);
     let (loads, _, full) = fixture.query(&api::LoadsRequest::default());
     assert_eq!((loads.len(), full), (32_768, true));
-    // Once it is too old there is room again.
+    // Expiry frees capacity.
     fixture.advance(RETENTION.as_secs() + BUCKET_WIDTH.as_secs());
     assert_eq!(fixture.report("another", &[1, 2, 3], 1), 0);
     let (_, _, full) = fixture.query(&api::LoadsRequest::default());

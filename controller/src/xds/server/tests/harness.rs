@@ -1,4 +1,4 @@
-//! A controller's xDS side over a log that the test writes.
+//! A test harness: an xDS server on top of a log that the test writes.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ use crate::xds::translate::native::tests::sample;
 
 pub(super) const WEB: &str = "spiffe://test.mesh/ns/shop/sa/web";
 
-/// A log that the test writes, with or without a quorum.
+/// Consensus over a state that the test sets, with or without a quorum.
 #[derive(Debug)]
 pub(super) struct FakeConsensus {
     pub(super) state: watch::Sender<Arc<State>>,
@@ -68,7 +68,7 @@ impl Consensus for FakeConsensus {
     }
 }
 
-/// A controller's xDS side on a loopback port.
+/// An xDS server on a loopback port.
 pub(super) struct TestServer {
     log: TestLog,
     pub(super) consensus: Arc<FakeConsensus>,
@@ -79,12 +79,12 @@ pub(super) struct TestServer {
 }
 
 impl TestServer {
-    /// A controller whose callers all have proved `identity`.
+    /// Starts a server that authenticates every caller as `identity`.
     pub(super) async fn start(identity: Option<&str>) -> Self {
         Self::start_with_expiry(identity, 4_000_000_000).await
     }
 
-    /// The same, with certificates that end at this time, in Unix seconds.
+    /// Like `start`, with client certificates that expire at `not_after` (Unix seconds).
     pub(super) async fn start_with_expiry(identity: Option<&str>, not_after: i64) -> Self {
         let log = sample();
         let consensus = Arc::new(FakeConsensus {
@@ -140,7 +140,7 @@ impl TestServer {
         client.reconnect(self.channel()).await
     }
 
-    /// A connected client that wants what a proxy wants.
+    /// Returns a connected client with a native proxy's subscriptions.
     pub(super) async fn proxy(&self, listeners: &[&str]) -> FakeClient {
         let mut client = FakeClient::new(claim().message());
         client
@@ -159,7 +159,7 @@ impl TestServer {
         self.publish();
     }
 
-    /// Puts an object of the namespace `shop`.
+    /// Writes an object in the namespace `shop`.
     pub(super) fn put(&mut self, yaml: &str) {
         let yaml = yaml.replace("metadata: {", "metadata: {namespace: shop, ");
         self.log.put(&yaml).into_result().unwrap();
@@ -180,7 +180,7 @@ impl TestServer {
         }
     }
 
-    /// Waits until the roster's one client stands as wanted.
+    /// Waits until the only connected client satisfies `predicate`.
     pub(super) async fn wait_for_client(&self, predicate: impl Fn(&Proxy) -> bool) -> Proxy {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         loop {

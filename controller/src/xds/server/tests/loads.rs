@@ -1,4 +1,4 @@
-//! Streams of load reports over loopback.
+//! Tests of LRS streams over loopback.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,7 +14,7 @@ use xds_api::node::NATIVE_AGENT;
 use super::harness::{TestServer, WEB, claim};
 use super::*;
 
-/// A client of load reports: its half of the stream, and what it was told.
+/// An LRS test client, with the initial response that it received.
 struct LrsClient {
     reports: mpsc::Sender<LoadStatsRequest>,
     responses: Streaming<LoadStatsResponse>,
@@ -34,7 +34,7 @@ fn request(node: Option<Node>, stats: Vec<ClusterStats>) -> LoadStatsRequest {
     }
 }
 
-/// So many requests to the sample's service.
+/// Builds stats with `issued` requests to the sample service.
 fn cluster_stats(issued: u64) -> ClusterStats {
     ClusterStats {
         cluster_name: "shop/web:80".to_owned(),
@@ -66,23 +66,23 @@ impl LrsClient {
         self.reports.send(request).await.unwrap();
     }
 
-    /// Why the server ends the stream.
+    /// Waits for the server to close the stream, and returns its status.
     async fn wait_closed(mut self) -> Status {
         let closed = async {
             loop {
                 match self.responses.message().await {
                     Ok(Some(_)) => {}
-                    Ok(None) => panic!("it ended without a reason"),
+                    Ok(None) => panic!("the stream closed without a status"),
                     Err(status) => return status,
                 }
             }
         };
         let closed = tokio::time::timeout(Duration::from_secs(10), closed).await;
-        closed.expect("the server ends the stream")
+        closed.expect("the server should close the stream")
     }
 }
 
-/// Waits until what is known is as wanted.
+/// Waits until the stored loads satisfy `predicate`.
 async fn wait_for_loads(
     server: &TestServer,
     predicate: impl Fn(&api::LoadsResponse) -> bool,
@@ -115,7 +115,7 @@ async fn client_is_asked_for_all_clusters_and_its_reports_are_stored() {
     let interval = client.config.load_reporting_interval.unwrap();
     assert_eq!((interval.seconds, interval.nanos), (10, 0));
     client.report(request(None, vec![cluster_stats(5)])).await;
-    // An Envoy repeats its node.
+    // Envoy repeats its node.
     let repeated = request(Some(node(&claim())), vec![cluster_stats(6)]);
     client.report(repeated).await;
     let response = wait_for_loads(&server, |loads| issued(loads) == 11).await;
@@ -170,7 +170,7 @@ async fn node_must_match_the_certificate_as_for_xds() {
     check_rejected(Some(WEB), first, Code::FailedPrecondition, SENDS_ALL).await;
 }
 
-/// Sends one report on a good stream; the stream ends with this, and nothing of the report is kept.
+/// Sends `bad` on a valid stream. Expects the stream to close and the report to be discarded.
 async fn check_closed(bad: LoadStatsRequest, code: Code, text: &str) {
     let server = TestServer::start(Some(WEB)).await;
     let client = LrsClient::open(

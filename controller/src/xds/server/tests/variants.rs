@@ -1,4 +1,4 @@
-//! Every method, in both forms: rules A, and what only the state of the world has.
+//! Tests of every discovery method in both protocol variants, and of state-of-the-world behaviour.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ fn service(kind: TypeUrl) -> Service {
     found.unwrap()
 }
 
-/// A resource of each type that the sample has; `None`: it has none of the type.
+/// Returns the name of a sample resource of this type, if there is one.
 fn sample_name(kind: TypeUrl) -> Option<&'static str> {
     match kind {
         TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Route => Some("shop/web:80"),
@@ -65,7 +65,7 @@ fn delta_request(type_url: &str, names: &[&str]) -> DeltaDiscoveryRequest {
     }
 }
 
-/// A stream of this service in the state of the world.
+/// Opens a state-of-the-world stream.
 async fn open_sotw(
     server: &TestServer,
     service: &Service,
@@ -75,7 +75,7 @@ async fn open_sotw(
     RawStream::open(server.channel(), &path, first).await
 }
 
-/// The same in deltas.
+/// Opens a delta stream.
 async fn open_delta(
     server: &TestServer,
     service: &Service,
@@ -84,7 +84,7 @@ async fn open_delta(
     RawStream::open(server.channel(), &service.path(Form::Delta), first).await
 }
 
-/// A client that begins with these names of a type.
+/// Opens a client that subscribes to `names` of one type.
 async fn open_client(
     server: &TestServer,
     service: &Service,
@@ -202,7 +202,7 @@ async fn client_without_a_certificate_is_rejected_before_reading() {
         let drain = DrainHandle::new(&CancellationToken::new());
         request.extensions_mut().insert(drain);
         let response = tokio::time::timeout(Duration::from_secs(5), services.call(request)).await;
-        let response = response.expect("it waits for a request").unwrap();
+        let response = response.expect("the server waited for a request").unwrap();
         let status = Status::from_header_map(response.headers()).unwrap();
         assert_eq!(status.code(), Code::Unauthenticated, "{path}");
     }

@@ -1,4 +1,4 @@
-//! What is near comes first, and where that is may change under a client's stream.
+//! Tests of locality priorities, including a client whose locality changes mid-stream.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::*;
 
 const WEB: &str = "shop/web:81";
 
-/// A stream of a client at some place, which asked for a service's endpoints.
+/// Creates a stream for a client in `locality` that subscribes to a service's endpoints.
 fn client_in(dialect: Dialect, locality: &str) -> Fixture {
     let mut fixture = Fixture::new();
     fixture
@@ -42,7 +42,7 @@ fn move_client(locality: &str) -> Command {
     ))
 }
 
-/// Which localities the stream would be sent, nearest first.
+/// Returns the localities that the client would receive, nearest first.
 fn localities_by_priority(fixture: &Fixture) -> Vec<String> {
     let view = ClientView::new(
         &fixture.cache,
@@ -94,7 +94,7 @@ fn client_without_locality_gets_equal_priorities() {
         let distinct: BTreeSet<char> = priorities.filter_map(|text| text.chars().next()).collect();
         assert_eq!(distinct, ['0'].into(), "{dialect:?}");
     }
-    // gRPC is told of the healthy alone, and all of those are in one place.
+    // gRPC receives only healthy endpoints, which are all in one locality.
     assert_eq!(
         localities_by_priority(&client_in(Dialect::Grpc, "eu/b")),
         ["0 eu/a"]

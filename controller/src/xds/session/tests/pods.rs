@@ -1,10 +1,10 @@
-//! Pods behind headless services, as an Envoy hears of them.
+//! Tests of the resources that Envoy receives for pods behind headless services.
 
 use super::*;
 use crate::model::tests::observe::{headless_shop, pod, source};
 use crate::model::{Health, Instance, Observe};
 
-/// An Envoy's stream that has taken everything.
+/// Creates an Envoy stream that has ACKed its initial configuration.
 fn envoy() -> Fixture {
     let mut log = TestLog::new();
     log.run(Command::Observe(headless_shop(1)));
@@ -51,7 +51,7 @@ fn pod_replacement_adds_clusters_first_and_removes_them_last() {
     );
 }
 
-/// Whoever calls a pod by its address means it, ready or not.
+/// A client that dials a pod's address wants that pod, whether or not it is ready.
 #[test]
 fn unready_pod_keeps_its_listener() {
     let mut fixture = envoy();

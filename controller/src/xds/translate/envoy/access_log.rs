@@ -1,4 +1,5 @@
-//! The access log of an Envoy: the fields of a sidecar's own (`proxy/src/access_log`), under the same names and with the same meaning.
+//! Envoy access log config. Fields have the same names and meanings as in the native proxy
+//! (`proxy/src/access_log`).
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use xds_api::google::protobuf::{Struct, Value, value};
 use super::super::any::pack;
 use crate::model::kinds::AccessLog as Form;
 
-/// What both requests and connections have. The address is that of the connection: `x-forwarded-for` is what a client says.
+/// Fields of both requests and connections. The client address comes from the connection, because a
+/// client can forge `x-forwarded-for`.
 const COMMON_FIELDS: [(&str, &str); 6] = [
     ("time", "%START_TIME%"),
     ("client", "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"),
@@ -30,7 +32,7 @@ const HTTP_FIELDS: [(&str, &str); 12] = [
     ("method", "%REQ(:METHOD)%"),
     ("path", "%REQ(:PATH)%"),
     ("host", "%REQ(:AUTHORITY)%"),
-    // `RESPONSE_CODE` is 0 where there was no answer.
+    // `RESPONSE_CODE` is 0 if there was no response.
     ("status", "%TYPED_CEL(response.code)%"),
     ("grpc_status", "%GRPC_STATUS(NUMBER)%"),
     ("reason", REASON),
@@ -45,25 +47,26 @@ const TCP_FIELDS: [(&str, &str); 3] = [
     ("reason", CONNECTION_REASON),
     ("policy", CONNECTION_POLICY),
 ];
-/// Those that are denied before anything is asked of them.
+/// Fields of connections that are denied without evaluating any rule.
 const DENIED_FIELDS: [(&str, &str); 2] = [("protocol", "tcp"), ("reason", "denied")];
-/// Why the answer is not the application's, or not all of it, in the sidecar's words (`Failure::name`). What only an Envoy refuses keeps Envoy's word.
+/// Why the response is incomplete or not from the application, named as in the native proxy
+/// (`Failure::name`). Envoy-specific failures keep Envoy's name.
 const REASON: &str = "%TYPED_CEL(response.code_details == 'via_upstream' ? null \
     : response.code_details.startsWith('rbac_access_denied') ? 'denied' \
     : response.code_details.startsWith('downstream_') ? 'cancelled' \
     : response.code_details.contains('connection_failure') ? 'connect' \
     : response.code_details.startsWith('upstream_reset') ? 'reset' \
     : response.code_details)%";
-/// Rules are named after their policy, with a number behind a `#`.
+/// The matching policy. Rules are named `<policy>#<number>`.
 const POLICY: &str = "%TYPED_CEL(metadata.filter_metadata['envoy.filters.http.rbac']['enforced_effective_policy_id'].split('#')[0])%";
-/// Nothing but rules has an Envoy say why it ends a connection.
+/// Envoy sets termination details only when an authorization rule closes the connection.
 const CONNECTION_REASON: &str = "%TYPED_CEL(has(connection.termination_details) ? 'denied' \
     : upstream.transport_failure_reason != '' ? 'connect' : null)%";
-/// It stands in brackets there; `none` is no policy.
+/// The termination details contain the rule in brackets. `none` means that no policy matched.
 const CONNECTION_POLICY: &str = "%TYPED_CEL(connection.termination_details.contains('[none]') ? null \
     : connection.termination_details.split('[')[1].split('#')[0])%";
 
-/// A log of one port's requests or connections.
+/// Builder for the access log of one port.
 pub(super) struct AccessLogBuilder {
     pub(super) format: Form,
     /// `<namespace>/<workload>:<port>`.
@@ -73,7 +76,7 @@ pub(super) struct AccessLogBuilder {
 }
 
 impl AccessLogBuilder {
-    /// Of requests.
+    /// Builds the log of HTTP requests.
     pub(super) fn requests(&self) -> Vec<AccessLog> {
         let request = format!("%REQ(:METHOD)% {} %PROTOCOL%", quoted("request.path"));
         let suffix = format!(
@@ -84,12 +87,12 @@ impl AccessLogBuilder {
         self.build(&HTTP_FIELDS, &request, &suffix)
     }
 
-    /// Of opaque connections.
+    /// Builds the log of opaque connections.
     pub(super) fn connections(&self) -> Vec<AccessLog> {
         self.opaque(&TCP_FIELDS)
     }
 
-    /// Of opaque connections that all are denied.
+    /// Builds the log of a filter chain that denies all opaque connections.
     pub(super) fn denied(&self) -> Vec<AccessLog> {
         self.opaque(&DENIED_FIELDS)
     }
@@ -123,7 +126,7 @@ impl AccessLogBuilder {
         let is_json = matches!(format, Format::JsonFormat(_));
         let format = SubstitutionFormatString {
             format: Some(format),
-            // In Apache's form a `-` stands for what there is not.
+            // The Apache format writes `-` for a missing value.
             omit_empty_values: is_json,
             formatters: vec![cel_formatter()],
         };
@@ -137,7 +140,7 @@ impl AccessLogBuilder {
     }
 }
 
-/// Expressions with functions on texts.
+/// Returns the CEL formatter, with string functions enabled.
 fn cel_formatter() -> TypedExtensionConfig {
     let config = Cel {
         cel_config: Some(CelExpressionConfig {
@@ -150,7 +153,7 @@ fn cel_formatter() -> TypedExtensionConfig {
     }
 }
 
-/// A text of a client's that cannot end the quotes in which it stands. Envoy itself writes it as it came.
+/// Escapes a client-supplied attribute for use in quotes. Envoy would log it verbatim.
 fn quoted(attribute: &str) -> String {
     let escapes = r#".replace('\\', '\\\\').replace('"', '\\"').replace('\t', '\\t')"#;
     format!("%CEL({attribute}{escapes})%")

@@ -1,4 +1,4 @@
-//! What an Envoy must be told of a route beyond what the native proxy is told: that one knows it from elsewhere, or does it unasked.
+//! Route action settings that only Envoy needs. The native proxy infers them or has them built in.
 
 use xds_api::envoy::config::core::v3::HeaderValueOption;
 use xds_api::envoy::config::core::v3::header_value_option::HeaderAppendAction;
@@ -21,13 +21,16 @@ use super::super::action::{HeaderChanges, UNAVAILABLE};
 use super::super::any::{pack, uint32};
 use super::super::policy::PortPolicy;
 
-/// A request that never left may go to as many other endpoints, whatever the policy says of retries: it is none.
+/// Other endpoints to try after a connect failure. The request was never sent, so this applies
+/// regardless of the retry policy.
 const CONNECT_RETRIES: u32 = 2;
 const CONNECT_FAILURE: &str = "connect-failure";
-/// How often an endpoint is drawn again that was tried already: one that is gone has nothing under way, so `leastRequest` likes it best.
+/// Attempts to pick an endpoint that has not been tried. `leastRequest` favours a dead endpoint,
+/// because it has no requests in flight.
 const HOST_SELECTION_ATTEMPTS: i64 = 20;
 
-/// A share without a cluster is answered as a rule `without` a backend is; a cluster that hashes does so by what the policy says, else by the client's address.
+/// Builds the base action. A backend without a cluster responds with the status
+/// `no_backend_status`. A hashing balancer uses the policy's header, or else the client's address.
 pub(in crate::xds) fn base(policy: &PortPolicy, no_backend_status: u32) -> RouteAction {
     let hash_key = match &policy.balancer.hash_header {
         Some(name) => PolicySpecifier::Header(Header {
@@ -50,7 +53,7 @@ pub(in crate::xds) fn base(policy: &PortPolicy, no_backend_status: u32) -> Route
     }
 }
 
-/// What is tried again, at another endpoint; where none is left that is as near, further away.
+/// Builds a retry policy that picks another endpoint, falling back to farther localities.
 pub(in crate::xds) fn retry(policy: Option<RetryPolicy>) -> RetryPolicy {
     let mut policy = policy.unwrap_or_default();
     if policy.num_retries.is_none_or(|number| number.value == 0) {
@@ -82,8 +85,8 @@ pub(in crate::xds) fn retry(policy: Option<RetryPolicy>) -> RetryPolicy {
     policy
 }
 
-/// An Envoy changes headers as a backend says, and then as the rule does. Where both say something of requests, the rule's changes are told with each
-/// backend, before that one's own.
+/// Makes a rule's request header changes apply first. Envoy applies a backend's changes before the
+/// rule's, so if both exist, the rule's are prepended to each backend's.
 pub(in crate::xds) fn apply_rule_headers_first(
     action: &mut Action,
     rule_changes: &mut HeaderChanges,
@@ -111,14 +114,14 @@ pub(in crate::xds) fn apply_rule_headers_first(
         });
         merged.extend(backend_add);
         cluster.request_headers_to_add = merged;
-        // An Envoy removes first, and adds then.
+        // Envoy removes headers before it adds them.
         cluster
             .request_headers_to_remove
             .extend(remove.iter().cloned());
     }
 }
 
-/// Whether nothing is left of a header after later changes.
+/// Returns whether later changes overwrite or remove a header.
 fn is_replaced(header: &HeaderValueOption, add: &[HeaderValueOption], remove: &[String]) -> bool {
     let name = key(header);
     let sets = |other: &HeaderValueOption| {

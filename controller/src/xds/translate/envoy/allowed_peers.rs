@@ -1,7 +1,10 @@
-//! SDS: who may open an opaque connection to a port, `callers/<namespace>/<workload>:<port>`: the roots and the identities that its rules let in,
-//! together. Envoy asks its filters about an opaque connection only when the client has said something, and by then the application has been connected
-//! to and may have greeted. So these rules are kept in the handshake, by the names that a certificate may have; a set of names has no denials, so what
-//! is denied is cut out of what is allowed (`names`).
+//! SDS validation context for a port's opaque connections, `callers/<namespace>/<workload>:<port>`:
+//! the trust roots plus the identities that the port's rules allow.
+//!
+//! Envoy runs its filters on an opaque connection only after the client sends data. By then the
+//! application is connected and may have sent a greeting, so the rules are enforced in the TLS
+//! handshake with SAN matchers. SAN matchers cannot deny, so denied identities are subtracted from
+//! the allowed ones (`names`).
 
 mod names;
 
@@ -29,24 +32,24 @@ pub(super) fn translate(
     let rules = OpaqueRules::new(mesh, &callers.workload, callers.port);
     let mut patterns = names::patterns(&rules.allowed(), &rules.denied());
     if patterns.is_empty() {
-        // No pattern would mean anybody.
+        // An empty list would accept any peer.
         patterns.push(MatchPattern::Exact(unmatchable_identity(mesh)));
     }
     secret::validation_context(mesh, name, patterns.into_iter().map(uri_san).collect())
 }
 
-/// Whether a port's rules let in opaque connections in clear: who comes so has no name.
+/// Returns whether a port's rules allow plaintext opaque connections, which have no identity.
 pub(super) fn allows_plaintext(mesh: &Mesh, workload: &Name, port: u16) -> bool {
     OpaqueRules::new(mesh, workload, port).allows_anonymous()
 }
 
-/// A port's rules as they hold for opaque connections.
+/// A port's authorization rules as they apply to opaque connections.
 struct OpaqueRules<'a> {
     mesh: &'a Mesh,
     domain: &'a str,
-    /// Nobody can tell what a connection is about: a denial of some requests denies all of it,
+    /// Deny rules. Requests are not visible, so a rule that denies some denies the connection.
     deny_rules: Vec<AuthorizationRule>,
-    /// and an allowance of some allows none; `None`: nobody must be allowed.
+    /// Allow rules without request conditions. `None` if the port allows by default.
     allow_rules: Option<Vec<AuthorizationRule>>,
 }
 
@@ -98,7 +101,7 @@ impl<'a> OpaqueRules<'a> {
         NameSet::Prefix(format!("spiffe://{}/", self.domain))
     }
 
-    /// Those of ours whom a rule is about: who is in each of its lists.
+    /// Returns the identities in this trust domain that match all of a rule's source lists.
     fn matched_ids(&self, rule: &AuthorizationRule) -> Vec<NameSet> {
         let lists = rbac::source_patterns(self.domain, rule).into_iter();
         lists.fold(vec![self.trust_domain_ids()], |matched, list| {

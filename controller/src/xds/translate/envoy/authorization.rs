@@ -1,6 +1,9 @@
-//! ECDS: the rules of one port of a workload, as filters. They come by ECDS since a rule within a listener would leave live connections under the old
-//! one. Denials and allowances are two filters, for a filter of Envoy has one action. Of an opaque connection they are asked when its first bytes arrive:
-//! whom they deny then came in under older rules, since `callers` keeps out everybody else.
+//! RBAC filters for one workload port, served by ECDS. Rules inside a listener would leave open
+//! connections under the old rules.
+//!
+//! An Envoy filter has one action, so deny and allow rules are separate filters. On an opaque
+//! connection they run when the first bytes arrive. They then deny only clients admitted under
+//! older rules, because `callers` rejects all others.
 
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ use crate::model::{Mesh, Name};
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
 
-/// The two filters of a port.
+/// Returns the names of a port's deny and allow filters.
 pub(super) fn names(workload: &Name, port: u16, is_http: bool) -> [AuthzName; 2] {
     [true, false].map(|denies| AuthzName {
         workload: workload.clone(),
@@ -30,12 +33,12 @@ pub(super) fn names(workload: &Name, port: u16, is_http: bool) -> [AuthzName; 2]
     })
 }
 
-/// A filter of connections whose rules come by ECDS.
+/// Builds a network filter that fetches its rules by ECDS.
 pub(super) fn network_filter(name: String) -> Filter {
     chain::ecds_filter(name, NetworkRbac::type_url())
 }
 
-/// A filter that lets nobody through.
+/// Builds a filter that denies everything.
 pub(super) fn deny_all(is_http: bool) -> Any {
     rbac_filter(is_http, Some(rbac::deny_all()), None)
 }

@@ -1,4 +1,4 @@
-//! Listeners' parts: addresses, filters, what a connection begins with.
+//! Building blocks of Envoy listeners: addresses, network filters and listener filters.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use xds_api::google::protobuf::{self, BoolValue};
 use super::super::any::{pack, uint32};
 use super::super::upstream::address;
 
-/// How long a listener waits for a client's first bytes where it must see them. A protocol in which the server speaks first waits as long at a port
-/// whose protocol nobody declared.
+/// Protocol detection timeout. A server-speaks-first protocol on an undeclared port is delayed by
+/// this long.
 const DETECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// What HTTP in clear begins with, by Envoy's inspector.
+/// The application protocols that Envoy's HTTP inspector reports for plaintext HTTP.
 pub(super) const HTTP_PROTOCOLS: [&str; 3] = ["http/1.0", "http/1.1", "h2c"];
 
-/// "From this same stream."
+/// Returns the config source for the current ADS stream.
 pub(super) fn ads() -> Option<ConfigSource> {
     Some(ConfigSource {
         config_source_specifier: Some(ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
@@ -48,7 +48,7 @@ pub(super) fn disabled() -> Option<BoolValue> {
     Some(BoolValue { value: false })
 }
 
-/// A listener that is bound to some addresses; `None` where there is none.
+/// Builds a listener bound to `addresses`. Returns `None` if there is no valid address.
 pub(super) fn bound_listener(addresses: &[String]) -> Option<Listener> {
     let mut addresses = addresses.iter().filter_map(|text| text.parse().ok());
     let first = address(addresses.next()?);
@@ -69,7 +69,7 @@ pub(super) fn cidr_range(address: IpAddr, length: u8) -> CidrRange {
     }
 }
 
-/// A filter with its configuration.
+/// Builds a network filter with an inline config.
 pub(super) fn filter<M: Name>(name: &str, config: &M) -> Filter {
     Filter {
         name: name.to_owned(),
@@ -77,7 +77,7 @@ pub(super) fn filter<M: Name>(name: &str, config: &M) -> Filter {
     }
 }
 
-/// A filter whose configuration comes by ECDS under its name.
+/// Builds a network filter that fetches its config by ECDS, under the filter's name.
 pub(super) fn ecds_filter(name: String, type_url: String) -> Filter {
     let source = ExtensionConfigSource {
         config_source: ads(),
@@ -90,12 +90,12 @@ pub(super) fn ecds_filter(name: String, type_url: String) -> Filter {
     }
 }
 
-/// Passes bytes on to a cluster.
+/// Builds a TCP proxy filter that forwards to a cluster.
 pub(super) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> Filter {
     logged_tcp_proxy(stat_prefix, cluster, Vec::new())
 }
 
-/// The same, and writes connections down.
+/// Builds a TCP proxy filter with an access log.
 pub(super) fn logged_tcp_proxy(
     stat_prefix: &str,
     cluster: &str,
@@ -109,12 +109,12 @@ pub(super) fn logged_tcp_proxy(
     filter("envoy.filters.network.tcp_proxy", &proxy)
 }
 
-/// Has a listener tell the destinations of redirected connections apart.
+/// Builds the listener filter that restores a redirected connection's original destination.
 pub(super) fn original_destination() -> ListenerFilter {
     listener_filter("envoy.filters.listener.original_dst", &OriginalDst {}, None)
 }
 
-/// Looks for TLS in connections that were made to `port`; `None`: in all.
+/// Builds a TLS inspector for connections to `port`, or for all connections if `None`.
 pub(super) fn tls_inspector(port: Option<u16>) -> ListenerFilter {
     listener_filter(
         "envoy.filters.listener.tls_inspector",
@@ -123,7 +123,7 @@ pub(super) fn tls_inspector(port: Option<u16>) -> ListenerFilter {
     )
 }
 
-/// Looks for HTTP in connections that were made to one of `ports`; `None`: in all.
+/// Builds an HTTP inspector for connections to `ports`, or for all connections if `None`.
 pub(super) fn http_inspector(ports: Option<&[u16]>) -> ListenerFilter {
     listener_filter(
         "envoy.filters.listener.http_inspector",
@@ -132,7 +132,7 @@ pub(super) fn http_inspector(ports: Option<&[u16]>) -> ListenerFilter {
     )
 }
 
-/// Whoever has not spoken by then is taken for one who waits for the server.
+/// Sets the detection timeout, after which a silent client is assumed to wait for the server.
 pub(super) fn set_detect_timeout(listener: &mut Listener) {
     listener.listener_filters_timeout = Some(proto_duration(DETECT_TIMEOUT));
     listener.continue_on_listener_filters_timeout = true;
@@ -157,7 +157,7 @@ fn listener_filter<M: Name>(
     }
 }
 
-/// Holds for connections that were made to none of these ports.
+/// Builds a predicate that matches connections to any port except `ports`.
 fn other_ports(ports: &[u16]) -> ListenerFilterChainMatchPredicate {
     let predicate = |rule| ListenerFilterChainMatchPredicate { rule: Some(rule) };
     let port = |port: &u16| {

@@ -1,4 +1,5 @@
-//! CDS: services, over mutual TLS to meshed endpoints and in clear to others; the Envoy's own application; and the two ends that are none.
+//! CDS for Envoy: service clusters (mTLS to meshed endpoints, plaintext to others), local
+//! application clusters, and the passthrough and blackhole clusters.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -46,16 +47,18 @@ use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::RetryBudget;
 use crate::xds::names::{self, AppClusterName, PodPort, ServicePortRef};
 
-/// An opaque connection in a TLS connection of its own.
+/// The ALPN protocol of an opaque connection carried in a dedicated TLS connection.
 const OPAQUE_ALPN: &str = "maille-tcp";
-/// For a connect on the same host, and out of the mesh.
+/// Connect timeout for the local application and for destinations outside the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// When an endpoint goes, so many requests at once find another one. With Envoy's own three the rest would fail.
+/// Concurrent retries allowed when an endpoint disappears. With Envoy's default of three, the
+/// remaining requests would fail.
 const MIN_RETRY_CONCURRENCY: u32 = 100;
-/// Percent of the failures that ejection is about.
+/// Percentage of detected outliers that are ejected.
 const ENFORCE_PERCENT: u32 = 100;
-/// With a smaller share of healthy endpoints, in percent, all of them are called: it is the least share that Envoy knows. With its own fifty, requests would
-/// go to new pods that are not ready yet as soon as there are more of these than others.
+/// Panic threshold in percent: with fewer healthy endpoints, Envoy uses all of them. This is the
+/// lowest value that Envoy supports. At the default of 50, requests would go to new, unready pods
+/// as soon as they outnumber the others.
 const PANIC_THRESHOLD: f64 = 1.0;
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
@@ -78,7 +81,7 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
     }
 }
 
-/// These bounds alone: Envoy has its own, 1,024 of each, where it is told of none.
+/// Builds circuit breakers with only the given limits. Envoy defaults each unset limit to 1,024.
 fn unlimited_by_default(mut thresholds: Thresholds) -> CircuitBreakers {
     let limits = [
         &mut thresholds.max_connections,
@@ -93,7 +96,8 @@ fn unlimited_by_default(mut thresholds: Thresholds) -> CircuitBreakers {
     }
 }
 
-/// What it may be asked at once. A request that never left goes elsewhere whatever was said of retries, but Envoy has only one budget for both.
+/// Builds a policy's circuit breakers. Connect failures are always retried, but Envoy counts them
+/// against the same retry budget as configured retries.
 fn circuit_breakers(policy: &PortPolicy) -> CircuitBreakers {
     let mut thresholds = thresholds(policy).unwrap_or_default();
     let configured = policy.retries.as_ref().and_then(|retries| retries.budget);
@@ -106,7 +110,7 @@ fn circuit_breakers(policy: &PortPolicy) -> CircuitBreakers {
     unlimited_by_default(thresholds)
 }
 
-/// A port of a service.
+/// Translates the cluster of a service port.
 fn service(
     mesh: &Mesh,
     name: Arc<str>,
@@ -121,7 +125,8 @@ fn service(
     Some(eds_cluster(name, port, port.resource(), &policy, opaque))
 }
 
-/// A cluster that is called as `policy` says, counts as `port`, and takes only who stands behind that service.
+/// Builds an EDS cluster that follows `policy`, reports stats under `port` and accepts only that
+/// service's identities.
 pub(super) fn eds_cluster(
     name: Arc<str>,
     port: &ServicePortRef,
@@ -153,12 +158,12 @@ pub(super) fn eds_cluster(
             healthy_panic_threshold: Some(Percent {
                 value: PANIC_THRESHOLD,
             }),
-            // Envoy would keep for up to a second that an endpoint has become healthy, or is not any more.
+            // By default, Envoy delays endpoint health changes by up to a second.
             update_merge_window: Some(chain::proto_duration(Duration::ZERO)),
         }),
         outlier_detection: policy.ejection.as_ref().map(|ejection| OutlierDetection {
             enforcing_consecutive_gateway_failure: uint32(ENFORCE_PERCENT),
-            // By itself Envoy ejects who fails more often than the others, too, though never in a row.
+            // Disable Envoy's default success rate ejection, which needs no consecutive failures.
             enforcing_success_rate: uint32(0),
             ..to_outlier_detection(ejection)
         }),
@@ -190,7 +195,7 @@ pub(super) fn eds_cluster(
     TranslatedResource::new(resource, links)
 }
 
-/// The application behind an Envoy.
+/// Translates the cluster of the application behind an Envoy.
 fn local_application(
     mesh: &Mesh,
     name: Arc<str>,
@@ -270,7 +275,7 @@ fn single_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment 
     }
 }
 
-/// HTTP as it came in. Over TLS the ALPN then says which.
+/// Uses the downstream HTTP version upstream. Over TLS, ALPN then announces it.
 fn downstream_protocol() -> UpstreamProtocolOptions {
     UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
         http_protocol_options: None,

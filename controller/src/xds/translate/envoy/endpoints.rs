@@ -1,4 +1,5 @@
-//! EDS: who serves one port of a service. A meshed endpoint is called at its mesh port, with the target port in the SNI; a gRPC server at its own.
+//! EDS for Envoy: the endpoints of a service port. A meshed endpoint is dialled at its mesh port,
+//! with the target port in the SNI. A gRPC server is dialled at its own port.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use super::super::{TranslatedResource, locality};
 use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
 use crate::xds::names::ServicePortRef;
 
-/// Where Envoy looks for what decides between transport sockets.
+/// The metadata key by which Envoy selects a transport socket.
 const SOCKET_MATCH: &str = "envoy.transport_socket_match";
 
-/// As clients at `here` see them.
+/// Translates a port's endpoints, prioritized for clients in the given locality.
 pub(in crate::xds::translate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
@@ -26,7 +27,7 @@ pub(in crate::xds::translate) fn translate(
     locality::endpoints(mesh, name, port, client_locality, lb_endpoint)
 }
 
-/// What marks an endpoint that is called over mutual TLS.
+/// Returns the metadata that marks an endpoint for mutual TLS.
 pub(super) fn mtls_match() -> Struct {
     let marker = Value {
         kind: Some(value::Kind::StringValue("tls".to_owned())),
@@ -36,7 +37,7 @@ pub(super) fn mtls_match() -> Struct {
     }
 }
 
-/// Nothing where the health is not known yet: such an endpoint gets no traffic.
+/// Converts an endpoint. Returns `None` while its health is unknown, so that it gets no traffic.
 pub(super) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
     let health = match endpoint.health {
         Health::Unknown => return None,

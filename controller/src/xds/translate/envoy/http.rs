@@ -1,4 +1,4 @@
-//! HTTP connections of both directions.
+//! Envoy's HTTP connection managers, inbound and outbound.
 
 use std::time::Duration;
 
@@ -35,10 +35,11 @@ use xds_api::envoy::extensions::filters::http::cors::v3::Cors;
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
 
 const NAME: &str = "envoy.filters.network.http_connection_manager";
-/// What some application takes for `x-forwarded-client-cert`: to lighttpd every character that is no letter and no digit is the same as `-`. Names come in
-/// small letters.
+/// Header names that an application may read as `x-forwarded-client-cert`: lighttpd treats every
+/// non-alphanumeric character as `-`. Envoy lowercases names.
 const XFCC_PATTERN: &str = "x[^a-z0-9]forwarded[^a-z0-9]client[^a-z0-9]cert";
-/// What can be told of them to an Envoy that takes headers out only by their whole names: to CGI's heirs (WSGI, Rack) `_` is the same as `-`.
+/// The variants to strip on an Envoy that removes headers only by exact name. CGI-style servers
+/// (WSGI, Rack) treat `_` as `-`.
 const XFCC_VARIANTS: [&str; 7] = [
     "x-forwarded-client_cert",
     "x-forwarded_client-cert",
@@ -49,8 +50,8 @@ const XFCC_VARIANTS: [&str; 7] = [
     "x_forwarded_client_cert",
 ];
 
-/// A client's side: `routes` by RDS. What the application says of its caller's certificate is taken away. `cors`: whether a route tells browsers of other
-/// sites.
+/// Builds the outbound filter, which fetches `routes` by RDS and strips the application's
+/// `x-forwarded-client-cert`. Set `cors` if any route has a CORS filter.
 pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, cors: bool) -> Filter {
     let rds = Rds {
         config_source: ads(),
@@ -65,7 +66,8 @@ pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, cors: bool) -> Fi
     filter(NAME, &manager)
 }
 
-/// A server's side: all requests go to the application, once the rules allow it. The peer's identity goes with them. `recent`: see `inbound::translate`.
+/// Builds the inbound filter, which forwards authorized requests to the application with the peer's
+/// identity. For `modern`, see `inbound::translate`.
 pub(super) fn inbound_filter(
     stat_prefix: &str,
     cluster: &str,
@@ -84,7 +86,7 @@ pub(super) fn inbound_filter(
         }),
         action: Some(Action::Route(RouteAction {
             cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
-            // The caller's side keeps the time.
+            // The client's proxy enforces the timeout.
             timeout: Some(proto_duration(Duration::ZERO)),
             ..Default::default()
         })),
@@ -107,14 +109,15 @@ pub(super) fn inbound_filter(
     manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet as i32;
     manager.set_current_client_cert_details = Some(SetCurrentClientCertDetails { uri: true });
     manager.early_header_mutation_extensions = extensions;
-    // Rules on paths are about the path that the application understands.
+    // Path rules must see the same path as the application.
     manager.normalize_path = enabled();
     manager.merge_slashes = true;
     manager.access_log = access_log;
     filter(NAME, &manager)
 }
 
-/// Takes every spelling of the caller's header out of a request. It must be early: Envoy's own header has one of them.
+/// Strips every spelling of `x-forwarded-client-cert`. Must be an early mutation, because the
+/// pattern also matches the header that Envoy adds.
 fn strip_xfcc_variants() -> TypedExtensionConfig {
     let name = StringMatcher {
         match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
@@ -136,7 +139,7 @@ fn strip_xfcc_variants() -> TypedExtensionConfig {
     }
 }
 
-/// A filter whose rules come by ECDS.
+/// Builds an RBAC filter that fetches its rules by ECDS.
 pub(super) fn rbac_filter(name: String) -> HttpFilter {
     HttpFilter {
         name,
@@ -167,11 +170,11 @@ fn connection_manager(
         route_specifier: Some(routes),
         http_filters: filters,
         http2_protocol_options: Some(Http2ProtocolOptions {
-            // Without it one WebSocket over HTTP/2 ends the whole shared connection.
+            // Without this, one WebSocket over HTTP/2 closes the whole shared connection.
             allow_connect: true,
         }),
         server_header_transformation: ServerHeaderTransformation::PassThrough as i32,
-        // Streams may be silent for as long as they like; the mesh has no opinion on that.
+        // The mesh imposes no stream idle timeout.
         stream_idle_timeout: Some(proto_duration(Duration::ZERO)),
         generate_request_id: disabled(),
         skip_xff_append: true,

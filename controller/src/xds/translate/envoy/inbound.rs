@@ -1,5 +1,7 @@
-//! `in/<namespace>/<workload>`: what an Envoy takes in for its application. Mesh connections arrive at the mesh port and say by SNI and ALPN which port
-//! they mean and how they carry it; plain text arrives by redirection, and only where it is permitted.
+//! Envoy's inbound listener, `in/<namespace>/<workload>`.
+//!
+//! Mesh connections arrive at the mesh port, where SNI selects the application port and ALPN the
+//! protocol. Plaintext arrives by redirection and is accepted only on permissive ports.
 
 use std::sync::Arc;
 
@@ -25,14 +27,14 @@ use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, AllowedPeersName};
 
-/// The forms of a mesh connection, by ALPN.
+/// The ALPN protocols of mesh connections.
 const HTTP_ALPNS: [&str; 2] = ["h2", "http/1.1"];
 const OPAQUE_ALPN: &str = "maille-tcp";
 const ALL_ALPNS: [&str; 3] = [HTTP_ALPNS[0], HTTP_ALPNS[1], OPAQUE_ALPN];
-/// What connections are counted under that are denied for they have no name.
+/// The stat prefix of connections that are denied because they have no identity.
 const DENIED_STAT_PREFIX: &str = "denied";
 
-/// How the log names connections with and without TLS of the mesh.
+/// Values of the access log's `tls` field, with and without mesh TLS.
 const TLS_MESH: &str = "mesh";
 const TLS_NONE: &str = "none";
 
@@ -49,7 +51,8 @@ struct InboundPort<'a> {
     modern: bool,
 }
 
-/// `recent`: for an Envoy since 1.40. An older one refuses a listener with an access log of ours, and one before 1.36 what takes headers out by an expression.
+/// Translates the inbound listener. `modern` means Envoy 1.40 or later. Older versions NACK the
+/// access log config, and those before 1.36 also NACK header removal by regex.
 pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
@@ -95,7 +98,7 @@ pub(super) fn translate(
         }
     }
     if chains.is_empty() {
-        // Envoy takes no listener without chains, and there is nothing to take in.
+        // Envoy rejects a listener without filter chains, and there is no traffic to accept.
         return None;
     }
     let mut listener = chain::bound_listener(&listeners.mesh)?;
@@ -135,7 +138,7 @@ impl InboundPort<'_> {
         };
         let http = self.accepts_mesh_http.then(|| {
             let alpns = match self.protocol {
-                // A caller that knows nothing of the port takes a client that is slow to speak for an opaque one.
+                // A peer that does not know the port's protocol treats a slow client as opaque.
                 Protocol::Http => &ALL_ALPNS[..],
                 _ => &HTTP_ALPNS[..],
             };
@@ -151,7 +154,7 @@ impl InboundPort<'_> {
         http.into_iter().chain(opaque).collect()
     }
 
-    /// What is redirected from the port itself.
+    /// Builds the filter chains for plaintext that is redirected from the application port.
     fn plaintext_chains(&self) -> Vec<FilterChain> {
         let chain = |kind: &str, protocols: &[&str], filters| FilterChain {
             name: format!("clear {kind} {}", self.number),
@@ -163,7 +166,7 @@ impl InboundPort<'_> {
             filters,
             ..Default::default()
         };
-        // Only an undeclared port is looked into; elsewhere the first byte goes through at once.
+        // Inspect only undeclared ports, so that others forward the first byte immediately.
         let inspected = match self.protocol {
             Protocol::Detect => &chain::HTTP_PROTOCOLS[..],
             _ => &[],
@@ -171,7 +174,8 @@ impl InboundPort<'_> {
         let http = may_be_http(self.protocol)
             .then(|| chain("http", inspected, vec![self.http_filter(TLS_NONE)]));
         let opaque = may_be_opaque(self.protocol).then(|| {
-            // Who comes in clear has no name for a handshake to ask. Where the rules come to deny all of them, it is right that this chain ends.
+            // Plaintext has no identity to check in a handshake. If the rules change to deny all
+            // plaintext, replacing this chain rightly closes its connections.
             let filters =
                 match allowed_peers::allows_plaintext(self.mesh, self.workload, self.number) {
                     true => {

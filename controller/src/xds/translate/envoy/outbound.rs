@@ -1,4 +1,5 @@
-//! What an Envoy takes from its own workload: redirected connections, by the address that they were made to, and explicit listeners.
+//! Envoy's outbound listeners: for redirected connections, by original destination, and for
+//! explicit upstreams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,8 +23,9 @@ use crate::model::vip::ranges;
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, ServicePortRef};
 
-/// Where redirected connections arrive: each goes to the listener at the address that it was made to; what is meant for no service leaves the mesh,
-/// but for addresses that exist only in it, and for this listener itself.
+/// Translates the listener that receives redirected connections and hands each to the listener of
+/// its original destination. Other traffic is passed through, except that connections to unassigned
+/// virtual IPs or to this listener itself are dropped.
 pub(super) fn redirect_listener(
     mesh: &Mesh,
     name: Arc<str>,
@@ -84,7 +86,7 @@ pub(super) fn at_address(
     service_listener(mesh, name, port, client, virtual_listener(addr))
 }
 
-/// A listener whose connections come from `redirected`.
+/// Builds an unbound listener that receives its connections from `redirect_listener`.
 pub(super) fn virtual_listener(addr: SocketAddr) -> Listener {
     Listener {
         address: address(addr),
@@ -93,7 +95,7 @@ pub(super) fn virtual_listener(addr: SocketAddr) -> Listener {
     }
 }
 
-/// An explicit listener of a workload's description.
+/// Translates the listener of an upstream that the workload's spec declares.
 pub(super) fn explicit_listener(
     mesh: &Mesh,
     name: Arc<str>,
@@ -119,7 +121,7 @@ pub(super) fn explicit_listener(
     service_listener(mesh, name, &port, Some(&workload.namespace), listener)
 }
 
-/// Completes a listener for one port of a service.
+/// Completes a listener for a service port.
 fn service_listener(
     mesh: &Mesh,
     name: Arc<str>,
@@ -132,7 +134,8 @@ fn service_listener(
     let mut links: Vec<ResourceRef> = Vec::new();
     let http = may_be_http(protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
-        // A change of it ends connections: a route of another namespace's is for that one's clients alone.
+        // Toggling the CORS filter closes connections, so a consumer route enables it only for its
+        // own namespace.
         let cors_namespaces = mesh.namespaces_with_cors(&port.service);
         let namespaces = [Some(port.service.namespace.as_str()), client];
         let cors = namespaces
@@ -173,7 +176,7 @@ fn service_listener(
     ))
 }
 
-/// Gives a listener its name and its ways: for HTTP, and for what is none.
+/// Sets a listener's name and its HTTP and opaque filter chains.
 pub(super) fn set_filter_chains(
     listener: &mut Listener,
     name: &str,
@@ -210,7 +213,7 @@ fn chain(name: &str, filter: Filter) -> FilterChain {
     }
 }
 
-/// What passes all bytes on, and what it needs. A `TCPRoute` comes by ECDS.
+/// Returns the TCP proxy filter and its dependency. With a `TCPRoute`, the filter uses ECDS.
 fn tcp_filter(mesh: &Mesh, port: &ServicePortRef, client: Option<&str>) -> (Filter, ResourceRef) {
     if has_tcp_route(mesh, port, client) {
         let split = names::SplitName {

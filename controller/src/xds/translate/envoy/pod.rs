@@ -1,4 +1,5 @@
-//! A pod behind a headless service, called by its own address. Who else is called so leaves the mesh: no Envoy could have a listener for everybody.
+//! Envoy listeners and clusters for pods behind a headless service, dialled by pod address. Traffic
+//! to other pods is passed through, because Envoy cannot have a listener for every pod.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::{chain, cluster, http, opaque_cluster, outbound};
 use crate::model::Mesh;
 use crate::xds::names::PodPort;
 
-/// Nothing is bound, as at a virtual address.
+/// Translates a pod port's listener, which is unbound like that of a virtual IP.
 pub(super) fn listener(
     mesh: &Mesh,
     name: Arc<str>,
@@ -41,7 +42,7 @@ pub(super) fn listener(
     ))
 }
 
-/// `opaque`: the one that carries opaque connections.
+/// Translates a pod port's cluster. `opaque` selects the one for opaque connections.
 pub(super) fn cluster(
     mesh: &Mesh,
     name: Arc<str>,

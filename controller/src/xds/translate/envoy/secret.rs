@@ -1,5 +1,8 @@
-//! SDS: whom to trust. `roots/<trust domain>` for those who call us, `peers/<namespace>/<service>` for those whom we call: the roots and the
-//! identities behind the service, together, so that a service account may change without a cluster being drained. Who may call a port is `callers`.
+//! SDS validation contexts: `roots/<trust domain>` verifies clients, and
+//! `peers/<namespace>/<service>` verifies servers.
+//!
+//! The latter holds the roots together with the service's identities, so that a service account can
+//! change without draining the cluster. `callers` has the allowed clients of a port.
 
 use std::sync::Arc;
 
@@ -34,7 +37,7 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
     validation_context(mesh, name, expected.collect())
 }
 
-/// The roots, and names one of which a certificate must have; none means any.
+/// Builds a context from the trust roots and the accepted SANs. An empty list accepts any SAN.
 pub(super) fn validation_context(
     mesh: &Mesh,
     name: Arc<str>,

@@ -1,4 +1,5 @@
-//! ECDS: how the connections to a port are shared out. A change of it within a listener would end those that are open.
+//! TCP proxy filters that split a port's connections between backends. They are served by ECDS,
+//! because a change inside the listener would close open connections.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::{chain, opaque_cluster};
 use crate::model::Mesh;
 use crate::xds::names;
 
-/// The filter that comes so.
+/// Builds the filter that fetches a split by ECDS.
 pub(super) fn filter(split: &names::SplitName) -> Filter {
     chain::ecds_filter(split.to_string(), TcpProxy::type_url())
 }

@@ -1,5 +1,5 @@
-//! Versions of everything that an Envoy is served, which pin its bytes, and what a person must be able to rely on in it. That Envoy takes it and does
-//! what it says is shown with a real one, in the workspace's tests.
+//! Tests of the Envoy dialect: snapshots of resource versions, which pin the bytes, and invariants
+//! that users rely on. The workspace tests check the behaviour with a real Envoy.
 #![allow(clippy::unwrap_used)]
 
 mod access_log;
@@ -28,7 +28,7 @@ use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{Command, EnvoyListeners, Kind};
 use crate::xds::translate::native::tests::sample;
 
-/// The native dialect's sample with roots, and an Envoy `web-4` beside a workload.
+/// Returns the native dialect's sample mesh, plus trust roots and an Envoy workload `web-4`.
 pub(crate) fn mesh() -> TestLog {
     let mut log = sample();
     set_roots(&mut log);
@@ -67,7 +67,7 @@ fn decode_resource<M: Message + Default>(log: &TestLog, kind: TypeUrl, name: &st
     M::decode(found.resource.body().clone()).unwrap()
 }
 
-/// Everything that is reached from what one workload's Envoy begins with.
+/// Returns all resources reachable from the wildcard resources of one workload's Envoy.
 fn reachable(
     log: &TestLog,
     workload: &str,
@@ -90,7 +90,7 @@ fn reachable(
     found
 }
 
-/// Level 1's bytes: a change of any of them re-sends that resource to every Envoy in the middle of an upgrade.
+/// Changing a level 1 resource would resend it to every Envoy during an upgrade.
 #[test]
 fn level_1_bytes_are_stable() {
     let mut text = String::new();
@@ -113,7 +113,7 @@ fn all_referenced_resources_exist() {
     assert_eq!(missing, []);
 }
 
-/// Rule D6 of what an xDS server must keep: an Envoy whose listener changes may wait for its routes again.
+/// An Envoy whose listener changes may wait for its routes again.
 #[test]
 fn route_change_does_not_change_listeners() {
     let mut log = mesh();
@@ -163,7 +163,7 @@ fn inbound_filter_chains_follow_protocol_and_mtls_mode() {
     let mut detected = envoy("web-4");
     detected.generation = 2;
     detected.ports[0].protocol = 0;
-    // No service leads there that declares HTTP.
+    // Detach the workload from the service that declares HTTP.
     detected.labels.clear();
     log.run(Command::Register(detected)).into_result().unwrap();
     let expected = [
@@ -207,7 +207,7 @@ fn peer_secret_accepts_only_the_services_identities() {
     let both = ["envoy", "web"]
         .map(|account| format!("Exact(\"spiffe://test.mesh/ns/shop/sa/{account}\")"));
     assert_eq!(names(&log, "web"), both.into());
-    // Never an empty list: that would be anybody.
+    // The list is never empty, which would accept any peer.
     assert_eq!(
         names(&log, "db"),
         ["Exact(\"spiffe://test.mesh/nobody\")".to_owned()].into()
@@ -272,11 +272,11 @@ fn outlier_ejection_uses_only_consecutive_failures() {
     let cluster: Cluster = decode_resource(&mesh(), TypeUrl::Cluster, "shop/web:80");
     let ejection = cluster.outlier_detection.unwrap();
     assert_eq!(ejection.consecutive_5xx.unwrap().value, 5);
-    // Absent it would be a hundred percent.
+    // If unset, this defaults to 100 percent.
     assert_eq!(ejection.enforcing_success_rate.unwrap().value, 0);
 }
 
-/// What the only chain of `shop/web-4` does with requests.
+/// Returns the HTTP connection manager of the only filter chain of `shop/web-4`.
 fn manager(log: &TestLog) -> HttpConnectionManager {
     manager_of(&decode_resource(log, TypeUrl::Listener, "in/shop/web-4"))
 }
@@ -289,10 +289,10 @@ fn manager_of(listener: &Listener) -> HttpConnectionManager {
     HttpConnectionManager::decode(manager.value.clone()).unwrap()
 }
 
-/// What is taken out of requests behind Envoy's own headers.
+/// Returns the request headers that are removed after Envoy has added its own.
 fn removed_headers(manager: &HttpConnectionManager) -> BTreeSet<&String> {
     let Some(RouteSpecifier::RouteConfig(routes)) = &manager.route_specifier else {
-        panic!("the routes come otherwise")
+        panic!("expected an inline route config")
     };
     let route = &routes.virtual_hosts[0].routes[0];
     route.request_headers_to_remove.iter().collect()
@@ -329,7 +329,7 @@ fn all_spellings_of_forged_xfcc_are_stripped() {
     ] {
         assert!(!is_removed(name), "{name}");
     }
-    // Envoy's own is there by then.
+    // A route-level removal would also strip the header that Envoy adds.
     assert!(removed_headers(&manager).is_empty());
 }
 
@@ -339,10 +339,10 @@ fn envoy_before_1_40_strips_xfcc_variants_by_name() {
     let translated = legacy_inbound(log.state.mesh(), &"in/shop/web-4".into()).unwrap();
     let listener = Listener::decode(translated.resource.body().clone()).unwrap();
     let manager = manager_of(&listener);
-    // One before 1.36 would refuse the whole listener.
+    // Envoy before 1.36 would NACK the whole listener.
     assert!(manager.early_header_mutation_extensions.is_empty());
     let removed = removed_headers(&manager);
-    // Each of three dashes may be a `_`, and one must.
+    // Each of the three dashes may be a `_`, and at least one must be.
     assert_eq!(removed.len(), 7);
     for name in removed {
         assert!(name.contains('_'), "{name}");
@@ -350,7 +350,7 @@ fn envoy_before_1_40_strips_xfcc_variants_by_name() {
     }
 }
 
-/// The same without the sample's own rules.
+/// Returns the test mesh without its authorization policies.
 fn without_policies() -> TestLog {
     let mut log = mesh();
     let policies = log.state.mesh().authorization_policies();
@@ -363,7 +363,7 @@ fn without_policies() -> TestLog {
     log
 }
 
-/// The rules of `shop/web-4:8080`, and what would hold if it were more than a rehearsal; `None`: anybody may.
+/// Returns the enforced and shadow rules of `shop/web-4:8080`. `None` allows everything.
 fn rules(log: &TestLog, variant: &str) -> [Option<Rbac>; 2] {
     let name: Arc<str> = format!("authz/shop/web-4:8080/{variant}").into();
     let found = translate(log.state.mesh(), TypeUrl::Extension, &name, None).unwrap();

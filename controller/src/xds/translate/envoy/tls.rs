@@ -1,4 +1,5 @@
-//! Mutual TLS on both sides of an Envoy. Its own certificate comes from the agent beside it, whom it trusts come by ADS.
+//! Mutual TLS transport sockets for Envoy. Its certificate comes from the local agent, and its
+//! validation contexts come by ADS.
 
 use std::time::Duration;
 
@@ -29,16 +30,16 @@ use super::chain::{ads, enabled, proto_duration};
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, AllowedPeersName};
 
-/// The cluster of the local agent, in every bootstrap.
+/// The local agent's cluster, which every bootstrap defines.
 const AGENT_CLUSTER: &str = "agent";
-/// The name of an Envoy's own certificate at its agent.
+/// The secret name under which the agent serves the Envoy's certificate.
 const OWN_CERTIFICATE: &str = "own";
 const TLS: &str = "envoy.transport_sockets.tls";
-/// How soon an Envoy asks its agent again: Envoy's own pauses grow to half a minute.
+/// Backoff for reconnecting to the agent. Envoy's default grows to 30 seconds.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// For connections to a service's meshed endpoints.
+/// Builds the socket for connections to a service's meshed endpoints.
 pub(super) fn upstream(service: &Name, alpn: &[&str]) -> TransportSocket {
     let peers = ads_secret(&names::peers_secret(service));
     let peers = ValidationContextType::ValidationContextSdsSecretConfig(peers);
@@ -49,7 +50,7 @@ pub(super) fn upstream(service: &Name, alpn: &[&str]) -> TransportSocket {
     socket(TLS, &context)
 }
 
-/// For connections to the mesh port from whoever has a certificate of this mesh.
+/// Builds a mesh port socket that accepts any certificate from this trust domain.
 pub(super) fn accept_trust_domain(mesh: &Mesh, alpn: &[&str]) -> TransportSocket {
     let domain = format!("spiffe://{}/", mesh.trust_domain());
     let in_trust_domain = CertificateValidationContext {
@@ -66,7 +67,7 @@ pub(super) fn accept_trust_domain(mesh: &Mesh, alpn: &[&str]) -> TransportSocket
     downstream(validation, alpn)
 }
 
-/// For connections to the mesh port from those whom a port's rules let in.
+/// Builds a mesh port socket that accepts only the peers that a port's rules allow.
 pub(super) fn accept_allowed_peers(callers: &AllowedPeersName, alpn: &[&str]) -> TransportSocket {
     let callers = ads_secret(&callers.to_string());
     let validation = ValidationContextType::ValidationContextSdsSecretConfig(callers);
@@ -84,7 +85,7 @@ fn downstream(validation: ValidationContextType, alpn: &[&str]) -> TransportSock
     let context = DownstreamTlsContext {
         common_tls_context: Some(common_context(validation, alpn)),
         require_client_certificate: enabled(),
-        // A resumed session is not asked for its certificate again, and outlives it.
+        // A resumed session skips certificate verification and could outlive the certificate.
         session_ticket_keys_type: Some(SessionTicketKeysType::DisableStatelessSessionResumption(
             true,
         )),
@@ -93,12 +94,12 @@ fn downstream(validation: ValidationContextType, alpn: &[&str]) -> TransportSock
     socket(TLS, &context)
 }
 
-/// Plain text.
+/// Builds a plaintext socket.
 pub(super) fn raw_buffer() -> TransportSocket {
     socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
 }
 
-/// A name in a certificate, of the kind that SPIFFE ids are.
+/// Builds a matcher for a URI SAN, the type that holds SPIFFE IDs.
 pub(super) fn uri_san(pattern: MatchPattern) -> SubjectAltNameMatcher {
     SubjectAltNameMatcher {
         san_type: SanType::Uri as i32,
@@ -146,7 +147,7 @@ fn agent_source() -> ConfigSource {
     };
     ConfigSource {
         config_source_specifier: Some(ConfigSourceSpecifier::ApiConfigSource(source)),
-        // Nothing is served before the certificate is there, however long that takes.
+        // Wait indefinitely for the certificate before serving.
         initial_fetch_timeout: Some(proto_duration(Duration::ZERO)),
         resource_api_version: ApiVersion::V3 as i32,
     }

@@ -1,4 +1,4 @@
-//! `<service>.<namespace>.mesh:<port>`: what a client begins with. Its routes come by RDS.
+//! The gRPC client API listener, `<service>.<namespace>.mesh:<port>`. It fetches routes by RDS.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::hcm::connection_manager;
 use crate::model::Mesh;
 use crate::xds::names::ServicePortRef;
 
-/// Nothing where the port is declared to be something else than HTTP.
+/// Returns `None` if the port is declared as a protocol other than HTTP.
 pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,

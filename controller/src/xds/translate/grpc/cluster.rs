@@ -1,4 +1,4 @@
-//! CDS: how one port of a service is called. Of a policy's ways gRPC has the nearest.
+//! CDS for gRPC: the cluster of a service port. Policies map to the closest gRPC feature.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::Ejection;
 use crate::xds::names::ServicePortRef;
 
-/// gRPC ejects whose failures are more than this share, in percent: who has failed throughout an interval.
+/// Failure percentage above which gRPC ejects an endpoint: it failed for the whole interval.
 const FAILURE_THRESHOLD: u32 = 99;
-/// The only endpoint is never ejected.
+/// Minimum cluster size for ejection, so that a sole endpoint is never ejected.
 const MIN_HOSTS: u32 = 2;
-/// Percent of those that are to be ejected.
+/// Percentage of detected outliers that are ejected.
 const ENFORCE_PERCENT: u32 = 100;
 
 pub(super) fn translate(
@@ -58,7 +58,7 @@ pub(super) fn translate(
     Some(translated(name, &cluster))
 }
 
-/// Requests that have nowhere to go fail at once: for a cluster that is missing gRPC waits.
+/// Builds the cluster that fails requests immediately. gRPC would wait for a missing cluster.
 pub(super) fn blackhole(mesh: &Mesh) -> TranslatedResource {
     let cluster = Cluster {
         transport_socket: Some(upstream(identities(mesh, []))),
@@ -86,7 +86,8 @@ fn translated(name: Arc<str>, cluster: &Cluster) -> TranslatedResource {
     TranslatedResource::new(resource, links)
 }
 
-/// gRPC counts no errors in a row: who has failed in all of as many calls within an interval is ejected.
+/// Approximates consecutive errors, which gRPC does not count: ejects an endpoint that had at least
+/// that many calls in an interval and failed them all.
 fn outlier_detection(ejection: &Ejection) -> OutlierDetection {
     let general = to_outlier_detection(ejection);
     OutlierDetection {

@@ -1,4 +1,5 @@
-//! EDS: who serves one port of a service. What is not healthy is left out, as gRPC would; a place without a weight it would leave out, too.
+//! EDS for gRPC: the endpoints of a service port. Unhealthy endpoints are omitted, as gRPC would
+//! ignore them. It also ignores a locality without a weight.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::{BLACKHOLE, upstream_endpoints};
 use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
 use crate::xds::names::ServicePortRef;
 
-/// As clients at `here` see them.
+/// Translates a port's endpoints, prioritized for clients in the given locality.
 pub(in crate::xds::translate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
@@ -26,7 +27,8 @@ pub(in crate::xds::translate) fn translate(
 ) -> Option<TranslatedResource> {
     protocol_of(mesh, port)?;
     let mut endpoints = upstream_endpoints(mesh, port).endpoints;
-    // The workloads of a host share its mesh port, and gRPC refuses all endpoints where one address stands twice.
+    // Workloads on a host share its mesh port, and gRPC NACKs an assignment with a duplicate
+    // address.
     let mut seen = BTreeSet::new();
     // Draining endpoints come last, so that none displaces a ready one at the same address.
     endpoints.sort_by_key(|endpoint| endpoint.draining);
@@ -38,7 +40,7 @@ pub(in crate::xds::translate) fn translate(
     Some(assignment(name, groups.into_iter().map(weighted).collect()))
 }
 
-/// Nobody.
+/// Builds the empty assignment of the blackhole cluster.
 pub(super) fn blackhole() -> TranslatedResource {
     assignment(BLACKHOLE.into(), Vec::new())
 }
@@ -51,10 +53,10 @@ fn assignment(name: Arc<str>, endpoints: Vec<LocalityLbEndpoints>) -> Translated
     TranslatedResource::new(Resource::new(name, &assignment), Vec::new())
 }
 
-/// Places of one priority share the requests by how many endpoints they have.
+/// Weights a locality by its endpoint count, to share load within a priority.
 fn weighted(group: LocalityLbEndpoints) -> LocalityLbEndpoints {
     LocalityLbEndpoints {
-        // gRPC takes no place without a name, but an empty one.
+        // gRPC rejects a missing locality but accepts an empty one.
         locality: Some(group.locality.unwrap_or_default()),
         load_balancing_weight: uint32(u32::try_from(group.lb_endpoints.len()).unwrap_or(u32::MAX)),
         ..group

@@ -1,4 +1,4 @@
-//! What is done with requests, on both sides: gRPC takes no connection manager without a router at the end.
+//! HTTP connection manager for gRPC clients and servers. gRPC requires a router as the last filter.
 
 use xds_api::envoy::extensions::filters::http::router::v3::Router;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
@@ -9,7 +9,7 @@ use xds_api::google::protobuf::Any;
 
 use super::super::any::pack;
 
-/// A filter with its configuration.
+/// Builds an HTTP filter with an inline config.
 pub(super) fn filter(name: &str, config: Any) -> HttpFilter {
     HttpFilter {
         name: name.to_owned(),
@@ -17,7 +17,7 @@ pub(super) fn filter(name: &str, config: Any) -> HttpFilter {
     }
 }
 
-/// Requests pass the filters, then the routes apply.
+/// Builds a connection manager that runs `filters` and then the router.
 pub(super) fn connection_manager(
     routes: RouteSpecifier,
     mut filters: Vec<HttpFilter>,

@@ -1,5 +1,5 @@
-//! RDS: what becomes of a client's requests, as far as gRPC can do it. Every request of gRPC is `POST /<service>/<method>` without a query: what is
-//! about others is left out.
+//! RDS for gRPC: routes reduced to what gRPC supports. Every gRPC request is `POST
+//! /<service>/<method>` without a query, so routes for other requests are omitted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::model::kinds::http_route::Match;
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 
-/// What gRPC can retry on.
+/// The retry conditions that gRPC supports.
 const RETRYABLE_CODES: [&str; 5] = [
     "cancelled",
     "deadline-exceeded",
@@ -36,7 +36,8 @@ const RETRYABLE_CODES: [&str; 5] = [
     "resource-exhausted",
     "unavailable",
 ];
-/// Before a retry. The C core may forget a call whose pause is a millisecond, and it hangs until its deadline (grpc/grpc#41036).
+/// Minimum retry backoff. With 1 ms, the C core may lose the call, which then hangs until its
+/// deadline (grpc/grpc#41036).
 const MIN_BACKOFF: Duration = Duration {
     seconds: 0,
     nanos: 10_000_000,
@@ -56,7 +57,7 @@ pub(in super::super) fn translate(
             .flat_map(|entry| adapt_route(entry, &clusters))
             .collect();
         if host.routes.is_empty() {
-            // No route may match; but gRPC refuses to be told of none.
+            // No route can match, but gRPC NACKs an empty route list.
             host.routes.push(Route {
                 r#match: Some(route_match(&Match::default())),
                 action: Some(unavailable()),
@@ -75,7 +76,7 @@ pub(in super::super) fn translate(
     ))
 }
 
-/// A route in gRPC's terms; nothing where no request of gRPC can match it.
+/// Adapts a route to gRPC. Returns nothing if no gRPC request can match it.
 pub(super) fn adapt_route(route: Route, clusters: &BTreeSet<Arc<str>>) -> Vec<Route> {
     let condition = route.r#match.unwrap_or_default();
     let (methods, headers): (Vec<_>, Vec<_>) = condition
@@ -110,7 +111,8 @@ fn is_post(header: &HeaderMatcher) -> bool {
     text.match_pattern == Some(MatchPattern::Exact(POST.to_owned()))
 }
 
-/// Paths have two segments: a prefix of one is a service, of two a method.
+/// Adapts a path match. gRPC paths have two segments, so a prefix of one segment selects a service
+/// and a prefix of two selects a method.
 fn adapt_path(specifier: PathSpecifier) -> Option<PathSpecifier> {
     let segments = |path: &str| {
         let parts: Vec<&str> = path.split('/').skip(1).collect();
@@ -130,8 +132,8 @@ fn adapt_path(specifier: PathSpecifier) -> Option<PathSpecifier> {
     }
 }
 
-/// A client ends calls on such a route with UNAVAILABLE. So it does with a direct response or a redirection, but for grpc-java, which
-/// refuses all routes of the port because of them.
+/// Returns the action that makes a client fail calls with UNAVAILABLE. A direct response or
+/// redirect would too, but grpc-java NACKs all of the port's routes for those.
 fn unavailable() -> Action {
     Action::NonForwardingAction(NonForwardingAction {})
 }
@@ -158,7 +160,7 @@ fn forward(action: RouteAction, clusters: &BTreeSet<Arc<str>>) -> Action {
         .as_ref()
         .and_then(|policy| policy.per_try_timeout);
     let retry_policy = action.retry_policy.and_then(retry);
-    // gRPC has no limit for an attempt; where there is one attempt alone, that is the call.
+    // gRPC has no per-try timeout. Without retries, it equals the call's timeout.
     let single_attempt = per_try_timeout.filter(|_| retry_policy.is_none());
     let limit = shortest_timeout([action.timeout, single_attempt]);
     Action::Route(RouteAction {
@@ -173,14 +175,14 @@ fn forward(action: RouteAction, clusters: &BTreeSet<Arc<str>>) -> Action {
     })
 }
 
-/// The limit of a whole call: the shorter one.
+/// Returns the shorter of the non-zero timeouts.
 fn shortest_timeout(limits: [Option<Duration>; 2]) -> Option<Duration> {
     let limits = limits.into_iter().flatten();
     let limits = limits.filter(|limit| *limit != Duration::default());
     limits.min_by_key(|limit| (limit.seconds, limit.nanos))
 }
 
-/// gRPC refuses a policy of no retries.
+/// Adapts a retry policy. Returns `None` if it allows no retries, because gRPC would NACK it.
 fn retry(policy: RetryPolicy) -> Option<RetryPolicy> {
     let codes = policy.retry_on.split(',');
     let codes: Vec<&str> = codes

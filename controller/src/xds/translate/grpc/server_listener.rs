@@ -1,6 +1,7 @@
-//! `serve/<namespace>/<workload>/<ip>:<port>`: what a server does at an address that it is bound to. It serves once it has this.
+//! The gRPC server listener, `serve/<namespace>/<workload>/<ip>:<port>`. A server starts serving on
+//! an address once it has this resource.
 //!
-//! One port takes either TLS or clear text, so here it takes mutual TLS, whatever else is permitted elsewhere.
+//! A port accepts either TLS or plaintext, so it requires mutual TLS regardless of the mTLS mode.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::model::{Mesh, MeshMode, Name};
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
 
-/// Nothing for a workload that is not registered as a gRPC program, and for a port that it does not have.
+/// Returns `None` unless the workload is registered as a proxyless gRPC app with this port.
 pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
@@ -59,7 +60,7 @@ pub(super) fn translate(
     ))
 }
 
-/// Every request is for the program itself.
+/// Builds the routes that hand every request to the server itself.
 fn local_routes(name: &str) -> RouteConfiguration {
     let route = Route {
         r#match: Some(route_match(&Match::default())),
@@ -76,7 +77,7 @@ fn local_routes(name: &str) -> RouteConfiguration {
     }
 }
 
-/// Denials, then allowances; none where everybody may.
+/// Builds the deny and allow filters, in that order. Omits a filter that would pass everything.
 fn rbac_filters(mesh: &Mesh, workload: &Name, port: u16) -> Vec<HttpFilter> {
     let authz = |denies| {
         let authz = AuthzName {

@@ -1,5 +1,5 @@
-//! Versions of everything that a gRPC program is served, which pin its bytes, and what a person must be able to rely on in it. That gRPC takes it and
-//! does what it says is shown with a real one, in the workspace's tests.
+//! Tests of the gRPC dialect: snapshots of resource versions, which pin the bytes, and invariants
+//! that users rely on. The workspace tests check the behaviour with real gRPC libraries.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use crate::xds::translate::native::tests::sample;
 
 const SERVER_LISTENER: &str = "serve/shop/api-1/0.0.0.0:50051";
 
-/// The native dialect's sample, and a gRPC server `api-1` behind the service `api`.
+/// Returns the native dialect's sample mesh, plus a gRPC server `api-1` behind the service `api`.
 fn mesh() -> TestLog {
     let mut log = sample();
     register(&mut log, server("api-1"));
@@ -68,13 +68,13 @@ fn decode_resource<M: Message + Default>(log: &TestLog, kind: TypeUrl, name: &st
 
 fn tls<M: Message + Default + MessageName>(socket: Option<TransportSocket>) -> M {
     let Some(transport_socket::ConfigType::TypedConfig(any)) = socket.unwrap().config_type else {
-        panic!("a transport socket has a configuration")
+        panic!("the transport socket has no config")
     };
     assert_eq!(any.type_url, M::type_url());
     M::decode(any.value).unwrap()
 }
 
-/// Everything that is reached from some listeners.
+/// Returns all resources reachable from the given listeners.
 fn reachable(
     log: &TestLog,
     listeners: &[&str],
@@ -98,7 +98,7 @@ fn reachable(
     found
 }
 
-/// Level 1's bytes: a change of any of them re-sends that resource to every program in the middle of an upgrade.
+/// Changing a level 1 resource would resend it to every gRPC app during an upgrade.
 #[test]
 fn level_1_bytes_are_stable() {
     let mut text = String::new();
@@ -134,7 +134,7 @@ fn missing_or_non_http_port_has_no_listener() {
     }
 }
 
-/// The routes of `api` with these rules: name, path and method conditions, what is done.
+/// Renders each route of a port as its path match, header names and action.
 fn routes(log: &TestLog, port: &str) -> Vec<String> {
     let routes: RouteConfiguration = decode_resource(log, TypeUrl::Route, port);
     let routes = routes
@@ -193,13 +193,13 @@ fn only_matches_that_a_call_can_meet_are_kept() {
         "",
         &[r#"Prefix("/") x-user forwarded"#],
     );
-    // What cannot be kept and must not be passed over.
+    // An unsupported filter that is unsafe to ignore fails the call.
     check(
         &prefix("/"),
         "{type: URLRewrite, urlRewrite: {hostname: other.test}}",
         &[refused],
     );
-    // What is left out.
+    // An unsupported filter that is safe to ignore is omitted.
     check(
         &prefix("/"),
         "{type: RequestHeaderModifier, requestHeaderModifier: {remove: [x-user]}}",
@@ -253,7 +253,7 @@ fn timeouts_and_retries_are_limited_to_grpc_features() {
     let retried = "timeout: 10s, retries: {attempts: 2, on: [5xx, unavailable, internal]}";
     check(retried, attempt, Some(3), "unavailable,internal");
     check("timeout: 10s, retries: {attempts: 2}", "", Some(10), "");
-    // Of these conditions gRPC has none, so there is one attempt.
+    // gRPC supports none of the default retry conditions, so there is one attempt.
     check("timeout: 10s, retries: {attempts: 2}", attempt, Some(1), "");
 }
 
@@ -311,7 +311,7 @@ fn share_of_a_missing_service_fails_immediately() {
     }
 }
 
-/// Whom a client of `api` calls, over what, and whom it expects there.
+/// Returns the endpoints of `api`, as port and SNI, and the expected SANs (`None` for plaintext).
 fn upstreams(log: &TestLog) -> (Vec<String>, Option<Vec<String>>) {
     let assignment: ClusterLoadAssignment = decode_resource(log, TypeUrl::Endpoints, "shop/api:80");
     let mut lines = Vec::new();
@@ -410,13 +410,13 @@ fn empty_cluster_accepts_no_identity() {
     assert_eq!(upstreams(&log), (Vec::new(), Some(unmatchable)));
 }
 
-/// The filters of the server, and whether it must be told who calls.
+/// Returns the server's HTTP filter names and whether it requires a client certificate.
 fn server_filters(log: &TestLog) -> (Vec<String>, bool) {
     let listener: Listener = decode_resource(log, TypeUrl::Listener, SERVER_LISTENER);
     let [chain] = listener.filter_chains.try_into().unwrap();
     let context: DownstreamTlsContext = tls(chain.transport_socket);
     let Some(filter::ConfigType::TypedConfig(any)) = chain.filters[0].config_type.clone() else {
-        panic!("a filter has a configuration")
+        panic!("the filter has no inline config")
     };
     let manager = HttpConnectionManager::decode(any.value).unwrap();
     let names = manager.http_filters.into_iter().map(|item| item.name);
@@ -447,6 +447,6 @@ fn server_has_rbac_filters_and_requires_a_client_certificate() {
     log.run(puts(permissive)).into_result().unwrap();
     assert!(
         server_filters(&log).1,
-        "whatever else is permitted elsewhere"
+        "permissive mode must not apply to gRPC servers"
     );
 }

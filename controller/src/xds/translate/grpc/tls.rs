@@ -1,4 +1,5 @@
-//! Mutual TLS. Key, certificate and roots stand in files that the agent writes; the program's bootstrap says where, under one name.
+//! Mutual TLS for gRPC. The agent writes the key, certificate and roots to files, which the
+//! application's bootstrap declares as one certificate provider.
 
 use prost::Name as MessageName;
 use std::collections::BTreeSet;
@@ -17,10 +18,11 @@ use xds_api::google::protobuf::BoolValue;
 
 use super::super::any::pack;
 
-/// What `maille grpc bootstrap` calls the agent's files.
+/// The certificate provider instance that `maille grpc bootstrap` configures.
 const PROVIDER: &str = "maille";
 
-/// For connections to endpoints in the mesh, whose host names are what SNI says. One of these identities is expected.
+/// Builds the client socket for meshed endpoints. It sends the endpoint's host name as SNI and
+/// requires one of `identities`.
 pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
     let exact = |identity| StringMatcher {
         match_pattern: Some(MatchPattern::Exact(identity)),
@@ -33,8 +35,11 @@ pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
     socket(&context)
 }
 
-/// For connections from the mesh. gRPC takes no list of names here; a certificate of another mesh has no root of ours. It is always demanded: where it
-/// is not, grpc-go does not even ask for it, and a denied identity would come in as nobody.
+/// Builds the server socket. gRPC accepts no SAN matchers here, but another mesh's certificates do
+/// not chain to these roots.
+///
+/// A client certificate is always required. Otherwise grpc-go does not request one, and a denied
+/// identity would get in anonymously.
 pub(super) fn downstream() -> TransportSocket {
     let context = DownstreamTlsContext {
         common_tls_context: Some(common_context(Vec::new())),
@@ -44,7 +49,7 @@ pub(super) fn downstream() -> TransportSocket {
     socket(&context)
 }
 
-/// gRPC refuses nearly every other field.
+/// Builds the common TLS context. gRPC NACKs nearly every other field.
 fn common_context(names: Vec<StringMatcher>) -> CommonTlsContext {
     let provider = || {
         Some(CertificateProviderPluginInstance {

@@ -1,4 +1,4 @@
-//! CDS: how one port of a service is called.
+//! CDS for the native proxy: the cluster of a service port.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) fn translate(
     Some(eds_cluster(name, port, &policy(mesh, port)))
 }
 
-/// A cluster that is called as `policy` says, and counts as `port`.
+/// Builds an EDS cluster that follows `policy` and reports metrics under `port`.
 pub(super) fn eds_cluster(
     name: Arc<str>,
     port: &ServicePortRef,

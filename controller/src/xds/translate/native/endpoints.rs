@@ -1,4 +1,5 @@
-//! EDS: who serves one port of a service. Priorities are told only where the service says what shall be near.
+//! EDS for the native proxy: the endpoints of a service port. They have priorities only if the
+//! service sets a traffic distribution.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::super::{locality, upstream};
 use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
 use crate::xds::names::ServicePortRef;
 
-/// As clients at `here` see them.
+/// Translates a port's endpoints, prioritized for clients in the given locality.
 pub(in crate::xds::translate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
@@ -24,7 +25,7 @@ pub(in crate::xds::translate) fn translate(
     locality::endpoints(mesh, name, port, client_locality, lb_endpoint)
 }
 
-/// Nothing where the health is not known yet: such an endpoint gets no traffic.
+/// Converts an endpoint. Returns `None` while its health is unknown, so that it gets no traffic.
 pub(super) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
     let health = match endpoint.health {
         Health::Unknown => return None,

@@ -1,4 +1,4 @@
-//! `host/<service>.<namespace>`: what DNS answers, and the listeners behind the addresses.
+//! DNS records, `host/<service>.<namespace>`: a service's addresses, linked to their listeners.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::super::any::metadata;
 use crate::model::{Mesh, Name};
 use crate::xds::names::ListenerName;
 
-/// How long a resolver may keep an answer where the settings say nothing.
+/// The DNS TTL if the mesh settings specify none.
 pub(crate) const DEFAULT_TTL_SECONDS: u32 = 5;
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<TranslatedResource> {

@@ -1,4 +1,5 @@
-//! `in/<namespace>/<workload>`: who may call a workload, and where it calls out by explicit listeners.
+//! The inbound listener, `in/<namespace>/<workload>`: a workload's mTLS modes, authorization rules
+//! and explicit upstreams.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

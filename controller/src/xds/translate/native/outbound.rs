@@ -1,4 +1,4 @@
-//! `out/…`: one port of a service as a client's listener.
+//! Outbound listeners, `out/…`: one for each service port that a client uses.
 
 use std::sync::Arc;
 
@@ -57,14 +57,14 @@ pub(super) fn translate(
     Some(listener(name, outbound, port.resource(), opaque))
 }
 
-/// Where what is no HTTP goes.
+/// The routing of non-HTTP connections.
 pub(super) enum OpaqueRouting {
     All(TcpSplit),
-    /// By the names that the application's own TLS asks for.
+    /// By the SNI of the application's own TLS.
     BySni(Vec<(Vec<String>, TcpSplit)>),
 }
 
-/// A listener that leads to the routes named `target`, and with what is no HTTP to where `opaque` says.
+/// Builds a listener that routes HTTP by the route config `target`, and the rest by `opaque`.
 pub(super) fn listener(
     name: Arc<str>,
     outbound: Outbound,

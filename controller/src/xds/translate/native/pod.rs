@@ -1,4 +1,4 @@
-//! A pod that is called by its own address: its listener and its cluster.
+//! The listener and cluster of a pod that is dialled by its address.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::outbound::{self, OpaqueRouting};
 use crate::model::Mesh;
 use crate::xds::names::PodPort;
 
-/// `out/<ip>:<port>` of a pod.
+/// Translates a pod's `out/<ip>:<port>` listener.
 pub(super) fn listener(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<TranslatedResource> {
     let pod_target = PodTarget::new(mesh, port)?;
     let target = pod_target.target(port);

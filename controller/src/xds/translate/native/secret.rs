@@ -1,4 +1,4 @@
-//! SDS: the trust roots as PEM, and whom to refuse all the same.
+//! SDS for the native proxy: the trust roots as PEM, and the revocation list.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::model::Mesh;
 use crate::pki;
 use crate::xds::names;
 
-/// `roots/<trust domain>`, once there is a root.
+/// Translates `roots/<trust domain>`. Returns `None` until a root exists.
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
     if name != names::roots_secret(mesh.trust_domain()) || mesh.roots().is_empty() {
         return None;

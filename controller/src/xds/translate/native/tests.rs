@@ -1,4 +1,4 @@
-//! Goldens of every kind of resource: as a person reads them, and their versions, which pin their bytes.
+//! Golden tests of every native resource kind: readable dumps, and versions that pin the bytes.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;
@@ -22,7 +22,7 @@ use crate::model::{Command, Name};
 mod pods;
 mod audit;
 
-/// A mesh with something of everything.
+/// Returns the manifests of a sample mesh that uses every feature.
 pub(crate) fn sample_text() -> String {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -31,7 +31,7 @@ pub(crate) fn sample_text() -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// The sample, with two sidecars.
+/// Returns the sample mesh with its sidecars registered.
 pub(crate) fn sample() -> TestLog {
     let mut log = TestLog::new();
     log.run(puts(&sample_text())).into_result().unwrap();
@@ -57,7 +57,7 @@ fn body(log: &TestLog, kind: TypeUrl, name: &str) -> Option<bytes::Bytes> {
     Some(found.resource.body().clone())
 }
 
-/// The metadata's message, taken out.
+/// Removes and decodes the `maille.v1` metadata message.
 fn take_metadata<M: MessageName + Default>(metadata: &mut Option<Metadata>) -> M {
     let mut entries = metadata.take().unwrap().typed_filter_metadata;
     assert_eq!(entries.len(), 1);
@@ -231,7 +231,7 @@ fn unknown_names_have_no_resource() {
     check(TypeUrl::Route, "shop/db:5432");
 }
 
-/// Level 1's bytes: a change of any of them re-sends that resource to every client in the middle of an upgrade.
+/// Changing a level 1 resource would resend it to every client during an upgrade.
 #[test]
 fn level_1_bytes_are_stable() {
     let log = sample();

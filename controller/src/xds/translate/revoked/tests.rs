@@ -1,4 +1,4 @@
-//! What a revocation becomes in each dialect, and what stays as it was.
+//! Tests of what a revocation changes, and leaves unchanged, in each dialect.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;
@@ -21,7 +21,7 @@ const WEB: &str = "spiffe://test.mesh/ns/shop/sa/web";
 const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 const SERVER_LISTENER: &str = "serve/shop/api-1/0.0.0.0:8080";
 
-/// An Envoy's mesh with a gRPC server.
+/// Returns the Envoy test mesh, plus a gRPC server.
 fn mesh() -> TestLog {
     let mut log = envoy::tests::mesh();
     let mut server = instance("api-1", 1);
@@ -63,7 +63,7 @@ fn decode_resource<M: Message + Default>(
     M::decode(found.resource.body().clone()).unwrap()
 }
 
-/// What is told of a revocation, in the words of each dialect.
+/// Renders the revocation config that each dialect receives.
 fn render(log: &TestLog) -> String {
     let mut text = String::new();
     let context = |secret: Secret| match secret.r#type {
@@ -130,7 +130,7 @@ fn revoked_administrator_is_not_sent_to_proxies() {
     assert_eq!(render(&log), before);
 }
 
-/// An Envoy's connections end when a chain changes: that must be when something is revoked, and at no other time.
+/// Envoy closes connections when a filter chain changes, which only a new revocation may cause.
 #[test]
 fn only_a_new_revocation_changes_envoy_filter_chains() {
     let mut log = mesh();
@@ -145,7 +145,7 @@ fn only_a_new_revocation_changes_envoy_filter_chains() {
     let after = inbound(&log);
     assert_ne!(after, before);
     assert_ne!(roots(&log), roots_before);
-    // Said again, and then taken back.
+    // Repeat the revocation, then undo it.
     revoke(&mut log, GUEST, GUEST);
     unrevoke(&mut log, GUEST);
     assert_eq!(inbound(&log), after);

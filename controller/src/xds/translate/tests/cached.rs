@@ -59,7 +59,7 @@ impl CachedMesh {
         self.observe(|observation| observation.objects = vec![object]);
     }
 
-    /// Puts a Service that leads port 80 to port 8080 of the pods, with `more` fields.
+    /// Puts a Service that maps port 80 to pod port 8080, with the fields in `extra`.
     pub(super) fn put_service(&mut self, name: &str, extra: Value) {
         let mut spec = json!({
             "selector": {"app": "web"}, "clusterIPs": ["10.96.0.7"],

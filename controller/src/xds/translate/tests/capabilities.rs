@@ -1,4 +1,4 @@
-//! Every row of the table beside what is sent: an example of it is told to each kind of client.
+//! Checks each row of the capability table against the resources that each dialect receives.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::model::{AnyObject, EnvoyListeners, Revocation, Root};
 use crate::xds::cache::ResourceCache;
 use crate::xds::hashes::resource_hashes;
 
-/// Nobody has declared what is spoken at 81.
+/// Port 81 has no declared protocol.
 const WEB: &str = "
 apiVersion: v1
 kind: Service
@@ -19,7 +19,7 @@ spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080, ap
 ";
 const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 
-/// The service, and behind it a client of each dialect.
+/// Returns a mesh with the service `web` and one of its workloads for each dialect.
 fn mesh() -> TestLog {
     let mut log = TestLog::new();
     let trust = SetTrust {
@@ -61,7 +61,7 @@ fn manifest(kind: Kind, (namespace, name): (&str, &str), spec: &str) -> String {
     )
 }
 
-/// A route of `web` with one rule.
+/// Returns the command that puts a route for `web` with one rule.
 fn route(kind: Kind, port: u16, rule: &str) -> Command {
     let names = match kind {
         Kind::TlsRoute => "hostnames: [a.test], ",
@@ -73,7 +73,8 @@ fn route(kind: Kind, port: u16, rule: &str) -> Command {
     puts(&manifest(kind, ("shop", "web"), &spec))
 }
 
-/// What does not say it, and what does. Nothing where it is about the client itself, who is told nothing of it.
+/// Returns a pair of commands, without and with a feature. Returns `None` for client-side features,
+/// which need no xDS config.
 fn example(feature: Feature) -> Option<[Command; 2]> {
     const HTTP_BACKEND: &str = "backendRefs: [{name: web, port: 80}]";
     const TCP_BACKEND: &str = "backendRefs: [{name: web, port: 81}]";
@@ -226,7 +227,7 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
     })
 }
 
-/// Hashes of all that clients of a dialect are told, by type.
+/// Returns the hashes of all resources of a dialect, by type.
 fn dialect_hashes(dialect: Dialect, log: &TestLog) -> BTreeMap<String, String> {
     let cache = ResourceCache::new(&log.state);
     let mut hashes = resource_hashes(&cache, &cache.published());
@@ -237,7 +238,7 @@ fn dialect_hashes(dialect: Dialect, log: &TestLog) -> BTreeMap<String, String> {
     hashes
 }
 
-/// Whether there is a port of `web` where every request ends with an error.
+/// Returns whether `web` has a port on which every request fails.
 fn rejects_all(dialect: Dialect, log: &TestLog) -> bool {
     let names = ["shop/web:80", "shop/web:81"].map(Arc::from);
     names.iter().any(|name| {
@@ -284,7 +285,7 @@ fn unsupported_features_produce_a_warning_on_write() {
         messages.any(|(_, warning)| warning.starts_with(text))
     };
     for row in &TABLE {
-        // Whoever revokes is told by that.
+        // Skip other commands: a revocation returns its own warnings.
         let Some([Command::WriteObjects(without), Command::WriteObjects(with)]) =
             example(row.feature)
         else {

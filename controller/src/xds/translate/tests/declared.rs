@@ -1,4 +1,4 @@
-//! What is spoken at a port, as it reaches those who serve there: by what they say themselves, and by what services declare that lead there.
+//! Tests of the inbound port protocol, as declared by the workload or by its services.
 
 use xds_api::maille::v1::{Inbound, Protocol};
 
@@ -6,7 +6,8 @@ use super::*;
 use crate::model::tests::observe::k8s_service;
 use crate::model::{EnvoyListeners, InstancePort, MeshMode};
 
-/// Two pods, `native` and `envoy`, that say nothing themselves, and a service for each of these protocols; empty: it declares none.
+/// Returns a mesh with pods `native` and `envoy`, which declare no protocol, and one service for
+/// each of `declared`. An empty string declares none.
 fn pods_behind(declared: &[&str]) -> TestLog {
     let services = declared.iter().zip(1..).map(|(protocol, number)| {
         let name = format!("web-{number}");
@@ -48,7 +49,7 @@ fn listener(dialect: Dialect, log: &TestLog, workload: &str) -> Listener {
     Listener::decode(found.unwrap().resource.body().clone()).unwrap()
 }
 
-/// The ports that a native sidecar is told of.
+/// Returns the inbound ports that a native sidecar receives.
 fn ports(log: &TestLog, workload: &str) -> Vec<(u32, Protocol)> {
     let metadata = listener(Dialect::Native, log, workload).metadata.unwrap();
     let inbound = metadata.typed_filter_metadata["maille.v1"].value.clone();
@@ -59,7 +60,7 @@ fn ports(log: &TestLog, workload: &str) -> Vec<(u32, Protocol)> {
         .collect()
 }
 
-/// What an Envoy takes from the mesh.
+/// Returns the names of an Envoy's mesh filter chains, without the `mesh` prefix.
 fn mesh_chains(log: &TestLog, workload: &str) -> Vec<String> {
     let chains = listener(Dialect::Envoy, log, workload).filter_chains;
     let names = chains.iter().map(|chain| chain.name.as_str());
@@ -93,7 +94,7 @@ fn port_declared_http_by_services_accepts_only_http() {
         check(&[http], true);
     }
     check(&["http", "grpc"], true);
-    // Who leaves it open may mean requests.
+    // A service that declares nothing does not conflict with HTTP.
     check(&["", "http"], true);
     for declared in [&["http", "tcp"][..], &["https", "grpc"], &["tcp"], &[""]] {
         check(declared, false);

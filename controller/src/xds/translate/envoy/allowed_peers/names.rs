@@ -1,4 +1,5 @@
-//! Sets of names, as patterns that Envoy has: a name, the beginning of names, or, where something is cut out of those, regular expressions.
+//! Set subtraction on identities, expressed as Envoy string matchers: exact names, prefixes, and
+//! regexes for prefixes with exclusions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -7,19 +8,19 @@ use xds_api::envoy::r#type::matcher::v3::RegexMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::spiffe::MAX_ID;
 
-/// The largest program of an expression that a stock Envoy takes (`re2.max_program_size.error_level`). Only a name that is nearly as long itself needs
-/// more than that, which the bootstrap of `maille envoy` allows.
+/// The largest regex program that stock Envoy accepts (`re2.max_program_size.error_level`). Only a
+/// name of nearly this length needs more, which the `maille envoy` bootstrap allows.
 const MAX_PROGRAM_SIZE: usize = 100;
-/// What a program has beside its texts and classes, at most (measured on Envoy 1.40).
+/// Upper bound on a program's size apart from literals and classes (measured on Envoy 1.40).
 const PROGRAM_OVERHEAD: usize = 8;
-/// What each way to go on has, too.
+/// Additional program size per alternative.
 const BRANCH_OVERHEAD: usize = 6;
 
-/// What SPIFFE ids consist of, and some more: one range is a smaller program than the exact characters.
+/// A superset of the characters in SPIFFE IDs. One range compiles smaller than the exact set.
 const FIRST_CHAR: u8 = b'!';
 const LAST_CHAR: u8 = b'~';
 
-/// A name, or all that begin so. Of one text the beginning stands first.
+/// A single name, or all names with a prefix. For equal text, the prefix sorts first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NameSet {
     Prefix(String),
@@ -27,7 +28,7 @@ pub(super) enum NameSet {
 }
 
 impl NameSet {
-    /// What a pattern of a rule means.
+    /// Converts a rule's pattern. Returns `None` unless it is exact or a prefix.
     pub(super) fn from_pattern(pattern: MatchPattern) -> Option<Self> {
         match pattern {
             MatchPattern::Exact(text) => Some(Self::Exact(text)),
@@ -36,7 +37,7 @@ impl NameSet {
         }
     }
 
-    /// Those that are in both.
+    /// Returns the intersection, or `None` if it is empty.
     pub(super) fn intersect(&self, other: &Self) -> Option<Self> {
         if self.contains(other) {
             return Some(other.clone());
@@ -58,7 +59,7 @@ impl NameSet {
     }
 }
 
-/// Patterns that hold for a name of ours exactly where it is allowed and not denied.
+/// Returns patterns that match a valid name if and only if it is allowed and not denied.
 pub(super) fn patterns(allowed: &[NameSet], denied: &[NameSet]) -> Vec<MatchPattern> {
     let denied = minimize(denied);
     let mut patterns = Vec::new();
@@ -84,7 +85,8 @@ pub(super) fn patterns(allowed: &[NameSet], denied: &[NameSet]) -> Vec<MatchPatt
     patterns
 }
 
-/// The same without those that others hold, in order; what no name consists of, or is longer than any, holds nobody.
+/// Sorts the sets and drops those that another contains. Also drops those that can match no ID
+/// because of their characters or length.
 fn minimize(sets: &[NameSet]) -> Vec<&NameSet> {
     let is_name = |names: &&NameSet| {
         let text = names.text();
@@ -97,7 +99,8 @@ fn minimize(sets: &[NameSet]) -> Vec<&NameSet> {
     sorted.sort_by_key(|names| (names.text(), matches!(names, NameSet::Exact(_))));
     let mut minimal: Vec<&NameSet> = Vec::new();
     for names in sorted {
-        // Whatever begins with a text follows it at once, so the last one that was kept is the only one that may hold the next.
+        // Names with a prefix sort directly after it, so only the last retained set can contain the
+        // next.
         if minimal.last().is_none_or(|last| !last.contains(names)) {
             minimal.push(names);
         }
@@ -105,17 +108,18 @@ fn minimize(sets: &[NameSet]) -> Vec<&NameSet> {
     minimal
 }
 
-/// Names that are allowed: those that begin with a text after which what is denied parts from them.
+/// A trie node: the allowed names that diverge from all denied names right after `text`.
 #[derive(Debug)]
 struct Branch {
     text: String,
-    /// Whether the text itself is one.
+    /// Whether `text` itself is allowed.
     terminal: bool,
-    /// With what none of them goes on.
+    /// The next bytes that lead towards a denied name.
     excluded_bytes: BTreeSet<u8>,
 }
 
-/// What begins with `text` but for the holes, all of which do. A loop: every letter of a hole is a step further, and a thread's stack has no room for so many.
+/// Returns the branches for names that start with `text`, minus `excluded`, which all start with
+/// it. Iterative, because recursing once per character would overflow the stack.
 fn branches(text: &str, excluded: Vec<&NameSet>) -> Vec<Branch> {
     let mut branches = Vec::new();
     let mut stack = vec![(text.to_owned(), excluded)];
@@ -132,7 +136,7 @@ fn branches(text: &str, excluded: Vec<&NameSet>) -> Vec<Branch> {
             children.entry(next).or_default().push(names);
         }
         let excluded_bytes = children.keys().copied().collect();
-        // The first comes next, with all that follows from it.
+        // Push in reverse, for a depth-first traversal in sorted order.
         let reversed = children.into_iter().rev();
         stack.extend(
             reversed.map(|(next, excluded)| (format!("{text}{}", char::from(next)), excluded)),
@@ -146,7 +150,7 @@ fn branches(text: &str, excluded: Vec<&NameSet>) -> Vec<Branch> {
     branches
 }
 
-/// As few expressions as Envoy's limit allows.
+/// Packs the branches into as few regexes as Envoy's size limit allows.
 fn regex_matchers(branches: &[Branch]) -> Vec<MatchPattern> {
     let groups = groups(branches).into_iter();
     let matcher = |group: &[Branch]| RegexMatcher {
@@ -169,7 +173,7 @@ fn groups(mut branches: &[Branch]) -> Vec<&[Branch]> {
     groups
 }
 
-/// At least the size of the program of an expression.
+/// Returns an upper bound on the program size of a group's regex.
 fn program_size(group: &[Branch]) -> usize {
     let common = common_prefix(group).len();
     let alternatives = group.iter().map(|branch| {
@@ -178,7 +182,7 @@ fn program_size(group: &[Branch]) -> usize {
     PROGRAM_OVERHEAD + common + alternatives.sum::<usize>()
 }
 
-/// What all of their texts begin with.
+/// Returns the longest common prefix of the branches.
 fn common_prefix(group: &[Branch]) -> &str {
     let Some((first, others)) = group.split_first() else {
         return "";
@@ -208,7 +212,7 @@ fn group_regex(group: &[Branch]) -> String {
     format!("{}(?:{})", regex::escape(common), alternatives.join("|"))
 }
 
-/// The class of all characters but these.
+/// Returns a character class of all characters except the given ones.
 fn complement_class(excluded_bytes: &BTreeSet<u8>) -> String {
     let mut class = "[".to_owned();
     let mut range = |first: u8, last: u8| {
@@ -238,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    /// As Envoy asks them: of the whole text.
+    /// Matches as Envoy does: a regex must match the whole string.
     fn matches(patterns: &[MatchPattern], name: &str) -> bool {
         patterns.iter().any(|pattern| match pattern {
             MatchPattern::Exact(text) => name == text,
@@ -321,7 +325,7 @@ mod tests {
         assert!(patterns.lines().count() > MAX_ID / 2);
     }
 
-    /// The program's size is Envoy's to find: it is asked in the workspace's tests. Here is the reckoning.
+    /// Checks only the size estimate. The workspace tests check the real size with Envoy.
     #[test]
     fn regexes_stay_within_the_stock_envoy_size_limit() {
         let denied: Vec<String> = (0..40)

@@ -1,4 +1,4 @@
-//! What an Envoy is told of its access log, and of which workload's that is.
+//! Tests of Envoy's access log config and of which setting applies to a workload.
 
 use xds_api::envoy::extensions::access_loggers::stream::v3::StdoutAccessLog;
 use xds_api::maille::v1;
@@ -13,7 +13,7 @@ fn settings(spec: &str) -> String {
     )
 }
 
-/// The log of `shop/web-4`'s only chain.
+/// Returns the access log of the only filter chain of `shop/web-4`.
 fn request_log(log: &TestLog) -> Option<StdoutAccessLog> {
     let log = manager(log).access_log.into_iter().next()?;
     let Some(xds_api::envoy::config::accesslog::v3::access_log::ConfigType::TypedConfig(log)) =

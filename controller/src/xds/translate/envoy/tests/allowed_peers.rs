@@ -1,4 +1,4 @@
-//! Who may open an opaque connection, as an Envoy is told.
+//! Tests of the peers that an Envoy accepts on an opaque port.
 
 use xds_api::envoy::config::core::v3::transport_socket;
 use xds_api::envoy::config::listener::v3::filter::ConfigType;
@@ -11,7 +11,7 @@ use super::*;
 
 const CALLERS: &str = "callers/shop/web-4:8080";
 
-/// An Envoy `web-4` whose port is opaque; plain text is permitted.
+/// Returns a mesh where the Envoy `web-4` has an opaque port and plaintext is permitted.
 fn opaque_mesh() -> TestLog {
     let mut log = without_policies();
     let permissive = "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default, namespace: maille-system}\nspec: {}\n";
@@ -49,7 +49,7 @@ fn opaque_port_accepts_the_peers_its_rules_allow() {
         }
         writeln!(text, "{spec}").unwrap();
         let names = san_patterns(&log);
-        assert!(!names.is_empty(), "that would be anybody");
+        assert!(!names.is_empty(), "an empty list would accept any peer");
         for name in names {
             writeln!(text, "  {name}").unwrap();
         }
@@ -87,13 +87,13 @@ fn audit_policy_does_not_change_allowed_peers() {
     assert_ne!(both, open);
 }
 
-/// The filters and the trust of a chain of `web-4`'s inbound listener.
+/// Returns the TLS context and target cluster of a filter chain in `web-4`'s inbound listener.
 fn chain(log: &TestLog, name: &str) -> (DownstreamTlsContext, String) {
     let listener: Listener = decode_resource(log, TypeUrl::Listener, "in/shop/web-4");
     let mut chains = listener.filter_chains.into_iter();
     let mut chain = chains.find(|chain| chain.name == name).unwrap();
     let Some(ConfigType::TypedConfig(last)) = chain.filters.pop().unwrap().config_type else {
-        panic!("{name} ends in a filter of ECDS")
+        panic!("{name} unexpectedly ends in an ECDS filter")
     };
     let proxy = TcpProxy::decode(last.value).unwrap();
     let Some(ClusterSpecifier::Cluster(cluster)) = proxy.cluster_specifier else {

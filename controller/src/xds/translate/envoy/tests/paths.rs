@@ -1,4 +1,5 @@
-//! Rules on requests. An Envoy decodes letters, digits and `-._~` of a path before it asks them, and an application may decode more.
+//! Tests of path and method rules. Envoy percent-decodes letters, digits and `-._~` in a path
+//! before it matches rules, and an application may decode more.
 
 use regex::Regex;
 use xds_api::envoy::config::rbac::v3::{Permission, permission};
@@ -24,7 +25,7 @@ pub(super) fn matches(matcher: &StringMatcher, input: &str) -> bool {
     }
 }
 
-/// Whether a method or a path, whichever the rules are about, is meant.
+/// Returns whether a permission matches `input`, which is a method or a path.
 fn permission_matches(permission: &Permission, input: &str) -> bool {
     match permission.rule.as_ref().unwrap() {
         permission::Rule::AndRules(all) => {

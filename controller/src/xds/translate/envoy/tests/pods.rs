@@ -1,4 +1,4 @@
-//! Pods that are called by their own addresses.
+//! Tests of pods that are dialled by pod address.
 
 use super::*;
 use crate::model::tests::observe::{headless_shop, shop};

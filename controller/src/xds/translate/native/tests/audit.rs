@@ -1,11 +1,12 @@
-//! Policies that are only rehearsed, and what holds without any.
+//! Tests of audit-mode policies and of the default authorization.
 
 use xds_api::maille::v1::authorization_rule::Action;
 
 use super::*;
 use crate::model::Kind;
 
-/// The one port of `bank/vault`, and the ports that nothing names: whether they need a match, and who would demand one.
+/// Returns `default_deny` and `audited_by` for the only port of `bank/vault` and for unlisted
+/// ports.
 fn defaults(log: &TestLog) -> [(bool, String); 2] {
     let inbound = inbound(log);
     let port = &inbound.ports[0];

@@ -1,4 +1,4 @@
-//! Pods that are called by their own addresses.
+//! Tests of pods that are dialled by pod address.
 
 use super::*;
 use crate::model::tests::observe::{headless_shop, shop, source};
@@ -12,7 +12,7 @@ fn headless(log: &mut TestLog) {
         .unwrap();
 }
 
-/// Who is expected at the pod's port.
+/// Returns the metadata of the endpoints at a pod's port.
 fn endpoint_extras(log: &TestLog, name: &str) -> Vec<v1::EndpointExtra> {
     let body = body(log, TypeUrl::Endpoints, name).unwrap();
     let assignment = ClusterLoadAssignment::decode(body).unwrap();
@@ -42,7 +42,7 @@ fn headless_service_pod_is_sole_endpoint_and_uses_service_policy() {
     let cluster = Cluster::decode(body(&log, TypeUrl::Cluster, name).unwrap()).unwrap();
     assert_eq!(cluster.outlier_detection, None);
     let [pod] = &endpoint_extras(&log, name)[..] else {
-        panic!("one pod has the address")
+        panic!("expected exactly one pod at the address")
     };
     assert_eq!(pod.identity, "spiffe://test.mesh/ns/default/sa/web");
     assert_eq!(pod.mesh_port, 4743);
@@ -75,7 +75,7 @@ fn reused_address_expects_the_new_pods_identity() {
     };
     log.run(Command::Observe(reassigned)).into_result().unwrap();
     let [pod] = &endpoint_extras(&log, "shop/10.0.0.7:8080")[..] else {
-        panic!("one pod has the address")
+        panic!("expected exactly one pod at the address")
     };
     assert_eq!(pod.identity, "spiffe://test.mesh/ns/shop/sa/other");
 }
